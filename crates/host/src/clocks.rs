@@ -35,6 +35,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use z4_registry::Registry;
 use z4_types::{HostId, Millis};
 
 /// A wall clock that differs by more than this counts as wrong, in milliseconds. With NTP, clocks differ by a few
@@ -282,6 +283,16 @@ impl Watched {
             off: self.off,
         }
     }
+}
+
+/// Returns whether the clock of `other` counts on the host `own`. The standby must not outvote the main region.
+pub(crate) fn counts(registry: &Registry, own: &HostId, other: &HostId) -> bool {
+    registry.is_standby(own) || !registry.is_standby(other)
+}
+
+/// Returns how many clocks count on the host `own`.
+pub(crate) fn counted(registry: &Registry, own: &HostId) -> usize {
+    registry.members().filter(|host| counts(registry, own, &host.id)).count()
 }
 
 #[cfg(test)]

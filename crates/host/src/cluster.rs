@@ -9,6 +9,7 @@
 //! joining.rs    finds a cluster for a new host            clocks.rs    compares clocks
 //! unknown_peers.rs  decides which hosts may connect           replicas.rs  creates and removes replicas
 //! invited.rs    adds invited and emptied hosts            recovery.rs  finds hosts that have moved
+//! standby.rs    measures the lag of the standby
 //! ```
 //! # Invariants
 //! - A replica runs only after its record is on disk. Its data is deleted only after the record was removed on disk.
@@ -30,6 +31,7 @@ mod leaving;
 
 mod recovery;
 mod replicas;
+mod standby;
 mod unknown_peers;
 mod upgrade;
 
@@ -132,6 +134,8 @@ pub(crate) struct Cluster {
     /// The addresses that members have named when they connected.
     named: Mutex<BTreeMap<HostId, String>>,
     fenced: RwLock<crate::Fenced>,
+    /// For each host of the standby: it has everything that was confirmed before this wall time.
+    watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
     /// Whether other hosts are being asked for leaders now.
     asking: AtomicBool,
     /// The wall clocks of the other hosts.
@@ -180,6 +184,7 @@ impl Cluster {
             identity,
             joined: OnceLock::new(),
             named: Mutex::default(),
+            watermarks: Mutex::default(),
             fenced: RwLock::new(opener.fenced()),
             runner,
             opener,
@@ -224,6 +229,7 @@ impl Cluster {
         helpers.spawn(recovery::keep_in_touch(Weak::clone(&this)));
         helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
         helpers.spawn(upgrade::follow(Weak::clone(&this)));
+        helpers.spawn(standby::follow(Weak::clone(&this)));
 
         let mut refreshing = None;
         for pass in 0_u32.. {
@@ -341,7 +347,7 @@ impl Cluster {
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             this.note_hanging(driver);
-            driver.hear_clocks(this.walls(), registry.members().count());
+            driver.hear_clocks(this.walls(), crate::clocks::counted(&registry, &this.config.host));
             (controller.pass(driver, &registry, &records), registry)
         });
         let Ok((errands, registry)) = answer.await else { return };
@@ -385,6 +391,11 @@ impl Cluster {
             } else {
                 Err(Error::Peer(Kind::Invalid, "this host belongs to another cluster".into()))
             };
+        }
+
+        // A cluster that knows no standby has added us as an ordinary host.
+        if self.config.standby {
+            registry.require_standby_version()?;
         }
 
         // A release that is too old must leave its directories as they are.

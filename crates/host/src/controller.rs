@@ -236,7 +236,7 @@ impl Controller {
             // The passes that a resting shard has skipped count too.
             let quiet = self.quiet.entry(shard.id).or_default();
             *quiet = quiet.saturating_add(if rests { RESTING_PASSES - 1 } else { 0 });
-            errands.extend(lead(replicas, shard, &members, quiet, &self.unfit, &self.full));
+            errands.extend(lead(replicas, registry, shard, &members, quiet, &self.unfit, &self.full));
         }
         errands
     }
@@ -282,6 +282,7 @@ impl Controller {
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
 fn lead(
     replicas: &mut dyn Replicas,
+    registry: &Registry,
     shard: &z4_registry::Shard,
     members: &Members,
     quiet: &mut u32,
@@ -299,10 +300,16 @@ fn lead(
         learners: members.membership.learners.iter().copied().collect(),
         joint: members.membership.is_joint(),
     };
+
+    // Under load a distant standby is always many entries behind. It gets no vote, so it is enough that it follows.
+    let follows_as_standby = |peer: &z4_consensus::PeerProgress| {
+        let host = registry.host_of_replica(shard.id, peer.replica);
+        peer.learner && peer.matched > Index(0) && host.is_some_and(z4_registry::Host::is_standby)
+    };
     let caught_up: BTreeSet<u64> = members
         .progress
         .iter()
-        .filter(|peer| peer.recent_active && peer.has_caught_up(members.commit))
+        .filter(|peer| peer.recent_active && (peer.has_caught_up(members.commit) || follows_as_standby(peer)))
         .map(|peer| peer.replica)
         .collect();
     let step = next_step(shard, &actual, &caught_up, members.replica);

@@ -164,6 +164,9 @@ pub(crate) struct Greeting {
     /// The newest cluster version that it can run.
     #[prost(uint32, tag = "5")]
     pub(crate) version: u32,
+    /// Whether it wants to join as a host of the standby.
+    #[prost(bool, tag = "6")]
+    pub(crate) standby: bool,
 }
 
 /// How full a host's disk is, and for how many seconds some of its state machines have hung.

@@ -50,6 +50,19 @@ pub enum Fate {
     Lost,
 }
 
+/// What a surviving host sees of one that is said to be lost. Of several sightings, the greatest counts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Sighting {
+    /// It cannot be asked, for this reason. So it may well be running.
+    Unknown(String),
+    /// Its machine says that nothing listens at its port.
+    Stopped,
+    /// It runs with empty directories.
+    Empty,
+    /// It runs with its data.
+    Running,
+}
+
 impl Survivor {
     /// Describes the replicas of `host`.
     pub fn all(host: &HostId, driver: &mut z4_multiraft::Driver<crate::HostMachine>) -> Vec<Self> {
@@ -73,6 +86,12 @@ impl Survivor {
             }
         };
         driver.status().into_iter().zip(times).map(describe).collect()
+    }
+
+    /// Returns whether the replica has data, and has lost none of it.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.applied > Index(0) && self.is_working && self.trouble.is_none()
     }
 
     fn history(&self) -> History {

@@ -51,6 +51,15 @@ impl Config {
         self
     }
 
+    /// Lets the host join as a part of the standby: it gets a copy of every shard, and no vote. Use it with
+    /// [`Config::with_join`]. For `z4t rescue takeover`, the standby's hosts must run `z4-service` and `z4-api`.
+    #[must_use]
+    pub fn with_standby(mut self) -> Self {
+        self.standby = true;
+        self.bootstrap = false;
+        self
+    }
+
     /// Sets the first tags of the host, such as `("zone", "a")`. Placements refer to them.
     #[must_use]
     pub fn with_tags(

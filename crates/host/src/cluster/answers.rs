@@ -131,6 +131,13 @@ impl Cluster {
 
     /// Refuses a host that is not a member. If it may have been added just now, the error allows it to ask again.
     fn require_member(self: &Arc<Self>, from: &Identity) -> Result<(), Error> {
+        // The caller may remember us as a leader, from before we lost our disk. Its client must try again, not give up.
+        if !self.identity().is_member() {
+            return Err(Error::Peer(
+                Kind::Unavailable,
+                format!("host {} belongs to no cluster yet", self.config.host),
+            ));
+        }
         if from.cluster != self.identity().cluster {
             return Err(Error::Peer(Kind::Invalid, format!("host {} belongs to another cluster", from.host)));
         }
@@ -150,6 +157,7 @@ impl Cluster {
             your_instance: self.registry().host(&from.host).map_or(0, |host| host.instance),
             led: self.router.local.elected(SHARD).is_some(),
             runs_tasks: self.runs(ShardKind::TASKS),
+            standby: self.config.standby,
             version: self.config.machines.versions().number,
         })
     }
@@ -235,6 +243,17 @@ impl Cluster {
                  with z4_service::with_tasks"
             )));
         }
+        // A rescue removes hosts by their names. So it would also remove an empty one that has just taken such a name.
+        let is_being_rescued = registry.recovery.is_settling && self.is_fenced(&registry, host);
+        if is_being_rescued || self.has_begun_rescue(&registry) {
+            return Err(Refusal::Invalid(super::recovery::RESCUE_UNFINISHED.into()));
+        }
+        if greeting.standby && registry.host(host).is_none_or(|known| !known.is_member()) {
+            // Older hosts could not even read the command.
+            registry.require_standby_version()?;
+            return Ok(Command::AddStandby { host: host.clone(), address, instance: peer.instance });
+        }
+
         // Such a host has lost no disk; the registry has just not recorded it yet. New replicas would leave its shards
         // without a spare voter for a while.
         let has_first_disk = greeting.member || self.is_first_instance(host, peer.instance);

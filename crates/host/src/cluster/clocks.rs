@@ -27,7 +27,7 @@ impl Cluster {
     /// Returns whether some clocks are not known, and those that agree with ours are no majority without them.
     pub(super) fn lacks_clocks(&self) -> bool {
         let known = self.peer_clocks();
-        let hosts = self.peers.lock().len();
+        let hosts = self.clock_peers().len();
         known.len() + 1 < hosts && known.values().filter(|clock| !clock.off).count() < hosts / 2
     }
 
@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Asks all other hosts at the same time what their clocks show.
     pub(super) async fn compare_clocks(self: &Arc<Self>) {
-        let mut peers = self.peers.lock().clone();
+        let mut peers = self.clock_peers();
         peers.remove(&self.config.host);
         let mut asked = JoinSet::new();
         for (host, address) in peers.clone() {
@@ -85,6 +85,14 @@ impl Cluster {
                 }
             }
         }
+    }
+
+    /// Returns the hosts whose clocks count here, with their addresses.
+    fn clock_peers(&self) -> BTreeMap<HostId, String> {
+        let registry = self.registry();
+        let mut peers = self.peers.lock().clone();
+        peers.retain(|host, _| crate::clocks::counts(&registry, &self.config.host, host));
+        peers
     }
 
     async fn exchange(&self, host: &HostId, address: &str) -> Option<Exchange> {

@@ -46,6 +46,12 @@ impl Cluster {
         let now = self.clock.monotonic_ns();
         let mut silent = self.disks.lock().silent(now);
         let peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
+
+        // Questions need new connections. Those can fail while the open ones work.
+        silent.retain(|host| {
+            !peers.get(host).is_some_and(|peer| peer.urgent.connected && peer.from_urgent.connected)
+        });
+
         // One failure is a broken connection, or a first attempt that came too early. The second one confirms it.
         let lost = peers.into_iter().filter(|(_, peer)| {
             peer.urgent.failures > 1 && !peer.urgent.connected && !peer.from_urgent.connected
@@ -60,8 +66,12 @@ impl Cluster {
         &self,
         driver: &mut z4_multiraft::Driver<HostMachine>,
     ) -> BTreeSet<HostId> {
-        let disks = self.all_disks();
-        driver.admit_for_others(for_most(&self.registry(), &disks, || self.silent_hosts()));
+        // Room on the standby helps nobody, because it cannot lead.
+        let registry = self.registry();
+        let mut disks = self.all_disks();
+        disks.retain(|host, _| !registry.is_standby(host));
+
+        driver.admit_for_others(for_most(&registry, &disks, || self.silent_hosts()));
         too_full(&disks)
     }
 

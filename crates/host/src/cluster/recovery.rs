@@ -8,21 +8,26 @@
 //! says the same.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
 use z4_multiraft::IncidentKind;
 use z4_registry::{Command, Registry};
+use z4_transport::Error as TransportError;
 use z4_types::{HostId, ShardId};
 
 use super::replicas::blocking;
 use super::{Cluster, QUESTION_TIMEOUT};
-use crate::questions::Question;
+use crate::questions::{PeerAnswer, Question};
 use crate::records::Local;
-use crate::{Error, Fenced};
+use crate::{Error, Fenced, Sighting};
 
 const ROUND: Duration = Duration::from_millis(500);
+
+pub(super) const RESCUE_UNFINISHED: &str =
+    "a rescue has begun, and no host can join until it has finished; if it was interrupted, run it again";
 
 /// Searches for members and keeps the copy of the registry, until the host stops.
 pub(super) async fn keep_in_touch(this: Weak<Cluster>) {
@@ -176,13 +181,65 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn answers(&self, host: &HostId) -> bool {
-        let Some(address) = self.registry().host(host).map(|host| self.router.address(host)) else {
-            return false;
+    /// Returns the hosts with which we have a connection in either direction. A dead one is closed within seconds.
+    pub(crate) fn connected_hosts(&self) -> BTreeSet<HostId> {
+        let mut peers = self.transport().map(|transport| transport.status().peers).unwrap_or_default();
+        peers.retain(|_, peer| peer.urgent.connected || peer.from_urgent.connected);
+        peers.into_keys().collect()
+    }
+
+    pub(crate) async fn look_for(&self, host: &HostId) -> Result<Sighting, Error> {
+        let registry = self.registry();
+        let Some(known) = registry.host(host) else {
+            return Ok(Sighting::Unknown("it is not known here".into()));
         };
-        self.ask(&address, Some(host), Question::Greet(()), QUESTION_TIMEOUT)
-            .await
-            .is_ok_and(|(peer, _)| self.vet(&peer).is_ok())
+        let address = self.router.address(known);
+        let greeting = Question::Greet(()).into_bytes();
+        let answer = self.transport()?.ask(&address, Some(host), greeting, QUESTION_TIMEOUT).await;
+
+        if self.connected_hosts().contains(host) {
+            return Ok(Sighting::Running);
+        }
+        Ok(match answer {
+            Ok(answer) => match PeerAnswer::read(answer.body) {
+                Ok(PeerAnswer::Greeting(greeting)) if !greeting.member => Sighting::Empty,
+                _ if [0, answer.from.instance].contains(&known.instance) => Sighting::Running,
+                // Our registry may be too old to know that directory.
+                _ => Sighting::Unknown("it answers with other data than we know of".into()),
+            },
+            Err(TransportError::Unreachable { source, .. })
+                if source.kind() == ErrorKind::ConnectionRefused =>
+            {
+                Sighting::Stopped
+            }
+            Err(TransportError::Unresolved { .. }) => {
+                Sighting::Unknown(format!("DNS does not resolve {address}"))
+            }
+            Err(TransportError::Deadline(_)) => Sighting::Unknown(format!("nothing answers at {address}")),
+            Err(error) => Sighting::Unknown(error.to_string()),
+        })
+    }
+
+    /// Returns warnings about DNS, and about a rescue that was interrupted before the registry has heard of it.
+    pub(crate) fn recovery_warnings(&self) -> Vec<String> {
+        let registry = self.registry();
+        let mut warnings =
+            Vec::from_iter(self.has_begun_rescue(&registry).then(|| RESCUE_UNFINISHED.to_owned()));
+
+        let mut unresolved: Vec<_> = registry.members().map(|host| self.router.address(host)).collect();
+        unresolved.retain(|address| self.speaks.resolver.fails(address));
+        if !unresolved.is_empty() {
+            warnings.push(format!(
+                "host {} cannot resolve {}, and uses the last known IP addresses; if those hosts are running, repair \
+                 DNS before you restart any host",
+self.config.host, unresolved.join(", ")));
+        }
+        warnings
+    }
+
+    /// Returns whether a rescue has given up a host that `registry` still has as a member.
+    pub(super) fn has_begun_rescue(&self, registry: &Registry) -> bool {
+        registry.members().any(|host| self.is_fenced(registry, &host.id))
     }
 
     pub(crate) async fn fence(self: &Arc<Self>, lost: Fenced) -> Result<(), Error> {

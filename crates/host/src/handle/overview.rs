@@ -114,16 +114,23 @@ impl Handle {
 }
 
 impl Overview<'_> {
-    /// Returns the hosts that are missing, if a shard has no majority without them.
-    pub(super) fn needed_hosts(&self) -> Vec<&str> {
-        let is_missing = |host: &Host| self.liveness(host) != Liveness::Up;
+    /// Returns the hosts that are missing, if a shard has no majority without them. The `connected` ones are running,
+    /// whatever else is wrong.
+    pub(super) fn needed_hosts(&self, connected: &BTreeSet<HostId>) -> Vec<&str> {
+        let is_missing = |host: &Host| {
+            let is_running = connected.contains(&host.id) || host.id == self.handle.identity().host;
+            !is_running && self.liveness(host) != Liveness::Up
+        };
         let lacks_majority = |shard: &Shard| {
             let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
             let missing = voters
                 .clone()
                 .filter(|voter| self.registry.host(&voter.host).is_some_and(is_missing))
                 .count();
-            missing > 0 && 2 * missing >= voters.count()
+            // A leader steps down without a majority. So if we hear one, only our own links are broken.
+            let is_led =
+                self.leader(shard).is_some_and(|leader| connected.contains(&leader)) && !self.is_on_standby();
+            missing > 0 && 2 * missing >= voters.count() && !is_led
         };
         let missing: Vec<_> = self
             .registry
@@ -220,7 +227,13 @@ impl Overview<'_> {
         let reported = || self.handle.router().reported_leader(shard.id);
         let id = self.handle.router().local.elected(shard.id).or_else(reported)?;
         let replica = shard.replicas.iter().find(|replica| replica.id == id && replica.stopped.is_none())?;
-        Some(replica.host.clone())
+        // A learner holds no elections, so it never forgets its last leader.
+        let is_outdated = self.is_on_standby() && self.silent.contains(&replica.host);
+        (!is_outdated).then(|| replica.host.clone())
+    }
+
+    fn is_on_standby(&self) -> bool {
+        self.registry.is_standby(&self.handle.identity().host)
     }
 
     /// Returns a sentence for each replica that is missing, hangs or is full. The registry describes those that have
@@ -234,7 +247,13 @@ impl Overview<'_> {
             (ReplicaState::Full, _) => Some(format!("the disk of host {} is full", replica.host)),
             _ => None,
         };
-        shard.replicas.iter().filter_map(failure).collect()
+        // Trouble on the standby shows as its lag.
+        shard
+            .replicas
+            .iter()
+            .filter(|replica| !self.registry.is_standby(&replica.host))
+            .filter_map(failure)
+            .collect()
     }
 }
 

@@ -1,10 +1,10 @@
 //! What a host does for scrubs, rescues and restores. None of it needs a majority.
 
-use z4_store::Loader;
-use z4_types::{HostId, Index, ShardId};
+use z4_store::{Loader, Salvage, Staged};
+use z4_types::{HostId, Index, Millis, ShardId};
 
 use super::Handle;
-use crate::{Error, Fenced};
+use crate::{Error, Fenced, Sighting};
 
 /// How many damaged replicas the warnings name.
 const TROUBLES_MAX: usize = 10;
@@ -21,12 +21,34 @@ impl Handle {
         self.router().local.look(|driver| drop(driver.troubles())).await
     }
 
-    /// Returns whether `host` runs with the data directory that the registry knows.
-    pub async fn answers(&self, host: &HostId) -> bool {
-        match self.cluster() {
-            Ok(cluster) if *host != self.identity().host => cluster.answers(host).await,
-            _ => *host == self.identity().host,
-        }
+    /// Finds out whether another host is running. Takes up to two seconds.
+    ///
+    /// # Errors
+    /// `NoPeerPort`, `Stopping`.
+    pub async fn look_for(&self, host: &HostId) -> Result<Sighting, Error> {
+        self.cluster()?.look_for(host).await
+    }
+
+    /// Returns the wall time up to which a host of the standby has everything, as far as this host knows.
+    #[must_use]
+    pub fn watermark(&self, host: &HostId) -> Option<Millis> {
+        self.cluster().ok()?.watermark(host)
+    }
+
+    /// Returns how old that watermark is. None also if `host` no longer belongs to the standby.
+    #[must_use]
+    pub fn standby_lag(&self, host: &HostId) -> Option<z4_types::Duration> {
+        let watermark = self.watermark(host).filter(|_| self.registry().is_standby(host))?;
+        Some(self.wall().since(watermark))
+    }
+
+    /// Waits until all hosts of the standby have what `shard` and the registry have now. This has no time limit.
+    ///
+    /// # Errors
+    /// If one of them cannot be asked, or cannot reach the leaders.
+    pub async fn wait_for_standby(&self, shard: ShardId) -> Result<(), Error> {
+        let Ok(cluster) = self.cluster() else { return Ok(()) };
+        cluster.wait_for_standby(shard).await
     }
 
     /// Refuses these data directories from now on, also after a restart.
@@ -38,6 +60,14 @@ impl Handle {
             Some(cluster) if !lost.is_empty() => cluster.fence(lost).await,
             _ => Ok(()),
         }
+    }
+
+    /// Writes the rows of a salvage to the disk, from where they can be installed. Blocks the thread.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn stage_salvage(&self, salvage: Salvage) -> Result<Staged, Error> {
+        Ok(self.shared.opener.store.stage_salvage(salvage).map_err(crate::Fault::from)?)
     }
 
     /// Begins to collect rows for the empty replica `replica`, which will count as applied up to `index`. Blocks the
@@ -57,8 +87,21 @@ impl Handle {
     /// Returns what to do if a shard has lost its majority.
     #[must_use]
     pub fn majority_advice(&self) -> Option<String> {
-        let lost = self.overview().needed_hosts().join(",");
-        (!lost.is_empty()).then(|| format!("shards have no majority without {lost}; if their data is gone for good, run `z4t rescue plan --lost {lost}`"))
+        let overview = self.overview();
+        let lost = overview.needed_hosts(&self.cluster().ok()?.connected_hosts());
+        if lost.is_empty() {
+            return None;
+        }
+
+        if overview.registry.main_hosts().all(|host| lost.contains(&&*host.id.0)) {
+            let advice = "the standby cannot reach the main region; if that is lost for good, and not just the link, \
+                          run `z4t rescue takeover`";
+            return Some(advice.to_owned());
+        }
+        let lost = lost.join(",");
+        Some(format!(
+            "shards have no majority without {lost}; if their data is gone for good, run `z4t rescue plan --lost {lost}`"
+        ))
     }
 
     pub(super) fn damage_warnings(&self) -> Vec<String> {
@@ -70,6 +113,7 @@ impl Handle {
         let untold = troubles.iter().filter(|(shard, _)| !is_told(*shard)).take(TROUBLES_MAX);
         untold
             .map(|(shard, text)| format!("shard {shard} on host {host}: {text}"))
+            .chain(self.shared.cluster.iter().flat_map(|cluster| cluster.recovery_warnings()))
             .chain(self.majority_advice())
             .collect()
     }

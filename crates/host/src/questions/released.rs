@@ -71,7 +71,8 @@ fn answers_have_the_released_bytes() {
     );
     for flag in 0..3 {
         let [member, led, runs_tasks] = [0, 1, 2].map(|each| each == flag);
-        let greeting = Greeting { member, your_instance: 2, led, runs_tasks, version: 3 };
+        let greeting =
+            Greeting { member, your_instance: 2, led, runs_tasks, version: 3, ..Greeting::default() };
         add(&format!("greeting with flag {flag}"), PeerAnswer::Greeting(greeting));
     }
 

@@ -7,6 +7,7 @@ use z4_env::LogLimiter;
 use z4_host::{Error, Leadership, Repeat, reply};
 use z4_registry::{Command, Move};
 use z4_task_shard::{MoveAction, MoveResult, Mover};
+use z4_tasks::{MoveStep, Step};
 use z4_types::Failure;
 
 use crate::call::Call;
@@ -23,6 +24,10 @@ const WARNING_GAP: Duration = Duration::from_secs(10);
 
 /// How often a move that cannot begin yet is looked at again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long the standby may take to catch up before it is asked again, and the pause after a failure.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(60);
+const STANDBY_RETRY: Duration = Duration::from_secs(1);
 
 /// Carries out the moves whose source is this shard.
 pub(super) async fn run(session: Session, mut leadership: Leadership) {
@@ -54,7 +59,13 @@ async fn begin(call: Call<'_>, next: Move) -> bool {
 async fn carry_out(session: &Session, order: Move) {
     let (Move { from, to, buckets, .. }, started) = (order, Instant::now());
     let (mut mover, warnings) = (Mover::new(order, STEP_ROWS), LogLimiter::new(WARNING_GAP));
+    let mut may_delete = false;
     while let Some(action) = mover.action().filter(|_| session.service().handle().leads(from)) {
+        if !may_delete && matches!(action, MoveAction::Source(MoveStep { step: Step::Delete(_), .. })) {
+            wait_for_standby(session, order).await;
+            may_delete = true;
+        }
+
         let began = Instant::now();
         let result = timeout(mover.timeout(), act(session.call(), order, action)).await;
         let result = result.unwrap_or_else(|_| Err(Error::Unknown.into())).unwrap_or_else(|error| {
@@ -67,6 +78,22 @@ async fn carry_out(session: &Session, order: Move) {
         if !rest.is_zero() {
             sleep(rest).await;
         }
+    }
+}
+
+/// Waits until the standby has the target's copy. If it got the source's deletion first, a takeover would lose tasks of
+/// any age. The target serves the buckets meanwhile.
+async fn wait_for_standby(session: &Session, Move { from, to, buckets, .. }: Move) {
+    let started = Instant::now();
+    let warnings = LogLimiter::new(WARNING_GAP);
+    while !matches!(
+        timeout(STANDBY_TIMEOUT, session.service().handle().wait_for_standby(to)).await,
+        Ok(Ok(()))
+    ) {
+        if warnings.allow(started.elapsed().as_nanos() as u64).is_some() {
+            tracing::warn!(%buckets, %from, %to, "a move of buckets waits for the standby; see `z4t status`");
+        }
+        sleep(STANDBY_RETRY).await;
     }
 }
 
