@@ -42,12 +42,14 @@ const BEFORE: [(&str, &str); 11] = [
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];
 /// Commands of `z4t` whose examples need a second host, `z4 dev`, or another shell than `sh`.
-const ELSEWHERE: [&str; 22] = [
+const ELSEWHERE: [&str; 24] = [
+    "shard salvage",
     "host can-stop",
     "host keep",
     "restore",
     "rescue plan",
     "rescue apply",
+    "rescue takeover",
     "kv import",
     "clock",
     "clock advance",

@@ -90,6 +90,7 @@ Disasters
   backup create | list | verify save everything to a folder or to S3; check it
   restore FROM                  fill a new cluster, or bring back one queue
   rescue plan | apply           go on after most hosts are lost for good
+  rescue takeover               let the standby go on without the main region
 
 Options
   -t, --target HOST:PORT        a host of the cluster, or several: a:6355,b:6355

@@ -34,7 +34,7 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         preview.line("removes", "nothing: there are no other hosts");
     } else {
         let leaving = if drain { Leaving::Drained } else { Leaving::ForGood };
-        remove_peer::describe(z4, &others, leaving, &mut preview).await?;
+        remove_peer::describe(z4, &others, leaving, consent, &mut preview).await?;
     }
     if !drained.is_empty() {
         preview.line("undrains", some_of(&drained));

@@ -36,6 +36,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
                 "id": host.id, "service_address": host.service_address, "address": host.address,
                 "role": role(host.role()), "leader": host.leader, "draining": host.draining, "silent": host.silent,
                 "shards_led": leads, "replicas": copies, "liveness": host.liveness, "learner": host.learner,
+                "standby": host.standby, "standby_lag_ms": host.standby_lag_ms,
                 "tags": host.tags, "kinds": host.kinds, "disk_bytes": report.map(|it| it.disk_bytes),
                 "disk_free_bytes": report.map(|it| it.disk_free_bytes), "data_bytes": report.map(|it| it.data_bytes),
             }))?;
@@ -45,6 +46,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             _ if host.silent && host.draining && copies <= 1 => Text::warn("drained, silent"),
             _ if host.liveness != "up" => Text::bad(&host.liveness),
             _ if host.silent => Text::bad("silent"),
+            _ if host.standby => Text::good("standby"),
             _ if host.learner => Text::warn("learner"),
             // Every member keeps a copy of the registry.
             _ if host.draining => Text::warn(if copies > 1 { "draining" } else { "drained" }),

@@ -56,7 +56,7 @@ pub(crate) fn all(handle: &Handle) -> Vec<pb::Member> {
         name: if host.instance == 0 { String::new() } else { host.id.to_string() },
         peer_ur_ls: urls(&host.address, host.secured),
         client_ur_ls: urls(host.door_for_clients(DOOR).unwrap_or_default(), host.secured),
-        is_learner: host.status == HostStatus::Learner,
+        is_learner: host.status == HostStatus::Learner || host.is_standby(),
     });
     let invited = registry.invited.iter().map(|invited| pb::Member {
         id: number(invited.address.as_bytes()),

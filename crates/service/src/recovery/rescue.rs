@@ -2,13 +2,15 @@
 //!
 //! The order makes it safe to stop anywhere. First all survivors refuse the lost hosts, so that these can never make a
 //! majority again. Then the registry gets a leader, and records the plan. Only then do the other shards change.
+//!
+//! The takeover by a standby is a rescue in which all other hosts are lost (ADR-0044).
 
 use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
-use z4_host::{Fate, Fenced, Pauses, Survivor, Takeover};
-use z4_registry::RecoveryCommand;
-use z4_types::{Failure, HostId, Renewal, ShardId, Term};
+use z4_host::{Fate, Fenced, Pauses, Sighting, Survivor, Takeover};
+use z4_registry::{Command, RecoveryCommand};
+use z4_types::{Failure, HostId, Index, Millis, Renewal, ShardId, Term};
 
 use super::{LONG_POLL_TIMEOUT, Recovery, refusal, too_slow};
 use crate::Service;
@@ -25,6 +27,45 @@ pub struct ShardFate {
     pub fate: Fate,
     /// All its replicas on the surviving hosts.
     pub copies: Vec<Survivor>,
+}
+
+/// What an operator allows a rescue to do.
+#[derive(Debug, Clone, Default)]
+pub struct RescueOptions {
+    /// The hosts to give up.
+    pub lost: Vec<HostId>,
+    /// The shards that may begin again if they have no good copy.
+    pub empty: Vec<String>,
+    /// Whether to go on without proof that the lost hosts have stopped.
+    pub assume_stopped: bool,
+    /// What the preview has shown for each shard. Empty if there was none.
+    pub previewed: BTreeMap<String, Previewed>,
+}
+
+/// How much of a shard is kept according to a preview. More is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Previewed {
+    /// It begins again.
+    Nothing,
+    /// It continues from a copy that ends with this entry.
+    UpTo(Index),
+    /// It has its majority.
+    Everything,
+}
+
+/// A rescue that has passed its checks.
+#[derive(Debug, Clone)]
+pub struct Rescue {
+    /// All shards. The first one is the registry.
+    pub shards: Vec<ShardFate>,
+    /// The hosts that are given up, and what the survivors see of them.
+    pub lost: BTreeMap<HostId, Sighting>,
+    /// If a standby takes over: the shards that are not lost have all that was confirmed before this wall time.
+    pub complete_until: Option<Millis>,
+    /// Whether it changes anything.
+    is_needed: bool,
+    /// Whether only the standby is left.
+    is_takeover: bool,
 }
 
 /// Refuses the given hosts for good, and describes the replicas of this one.
@@ -59,6 +100,10 @@ impl Recovery<'_> {
     /// Says what a rescue without the `lost` hosts would do. Changes nothing, and needs no majority.
     pub async fn plan_rescue(self, lost: &[HostId]) -> Result<Vec<ShardFate>, Failure> {
         self.require_admin()?;
+        // A lost host may be back with an empty disk. With this error, the client goes on to the next address.
+        if !self.0.handle().registry().is_known() {
+            return Err(z4_host::Error::NotJoined.into());
+        }
         if let Some(host) = lost.iter().find(|host| self.0.handle().registry().host(host).is_none()) {
             return Err(refusal(format!("there is no host {host}; `z4t host list` shows the hosts")));
         }
@@ -68,46 +113,163 @@ impl Recovery<'_> {
         self.census(lost, &Fenced::new()).await
     }
 
-    /// Carries out that plan, and returns it. Shards without a copy begin again, but only if they are named in `empty`.
+    /// Returns the hosts that are lost if the standby takes over.
     ///
     /// # Errors
-    /// `Conflict` if a lost host answers, or if another one does not.
-    pub async fn rescue(self, lost: &[HostId], empty: &[String]) -> Result<Vec<ShardFate>, Failure> {
-        let (mut plan, registry) = (self.plan_rescue(lost).await?, self.0.handle().registry());
-        check(&mut plan, empty)?;
-        let fenced: Fenced = registry
-            .members()
-            .filter(|host| lost.contains(&host.id))
-            .map(|host| (host.id.clone(), host.instance))
-            .collect();
-        for host in fenced.keys() {
-            if self.0.handle().answers(host).await {
-                return Err(refusal(format!(
-                    "host {host} is running; if you really want to give up its data, stop it first"
-                )));
-            }
+    /// `Conflict` unless this host belongs to the standby, or did until a takeover that was interrupted.
+    pub fn main_region(self) -> Result<Vec<HostId>, Failure> {
+        self.require_admin()?;
+        let registry = self.0.handle().registry();
+        let own = &self.0.handle().identity().host;
+
+        if registry.is_standby(own) {
+            let main =
+                registry.hosts.iter().filter(|host| !host.is_standby() && registry.holds_replicas(&host.id));
+            return Ok(main.map(|host| host.id.clone()).collect());
         }
-        let is_done = plan.iter().all(|shard| matches!(shard.fate, Fate::Intact))
-            && !lost.iter().any(|host| registry.holds_replicas(host));
-        if is_done && fenced.is_empty() && !registry.recovery.is_settling {
-            return Ok(plan);
+        if registry.standby_hosts().next().is_some() {
+            return Err(refusal(format!(
+                "host {own} of the main region is running; stop all hosts there, or change regions without any loss \
+                 with `z4t host promote`"
+            )));
         }
+        if self.is_taking_over() {
+            return Ok(Vec::new());
+        }
+        Err(refusal("this cluster has no standby, or that has taken over already; see `z4t host list`"))
+    }
+
+    /// Makes all checks of [`Recovery::rescue`], and returns what it would do. Changes nothing.
+    ///
+    /// # Errors
+    /// As that call. Also `Conflict` if it would do nothing.
+    pub async fn preview_rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+        let rescue = self.checked_rescue(options).await?;
+        if !rescue.is_needed {
+            return Err(refusal(
+                "there is nothing to rescue: every shard has its majority, and --lost names no member",
+            ));
+        }
+        Ok(rescue)
+    }
+
+    /// Carries out a rescue, and returns what it has done. It can be repeated.
+    ///
+    /// # Errors
+    /// `Conflict` if a lost host may be running, if another one does not answer, or if more would be lost than `options`
+    /// allow.
+    pub async fn rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+        let lost = &options.lost;
+        let fenced = self.directories(lost);
+        let mut rescue = self.checked_rescue(options).await?;
+        if !rescue.is_needed {
+            return Ok(rescue);
+        }
+
         let of_registry = self.census(lost, &fenced).await?.remove(0);
+        require_previewed(&of_registry, options)?;
         self.carry_out(&of_registry, self.next_floor()).await?;
         let mut pauses = Pauses::default();
-        while self.0.until(self.0.deadline.sooner(LONG_POLL_TIMEOUT)).cluster().catch_up().await.is_err() {
+        while !self.has_registry_leader().await {
             self.0.pause(&mut pauses, too_slow("the registry has no leader yet")).await?;
         }
+
         // This host may not have known all hosts and shards until now.
-        let (mut plan, floor) = (self.census(lost, &fenced).await?, self.next_floor());
-        plan[0] = of_registry;
-        check(&mut plan, empty)?;
-        let shards = plan.iter().filter_map(|shard| shard.fate.survivors(shard.shard)).collect();
-        self.record(RecoveryCommand::Rescue { floor, lost: lost.to_vec(), shards }).await?;
-        for some in plan[1..].chunks(64) {
+        if self.directories(lost).iter().any(|(host, instance)| fenced.get(host) != Some(instance)) {
+            return Err(refusal("a lost host has joined again with a new disk; see `z4t rescue plan`"));
+        }
+        rescue.shards = self.census(lost, &fenced).await?;
+        rescue.shards[0] = of_registry;
+        check(&mut rescue.shards, &options.empty)?;
+        rescue.shards.iter().try_for_each(|shard| require_previewed(shard, options))?;
+
+        let floor = self.next_floor();
+        let shards = rescue.shards.iter().filter_map(|shard| shard.fate.survivors(shard.shard)).collect();
+        self.record(RecoveryCommand::Rescue { floor, lost: lost.clone(), shards }).await?;
+        for some in rescue.shards[1..].chunks(64) {
             try_join_all(Vec::from_iter(some.iter().map(|shard| self.carry_out(shard, floor)))).await?;
         }
-        self.settle(floor).await.map(|()| plan)
+
+        // After a takeover, empty hosts are in the other region, and must not get votes.
+        if rescue.is_takeover {
+            self.note_takeover(&rescue).await?;
+        } else {
+            self.invite_emptied(lost).await?;
+        }
+        self.settle(floor).await.map(|()| rescue)
+    }
+
+    async fn checked_rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
+        let mut shards = self.plan_rescue(&options.lost).await?;
+        let testimony = self.hear_witnesses(self.directories(&options.lost).into_keys().collect()).await?;
+        testimony.require_stopped(options.assume_stopped)?;
+
+        // If the survivors alone are no majority and a read is confirmed, then a lost host has confirmed it.
+        let is_intact = |shard: &ShardFate| matches!(shard.fate, Fate::Intact);
+        let is_assumed =
+            testimony.sightings.values().any(|sighting| matches!(sighting, Sighting::Unknown(_)));
+        if is_assumed && !is_intact(&shards[0]) && self.has_registry_leader().await {
+            return Err(refusal(
+                "the cluster still has a majority, so a lost host is running; stop it first",
+            ));
+        }
+
+        check(&mut shards, &options.empty)?;
+        shards.iter().try_for_each(|shard| require_previewed(shard, options))?;
+
+        let registry = self.0.handle().registry();
+        let is_takeover =
+            registry.main_hosts().all(|host| options.lost.contains(&host.id)) || self.is_taking_over();
+        let is_done = shards.iter().all(is_intact) && !registry.recovery.is_settling;
+        Ok(Rescue {
+            is_needed: !is_done || !testimony.sightings.is_empty(),
+            complete_until: complete_until(&shards, &testimony.watermarks).filter(|_| is_takeover),
+            is_takeover,
+            lost: testimony.sightings,
+            shards,
+        })
+    }
+
+    /// Returns whether this host has belonged to the standby, and a rescue is unfinished.
+    fn is_taking_over(self) -> bool {
+        let handle = self.0.handle();
+        handle.registry().recovery.is_settling && handle.watermark(&handle.identity().host).is_some()
+    }
+
+    /// Returns the data directories of the `lost` hosts. One that is being removed counts too, since it may still vote.
+    fn directories(self, lost: &[HostId]) -> Fenced {
+        let registry = self.0.handle().registry();
+        let hosts =
+            registry.hosts.iter().filter(|host| lost.contains(&host.id) && registry.holds_replicas(&host.id));
+        hosts.map(|host| (host.id.clone(), host.instance)).collect()
+    }
+
+    async fn has_registry_leader(self) -> bool {
+        self.0.until(self.0.deadline.sooner(LONG_POLL_TIMEOUT)).cluster().catch_up().await.is_ok()
+    }
+
+    /// Writes the time of a takeover to the audit trail, since the operator will need it long afterwards.
+    async fn note_takeover(self, rescue: &Rescue) -> Result<(), Failure> {
+        let Some(until) = rescue.complete_until else { return Ok(()) };
+        let text = format!("the standby takes over with what was confirmed before {}", until.rfc3339());
+        let note = Command::Note { kind: "standby-takeover".into(), text };
+        self.0.write(self.0.session.signed_handle().operate(note)).await
+    }
+
+    /// Invites the lost hosts that already run with empty directories. They may not know whom to ask.
+    async fn invite_emptied(self, lost: &[HostId]) -> Result<(), Failure> {
+        let handle = self.0.session.signed_handle();
+        let registry = handle.registry();
+        let hosts = Vec::from_iter(registry.hosts.iter().filter(|host| lost.contains(&host.id)));
+        let sightings =
+            try_join_all(Vec::from_iter(hosts.iter().map(|host| handle.look_for(&host.id)))).await?;
+
+        for (host, sighting) in hosts.into_iter().zip(sightings) {
+            if sighting == Sighting::Empty {
+                self.0.write(handle.invite(&host.address, false)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the fates of all shards. The first one is the registry's.
@@ -135,7 +297,9 @@ impl Recovery<'_> {
             }
         }
         Ok(Vec::from_iter(registry.shards.iter().map(|shard| {
-            let copies = copies.remove(&shard.id).unwrap_or_default();
+            // Of equal copies the last one is chosen, and that should not be on the standby.
+            let mut copies = copies.remove(&shard.id).unwrap_or_default();
+            copies.sort_by_key(|copy| !registry.is_standby(&copy.host));
             ShardFate { shard: shard.id, name: shard.name.clone(), fate: Fate::of(&copies), copies }
         })))
     }
@@ -166,6 +330,33 @@ impl Recovery<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the time up to which all shards that go on are complete. Each continues from its longest log, so the best
+/// watermark among its sound copies counts.
+fn complete_until(shards: &[ShardFate], watermarks: &BTreeMap<HostId, Millis>) -> Option<Millis> {
+    let of_shard = |shard: &ShardFate| {
+        let sound = shard.copies.iter().filter(|copy| copy.is_sound());
+        sound.filter_map(|copy| watermarks.get(&copy.host).copied()).max()
+    };
+    shards.iter().filter(|shard| !matches!(shard.fate, Fate::Lost)).map(of_shard).min()?
+}
+
+/// Refuses if `shard` would keep less than the preview has shown.
+fn require_previewed(shard: &ShardFate, options: &RescueOptions) -> Result<(), Failure> {
+    let kept = match &shard.fate {
+        Fate::Intact => Previewed::Everything,
+        Fate::Continues(copies) => Previewed::UpTo(copies[0].end.1),
+        Fate::Forked | Fate::Lost => Previewed::Nothing,
+    };
+    let promised = options.previewed.get(&shard.name).unwrap_or(&Previewed::Everything);
+    if options.previewed.is_empty() || kept >= *promised {
+        return Ok(());
+    }
+    Err(refusal(format!(
+        "shard {} would lose more than the preview has shown; give the command again to see a new one",
+        shard.name
+    )))
 }
 
 /// Gives up the shards in `empty`, and checks that all others can go on.

@@ -6,7 +6,7 @@ use z4_proto::v1::{self, task_update::Schedule};
 use z4_service::{Resource, Verb};
 use z4_types::{Failure, Millis, reason};
 
-use super::{Question, form};
+use super::{Question, cluster, form, removal};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
 use crate::visit::{Called as _, Visit, queue_or_any};
@@ -144,6 +144,11 @@ impl Single {
                 )
             }
             Self::DrainHost => (Vec::new(), Some(after_drain(visit, name).await.into()), same),
+            Self::CancelTask => {
+                let followers = removal::followers_of_task(visit, name).await?;
+                (Vec::new(), Some(stack([cluster(visit).into(), followers])), same)
+            }
+            Self::DeleteSchedule => (Vec::new(), Some(cluster(visit).into()), same),
             _ => (Vec::new(), None, same),
         };
         let back =
@@ -241,7 +246,11 @@ async fn after_drain(visit: &Visit, host: &str) -> Result<Notice, Failure> {
     if members.iter().all(|member| member.id != host) {
         return Ok(Notice::new(Tone::Bad, "The cluster has no host with this name."));
     }
-    let others = || members.iter().filter(|member| member.id != host && !member.draining && !member.learner);
+    let others = || {
+        members
+            .iter()
+            .filter(|member| member.id != host && !member.draining && !member.learner && !member.standby)
+    };
     let (left, down) = (others().count() as u64, others().filter(|member| member.silent).count() as u64);
     Ok(match (left, down) {
         (0, _) => Notice::new(Tone::Bad, "No other host can take the data.").line("Add a host first."),
