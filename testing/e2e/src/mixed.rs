@@ -260,7 +260,10 @@ impl<'a> Cluster<'a> {
         self.z4t("shard update kv --voters 1 --pin peer2").await?;
         self.verify().await?;
         self.servers[2].kill()?;
-        self.z4t("rescue apply --lost peer3 --yes").await?;
+        if let Err(refusal) = self.z4t("rescue apply --lost peer3 --yes").await {
+            ensure!(format!("{refusal:#}").contains("0.1.0, which cannot check"), refusal);
+            self.z4t("rescue apply --lost peer3 --yes --assume-stopped").await?;
+        }
         self.prints("kv get colour", "green").await?;
 
         self.z4t("restore saved --shard kv --yes").await?;

@@ -164,11 +164,12 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
         super::recovery::files(&hosts.servers.folder().join("peer1"), "wal").pop().context("no log")?,
         100,
     ))?;
+    hosts.lose_standby().await?;
     hosts.admin.scrub(z4_proto::v1::ScrubRequest { id: 1 }).await?;
     prometheus
         .expect(
-            "the last backup is two days old; a bit has flipped",
-            &["Z4BackupOverdue", "Z4DamageFound peer1"],
+            "the last backup is two days old; a bit has flipped; the standby is down",
+            &["Z4BackupOverdue", "Z4DamageFound peer1", "Z4StandbyBehind"],
         )
         .await
 }

@@ -112,6 +112,26 @@ impl Hosts {
         WAIT.until("the queue has a leader", find).await
     }
 
+    /// Starts a standby, and kills it as soon as it has joined.
+    pub(super) async fn lose_standby(&self) -> Result<()> {
+        let program = self.servers[0].command.get_args().next().context("`env` runs z4")?;
+        let mut standby = Servers::unformed(self.servers.folder(), 1, || Command::new(program))?;
+        standby[0]
+            .command
+            .env("Z4_PEER_ID", "far")
+            .env("Z4_STANDBY", "true")
+            .env("Z4_JOIN", self.servers[0].peer.address())
+            .env("Z4_TLS_CERT", self.certificate(WITH_DISK))
+            .env("Z4_TLS_KEY", self.servers.folder().join("host.key"))
+            .env("Z4_TLS_CA", self.servers.folder().join("ca.pem"));
+        standby[0].start()?;
+
+        let has_joined = async |_: &z4_testkit::Process| {
+            self.admin.cluster_info().await.map(|info| info.members.iter().any(|host| host.standby))
+        };
+        standby[0].until(WAIT, "the standby has joined", has_joined).await
+    }
+
     /// Kills a host with SIGKILL.
     pub(super) fn kill(&mut self, at: usize) -> Result<()> {
         let pid = self.servers[at].pid().context("it is not running")?;
