@@ -13,14 +13,15 @@
 //! 2. [`Evidence::verdict`]: is the recovery over? Usually a leader fills in the log. But all logs may have holes. If
 //!    none of them grows any more, the best one wins, unless it lacks entries that are known to be committed.
 //!
+//! With five voters, one may be silent. It could be a candidate that has our forgotten vote, so we skip one more term.
+//! One is enough: a candidate needs the pre-votes of a majority, and whoever gives one first stores the term before the
+//! candidate's (`Node::catch_up_for_pre_vote`). One of that majority is among those that have answered.
+//!
 //! # Not here
 //! - Asking, answering and exchanging entries: `replica/log_recovery.rs` in `z4-multiraft`.
 //!
 //! # Caveats
-//! - With five voters, one may be silent. It could be a candidate that has our forgotten vote, so we skip one more
-//!   term. That is not enough if it is two terms ahead of everybody else, and its request for another vote is still on
-//!   its way. Then a term can have two leaders, as a script in `tests/recovery.rs` shows. To rule that out, we would
-//!   have to wait for all voters, and a host that is down would keep us from voting.
+//! - Release 0.1.0 gives pre-votes without that. Beside such voters, a silent candidate can be further ahead.
 //!
 //! Sources: Liskov and Cowling, "Viewstamped Replication Revisited" (2012), §4.3; ADR-0037.
 
@@ -164,7 +165,7 @@ impl<'r> Evidence<'r> {
             // Whoever has a promise of ours has answered.
             term
         } else if self.can_do_without_the_silent() {
-            // A silent voter may be a candidate of the next term, with our vote. See the caveat.
+            // A silent voter may be a candidate of the next term, with our vote.
             term.next()
         } else {
             return None;

@@ -272,6 +272,13 @@ impl Node {
             return Ok(());
         }
 
+        match kind {
+            MessageType::MsgRequestPreVote => self.catch_up_for_pre_vote(&message),
+            MessageType::MsgAppendResponse if current && !message.reject => {
+                self.end_requested_snapshot(&message)
+            }
+            _ => {}
+        }
         match self.engine.step(message) {
             // The message comes from a replica that was removed in the meantime.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),

@@ -122,6 +122,21 @@ impl Node {
         true
     }
 
+    /// Takes the term of a replica that is about to get our pre-vote for the next one. So no candidate is ever more than
+    /// one term ahead of a majority, which log recovery relies on.
+    pub(super) fn catch_up_for_pre_vote(&mut self, request: &Message) {
+        let raft = &mut self.engine.raft;
+        let their_term = request.term - 1;
+
+        // In these cases the engine gives no pre-vote, and the request must disturb nobody.
+        let hears_leader =
+            raft.check_quorum && raft.leader_id != 0 && raft.election_elapsed < raft.election_timeout();
+        let is_behind = !raft.raft_log.is_up_to_date(request.index, request.log_term);
+        if their_term > raft.term && !hears_leader && !is_behind {
+            raft.become_follower(their_term, 0);
+        }
+    }
+
     /// Makes the leader check the log of `replica` again, because it may have lost entries after confirming them.
     pub fn distrust(&mut self, replica: u64) {
         let next = self.last().0 + 1;
@@ -151,6 +166,17 @@ impl Node {
     /// Sets whether the replica should lead only if no other one can: it campaigns late, and takes no hand-over.
     pub fn set_reluctant(&mut self, is_reluctant: bool) {
         self.is_reluctant = is_reluctant;
+    }
+
+    /// Sends entries again to a replica that has installed the snapshot which it has asked for. The engine overlooks an
+    /// answer that confirms no new entry, and there is none if a majority was waiting for snapshots.
+    pub(super) fn end_requested_snapshot(&mut self, answer: &Message) {
+        let Some(progress) = self.engine.raft.prs().get(answer.from) else { return };
+        let was_requested =
+            progress.state == ProgressState::Snapshot && progress.pending_request_snapshot > 0;
+        if was_requested && answer.index >= progress.pending_snapshot {
+            self.report_snapshot(answer.from, true);
+        }
     }
 
     /// Cancels [`Node::request_snapshot`], so that the replica accepts entries again.

@@ -132,7 +132,7 @@ fn leaders_after_a_forgotten_vote(terms_ahead: u64) -> Vec<u64> {
     let mut shard = Shard::new(5);
     assert!(shard.elect(1, &[2, 3, 4, 5]));
 
-    // Pre-votes raise only the candidate's term. Its last request for a vote reaches 2, and that to 4 is delayed.
+    // The candidate gets only pre-votes. Its last request for a vote reaches 2, and that to 4 is delayed.
     for _ in 0..terms_ahead {
         shard.pre_vote(5, &[2, 4]);
     }
@@ -140,9 +140,16 @@ fn leaders_after_a_forgotten_vote(terms_ahead: u64) -> Vec<u64> {
     let term = shard.node(5).term();
     assert_eq!(shard.node(2).vote(), 5);
 
+    // The pre-votes have taken 4 along. So 2 cannot rejoin until there is a leader of that term or a later one.
+    assert_eq!(shard.node(4).term().next(), term);
+    if terms_ahead > 1 {
+        shard.node(1).step_down();
+        assert!(shard.elect(1, &[3, 4]));
+    }
+
     // 2 forgets its vote, and 3 asks for it in the same term.
     shard.lose_log(2, &[1, 3, 4]);
-    for _ in 0..terms_ahead {
+    while shard.node(3).term() < term {
         shard.pre_vote(3, &[1, 2]);
     }
     shard.round_trip(3, &[1, 2]);
@@ -157,10 +164,9 @@ fn a_silent_candidate_of_the_next_term_keeps_our_vote() {
     assert_eq!(leaders_after_a_forgotten_vote(1), [5]);
 }
 
-/// This is the caveat of `log_recovery.rs`, not a promise.
 #[test]
-fn a_silent_candidate_that_is_two_terms_ahead_can_become_a_second_leader() {
-    assert_eq!(leaders_after_a_forgotten_vote(2), [3, 5]);
+fn a_silent_candidate_keeps_our_vote_if_it_has_campaigned_twice() {
+    assert!(!leaders_after_a_forgotten_vote(2).contains(&3));
 }
 
 #[test]
