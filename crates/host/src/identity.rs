@@ -49,7 +49,12 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, Boot
     }
     let file = disk.open(&path, OpenMode::Read).map_err(io)?;
     let mut bytes = vec![0; usize::try_from(file.len().map_err(io)?).unwrap_or(0).min(64 << 10)];
-    file.read_exact_at(&mut bytes, 0).map_err(io)?;
+
+    // If a second try fails too, the file is damaged, and the copy in the other directory can stand in.
+    let unreadable = |error| {
+        BootError::Corrupt(format!("cannot read {}: {error}; {}", path.display(), crate::START_EMPTY))
+    };
+    file.read_exact_at(&mut bytes, 0).or_else(|_| file.read_exact_at(&mut bytes, 0)).map_err(unreadable)?;
     parse(&path, &String::from_utf8_lossy(&bytes)).map(Some)
 }
 

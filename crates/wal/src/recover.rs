@@ -100,11 +100,19 @@ pub(crate) fn recover(
         let OpenSegment { path, file, header } = segment;
         let length = file.len().map_err(io_error("measure", path))?;
         bytes.resize(usize::try_from(length).expect("a segment stays below 4 GiB"), 0);
-        file.read_exact_at(&mut bytes, 0).map_err(io_error("read", path))?;
+        let unreadable = read_pages(&**file, &mut bytes);
         replay.log.segments.insert(header.sequence, Segment { file: file.clone(), bytes: length, end: 0 });
-        match segments.get(at + 1) {
-            Some(next) => replay.replay_older(&bytes, segment, next.header.first_batch)?,
-            None => active = Some(replay.replay_newest(config, &mut bytes, segment, synced)?),
+        let replayed = match segments.get(at + 1) {
+            Some(next) => replay.replay_older(&bytes, segment, next.header.first_batch),
+            None => replay
+                .replay_newest(config, &mut bytes, segment, synced, unreadable.as_ref())
+                .map(|found| active = Some(found)),
+        };
+
+        // The operator should learn that it is the disk.
+        match (replayed, unreadable) {
+            (Err(Error::Corrupt { .. }), Some(unreadable)) => return Err(unreadable.damage(path)),
+            (replayed, _) => replayed?,
         }
     }
     let (next_batch, sealed) = (replay.batch, replay.sealed);
@@ -150,7 +158,8 @@ fn read_headers(disk: &dyn Disk, dir: &Path, sequences: &[u64]) -> Result<Vec<Op
         let file = disk.open(&path, OpenMode::Write).map_err(io_error("open", &path))?;
         let length = file.len().map_err(io_error("measure", &path))?;
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX).min(SEGMENT_HEADER)];
-        file.read_exact_at(&mut bytes, 0).map_err(io_error("read", &path))?;
+        // An unreadable header is left as zeros, which are no valid one.
+        read_pages(&*file, &mut bytes);
         match SegmentHeader::parse(&bytes, sequence) {
             Ok(Ok(header)) => segments.push(OpenSegment { path, file, header }),
             Ok(Err(found)) => return Err(Error::Version { file: path, found, supported: VERSION }),
@@ -172,7 +181,9 @@ fn read_headers(disk: &dyn Disk, dir: &Path, sequences: &[u64]) -> Result<Vec<Op
 /// Returns whether a log file contains any valid record.
 fn was_used(file: &dyn File, path: &Path, length: u64, sequence: u64) -> Result<bool, Error> {
     let mut bytes = vec![0; usize::try_from(length).expect("a segment stays below 4 GiB")];
-    file.read_exact_at(&mut bytes, 0).map_err(io_error("read", path))?;
+    if let Some(unreadable) = read_pages(file, &mut bytes) {
+        return Err(unreadable.damage(path));
+    }
     let starts = (SEGMENT_HEADER..bytes.len().saturating_sub(RECORD_HEADER - 1)).step_by(8);
     Ok(starts.into_iter().any(|at| View::parse(&bytes, at, sequence, true).is_ok()))
 }
@@ -202,6 +213,40 @@ struct Stop {
     why: &'static str,
 }
 
+/// The first page of a file that the disk cannot read.
+pub(crate) struct Unreadable {
+    offset: usize,
+    error: io::Error,
+}
+
+impl Unreadable {
+    fn damage(&self, file: &Path) -> Error {
+        let why = format!("the disk cannot read it: {}", self.error);
+        Error::Corrupt { file: file.to_owned(), offset: self.offset as u64, why }
+    }
+
+    /// Returns whether the invalid record at `stop` could be a part of `batch` if this page were readable.
+    fn may_hide(&self, bytes: &[u8], stop: &Stop, batch: u64) -> bool {
+        // The number of the batch follows the length and the checksum.
+        let names_batch = bytes.get(stop.at + 8..stop.at + 16) == Some(&batch.to_le_bytes()[..]);
+        self.offset < stop.at + RECORD_HEADER || names_batch
+    }
+}
+
+/// Fills `bytes` from the start of a file. Pages that the disk cannot read become zeros.
+pub(crate) fn read_pages(file: &dyn File, bytes: &mut [u8]) -> Option<Unreadable> {
+    file.read_exact_at(bytes, 0).err()?;
+
+    let mut first = None;
+    for (page, offset) in bytes.chunks_mut(SEGMENT_HEADER).zip((0..).step_by(SEGMENT_HEADER)) {
+        if let Err(error) = file.read_exact_at(page, offset as u64) {
+            page.fill(0);
+            first = first.or(Some(Unreadable { offset, error }));
+        }
+    }
+    first
+}
+
 impl Replay<'_> {
     /// Reads a log file that is not the newest one. The next file begins with batch number `until`, so this file
     /// must contain all batches before that.
@@ -222,6 +267,7 @@ impl Replay<'_> {
         bytes: &mut [u8],
         segment: &OpenSegment,
         synced: u64,
+        unreadable: Option<&Unreadable>,
     ) -> Result<Active, Error> {
         let sequence = segment.header.sequence;
         // Planted bug: records at the end are accepted without a valid checksum.
@@ -253,9 +299,17 @@ impl Replay<'_> {
             return Err(Error::Corrupt { file: path.clone(), offset: stop.at as u64, why });
         }
 
-        // The next batch gets the number of the torn one, whose leftovers could then pass for a part of it.
+        // A bad sector does no harm if it is behind the end of the log. But it may also be why the log seems to end.
+        if let Some(unreadable) =
+            unreadable.filter(|unreadable| unreadable.may_hide(bytes, &stop, self.batch))
+        {
+            return Err(unreadable.damage(path));
+        }
+
+        // The next batch gets the number of the torn one, whose leftovers could then pass for a part of it. A bad sector
+        // is cut off, so that no batch is written there.
         let end = stop.batch_at;
-        let grows = (bytes.len() as u64) < config.segment_bytes;
+        let grows = (bytes.len() as u64) < config.segment_bytes || unreadable.is_some();
         if grows {
             file.set_len(end as u64).map_err(io_error("cut", path))?;
         } else {

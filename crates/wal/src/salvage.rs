@@ -21,7 +21,7 @@ use z4_types::{Entry, HardState, Index, ShardId, Term};
 use crate::format::{ALIGN, RECORD_HEADER, SEGMENT_HEADER, SegmentHeader, View};
 use crate::index::{parse_name, segment_path};
 use crate::mark::{self, Mark};
-use crate::recover::io_error;
+use crate::recover::{io_error, read_pages};
 use crate::{Error, Reader, Wal};
 
 const MARKER: &str = "DAMAGED";
@@ -261,11 +261,7 @@ fn first_damage(bytes: &[u8], sequence: u64) -> Option<(usize, &'static str)> {
 fn readable(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, Error> {
     let file = disk.open(path, OpenMode::Read).map_err(io_error("open", path))?;
     let mut bytes = vec![0; file.len().map_err(io_error("measure", path))? as usize];
-    if file.read_exact_at(&mut bytes, 0).is_err() {
-        for (page, at) in bytes.chunks_mut(SEGMENT_HEADER).zip((0..).step_by(SEGMENT_HEADER)) {
-            drop(file.read_exact_at(page, at));
-        }
-    }
+    read_pages(&*file, &mut bytes);
     Ok(bytes)
 }
 

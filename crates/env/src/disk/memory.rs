@@ -219,6 +219,17 @@ impl MemoryDisk {
         Ok(())
     }
 
+    /// Makes every read of the byte at `offset` in `path` fail with EIO, as a bad sector does.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such file.
+    pub fn make_unreadable(&self, path: &Path, offset: u64) -> io::Result<()> {
+        let mut state = self.state();
+        let id = state.find(path).ok_or_else(|| missing(path))?;
+        state.inode_mut(id).bad_byte = Some(offset);
+        Ok(())
+    }
+
     /// Flips a random bit in one of the files that `filter` accepts. Every byte is equally likely. Returns which
     /// byte it was, or `None` if these files are empty.
     pub fn rot_random(&self, filter: impl Fn(&Path) -> bool) -> Option<Rot> {

@@ -157,7 +157,13 @@ pub(super) fn drop_older_copy(directory: &Directory) -> Result<(), Error> {
 
 fn read_file(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>, Error> {
     let path = directory.path.join(name);
-    match directory.disk.open(&path, OpenMode::Read).and_then(|file| file.read_all()) {
+    // A file that the disk cannot read is as damaged as an empty one, so the other copy is used. That may be of
+    // another commit, so we try twice.
+    match directory
+        .disk
+        .open(&path, OpenMode::Read)
+        .map(|file| file.read_all().or_else(|_| file.read_all()).unwrap_or_default())
+    {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         bytes => bytes.map(Some).map_err(|error| Error::io(&path, &error)),
     }

@@ -88,7 +88,7 @@ impl Staging {
             match chunks.next() {
                 Ok(Some(_)) => {}
                 Ok(None) => break false,
-                Err(Error::ChunkRefused { .. } | Error::NewerFormat { .. }) => break true,
+                Err(Error::ChunkRefused { .. } | Error::NewerFormat { .. } | Error::Io { .. }) => break true,
                 Err(error) => return Err(error),
             }
         };

@@ -139,3 +139,32 @@ fn the_scrub_reports_damage_once_and_the_log_leaves_that_segment() {
         assert_eq!(wal.active.sequence, 2);
     }
 }
+
+#[test]
+fn an_unreadable_sector_is_damage_unless_it_is_behind_the_end_of_the_log() {
+    // The header, the start of the only batch, its middle, and unused space.
+    for (offset, is_damage) in [(0, true), (4_096, true), (9_000, true), (30_000, false)] {
+        let disk = MemoryDisk::default();
+        let (mut wal, _) = open(&disk, 65_536).expect("a new log");
+        let entries = vec![entry(1, 1, &[7; 10_000])];
+        let record = Record { shard: ShardId(1), hard_state: None, truncate: None, entries };
+        commit(&mut wal, &Batch { records: vec![record] });
+        wal.active.file.set_len(65_536).expect("in memory");
+        drop(wal);
+
+        // Without the mark, nothing else tells that the batch was complete.
+        disk.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
+        disk.make_unreadable(&segment(1), offset).expect("in memory");
+        match open(&disk, 65_536) {
+            Ok((_, found)) => {
+                assert!(!is_damage, "offset {offset}");
+                assert_eq!(found.shards[&ShardId(1)].entries.len(), 1);
+                assert!(disk.read(&segment(1)).is_ok(), "the sector is cut off");
+            }
+            Err(error) => {
+                assert!(is_damage && matches!(error, Error::Corrupt { .. }), "offset {offset}: {error}");
+                assert_eq!(remains(&disk, 0).fragments.len(), usize::from(offset == 0));
+            }
+        }
+    }
+}

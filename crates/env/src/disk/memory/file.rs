@@ -44,6 +44,9 @@ impl File for MemoryFile {
                 if offset.saturating_add(buffer.len() as u64) > inode.len() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
+                if inode.bad_byte.is_some_and(|bad| (offset..offset + buffer.len() as u64).contains(&bad)) {
+                    return Err(eio());
+                }
                 inode.read(buffer, offset);
                 Ok(())
             }

@@ -143,6 +143,8 @@ pub(crate) struct Inode {
     lost: BTreeSet<usize>,
     /// Number of open handles since the last crash. A file without a name exists as long as it has one.
     pub(crate) handles: u32,
+    /// The offset of a byte that cannot be read.
+    pub(crate) bad_byte: Option<u64>,
 }
 
 impl Inode {
