@@ -63,6 +63,7 @@ mod quiet;
 mod range;
 mod request;
 mod rows;
+mod salvage;
 mod short;
 #[cfg(test)]
 mod tests;
@@ -86,4 +87,5 @@ pub use request::{
     Operation, Order, Put, Question, Range, Retention, TXN_OPERATIONS_MAX, TXN_OPERATIONS_TOTAL_MAX, Target,
     Txn,
 };
+pub use salvage::salvage;
 pub use watch::{NO_WATCHER, Notice, NoticeKind, Refusal, Watch, Watchers};

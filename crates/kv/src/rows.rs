@@ -20,15 +20,15 @@ pub(crate) const RETENTION: &[u8] = b"G";
 pub(crate) const FORGOTTEN: &[u8] = b"F";
 pub(crate) const PRESENT: u8 = b'K';
 pub(crate) const ANCHOR: u8 = b'H';
-const VALUE: u8 = b'V';
+pub(crate) const VALUE: u8 = b'V';
 /// The first byte of the rows with changes that create or delete a key.
 pub(crate) const EXISTENCE: u8 = b'E';
 /// The first byte of the rows with changes that replace a value.
 pub(crate) const UPDATE: u8 = b'U';
 pub(crate) const COUNT: u8 = b'N';
-const LEASE: u8 = b'L';
+pub(crate) const LEASE: u8 = b'L';
 pub(crate) const LEASE_END: u8 = b'X';
-const ATTACHED: u8 = b'A';
+pub(crate) const ATTACHED: u8 = b'A';
 pub(crate) const MARK: u8 = b'T';
 /// The first byte of the rows that say how far a sweep has come within the compacted revision.
 pub(crate) const SWEEP: u8 = b'S';

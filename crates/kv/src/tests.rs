@@ -6,6 +6,7 @@ mod harness;
 mod limits;
 mod model;
 mod released;
+mod salvage;
 mod script;
 mod strict;
 

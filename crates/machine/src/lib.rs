@@ -87,12 +87,14 @@
 //! Sources: ADR-0014, ADR-0020.
 
 mod apply;
+mod damaged;
 mod files;
 mod in_memory;
 mod memory_store;
 mod rows;
 
 pub use apply::{Alarm, Apply, At, Lead, LongQuery, Outcome};
+pub use damaged::{DamagedRows, Mend, WithGap};
 pub use files::Files;
 pub use in_memory::{InMemory, Value};
 pub use memory_store::MemoryStore;

@@ -83,7 +83,7 @@ mod store;
 mod view;
 mod working_set;
 
-pub use base::{Keys, Patch, Pinned, Row};
+pub use base::{Keys, Patch, Pinned, Row, Salvage};
 pub use error::Error;
 pub use frozen::{Done, Frozen};
 pub use history::History;

@@ -19,7 +19,7 @@ pub struct View {
     shard: ShardId,
     meta: Meta,
     /// The layers of changes that lie over the base, newest first.
-    layers: Vec<Arc<Layer>>,
+    pub(crate) layers: Vec<Arc<Layer>>,
     stored: Arc<Stored>,
 }
 
@@ -76,6 +76,13 @@ impl View {
         (rows, until)
     }
 
+    /// Returns whether [`ShardStore::discard`](crate::ShardStore::discard) was called for these rows.
+    #[must_use]
+    pub fn is_discarded(&self) -> bool {
+        // Only a run that has this key reaches so far. So if the read fails, it is the mark that is damaged.
+        !matches!(self.get(crate::working_set::DISCARDED), Ok(None))
+    }
+
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
     }
@@ -110,7 +117,7 @@ impl View {
         Pinned::load(&self.stored, keys, bytes_max)
     }
 
-    fn layers(&self) -> impl Iterator<Item = &Layer> {
+    pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
         self.layers.iter().map(|layer| &**layer)
     }
 }

@@ -35,6 +35,9 @@ use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
 
 pub use draft::Draft;
 
+/// The key of the mark of [`ShardStore::discard`]. It is above those of all state machines.
+pub(crate) const DISCARDED: &[u8] = b"\xFEdiscarded";
+
 /// The rows of one shard, to read and change them. Changes stay in memory until a checkpoint writes them to the
 /// base. Only one `ShardStore` may exist for each shard at a time. It is `Send`.
 #[doc(alias = "memtable")]
@@ -144,6 +147,13 @@ impl ShardStore {
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         self.store.damage_found() > 0 && self.damage().is_some()
+    }
+
+    /// Marks the rows as no longer valid, because another replica salvages the shard. The mark is a row, so the
+    /// snapshot that replaces the others removes it in the same commit. It does not count for the digest.
+    pub fn discard(&mut self) {
+        self.active.put(DISCARDED, &[]);
+        self.changed = true;
     }
 
     /// Returns a store of the same shard without rows, from which a machine can be opened if these are damaged.

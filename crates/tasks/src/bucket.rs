@@ -516,7 +516,7 @@ impl Bucket {
     ///
     /// # Errors
     /// If storage fails, or if the counts by due time contradict each other.
-    fn write_records(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn write_records(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
         let now = self.time().wall;
         for number in std::mem::take(&mut self.dirty) {
             let Some(queue) = &mut self.queues[number] else { continue };

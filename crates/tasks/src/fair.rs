@@ -297,6 +297,19 @@ impl Groups {
         Ok((number, self.insert(number, priority, point, now)?))
     }
 
+    /// Counts a task that is leased already, when a salvage builds the groups again. Returns the number of its group.
+    pub(crate) fn count_leased(
+        &mut self,
+        name: &str,
+        limits: Arc<GroupLimits>,
+        now: Millis,
+    ) -> Result<Number, Fault> {
+        let number = self.number(name).unwrap_or_else(|| self.open(name, limits));
+        self.group_mut(number)?.leased += 1;
+        self.changed(number, now);
+        Ok(number)
+    }
+
     /// Makes a leased task wait again. `point` is its due time and id. If it is now the first task of its group and
     /// priority, the old first task is returned.
     ///

@@ -59,7 +59,7 @@ impl Holder {
         Self { id, until: Millis(0), next: None }
     }
 
-    fn write(self) -> Vec<u8> {
+    pub(crate) fn write(self) -> Vec<u8> {
         let mut value = Vec::with_capacity(40);
         value.extend(self.id.0.to_le_bytes());
         value.extend(self.until.0.to_le_bytes());
@@ -183,11 +183,19 @@ impl Bucket {
         if !state.has_key {
             return Ok(None);
         }
-        let value =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+
+        // A task behind this one would have an edge. If there is none, a damaged body need not stop the shard.
+        let may_have_next = self.queue(state.queue)?.stats.awaited > 0;
+        let value = match store.get(&key::body(id)) {
+            Err(_) if !may_have_next => return Ok(None),
+            value => value?,
+        };
+        let value = value.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
         let item = read_body(&value)?;
         let holder = item.key.map(|key| holder(store, id.queue(), key.name)).transpose()?.flatten();
-        Ok(holder.and_then(|holder| holder.next))
+        let next = holder.and_then(|holder| holder.next);
+        debug_assert!(may_have_next || next.is_none(), "the next task with a key waits for this one");
+        Ok(next)
     }
 
     /// Called when a lease ends without an ack. If a newer task is waiting for the key of the leased task, the

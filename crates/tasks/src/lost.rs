@@ -1,16 +1,78 @@
-//! Says what was in rows that are lost.
+//! Says what was in rows that are lost, and which commands would need them.
+//!
+//! # Not here
+//! - Going on without them: `salvage.rs`.
 
 use std::ops::Range;
 
-use z4_types::BucketId;
+use z4_types::{BucketId, TaskId};
 
-use crate::Machine;
+use crate::codec::change_of_tasks;
+use crate::command::{Command, Target, Which};
+use crate::index::state_row;
+use crate::keys::holder;
 use crate::rows::key;
+use crate::{Fault, Machine, Read};
 
 /// How many queues are named.
 const NAMED_MAX: usize = 5;
 
 impl Machine {
+    /// Reads the tasks that an encoded command would change. An entry that meets lost rows stops the whole shard, so a
+    /// leader tries this before it proposes a purge, a cancel, an import or a similar change.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn probe(&self, store: &dyn Read, encoded: &[u8]) -> Result<(), Fault> {
+        let Some(command) = change_of_tasks(encoded) else { return Ok(()) };
+        let bucket = |queue| self.bucket(BucketId::of(queue));
+        let ids = match &command {
+            Command::Purge(purge) => {
+                bucket(&purge.queue).map_or(Ok(Vec::new()), |bucket| bucket.purged_by(store, purge))?
+            }
+            Command::Cancel(ids) => ids.clone(),
+            Command::CancelIf(targets) | Command::PurgeIf(targets) | Command::RunNow(targets) => {
+                self.ids_of(store, targets)?
+            }
+            Command::Redrive(targets) => self.ids_of(store, targets.iter().map(|(target, _)| target))?,
+            Command::UpdateTask(update) => self.ids_of(store, [&update.target])?,
+            Command::Import(import) => {
+                let queue = bucket(&import.queue).and_then(|bucket| bucket.named(import.queue.as_str()));
+                let here =
+                    |id: TaskId| queue.map(|(number, _)| TaskId::new(id.created_at(), number, id.counter()));
+                import.tasks.iter().filter_map(|(_, past)| here(past.id)).collect()
+            }
+            _ => Vec::new(),
+        };
+
+        for id in ids {
+            state_row(store, id)?;
+            store.get(&key::body(id))?;
+        }
+        Ok(())
+    }
+
+    fn ids_of<'t>(
+        &self,
+        store: &dyn Read,
+        targets: impl IntoIterator<Item = &'t Target>,
+    ) -> Result<Vec<TaskId>, Fault> {
+        let mut ids = Vec::new();
+        for target in targets {
+            match &target.which {
+                Which::Id(id) => ids.push(*id),
+                Which::Key { queue, key } => {
+                    if let Some((number, _)) =
+                        self.bucket(BucketId::of(queue)).and_then(|bucket| bucket.named(queue.as_str()))
+                    {
+                        ids.extend(holder(store, number, key)?.map(|holder| holder.id));
+                    }
+                }
+            }
+        }
+        Ok(ids)
+    }
+
     /// Names the tasks or the queues that may have had rows with these keys.
     #[must_use]
     pub fn describe(&self, gaps: &[Range<Vec<u8>>]) -> String {

@@ -49,7 +49,7 @@ impl Finished {
         Self { phase: state.phase, has_result: state.result_bytes.is_some(), deliver_at: state.deliver_at }
     }
 
-    fn write(self) -> [u8; 10] {
+    pub(crate) fn write(self) -> [u8; 10] {
         let mut value = [0; 10];
         value[..2].copy_from_slice(&[self.phase as u8, if self.has_result { HAS_RESULT } else { 0 }]);
         value[2..].copy_from_slice(&self.deliver_at.0.to_le_bytes());

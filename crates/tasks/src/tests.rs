@@ -6,6 +6,7 @@ mod links;
 mod model;
 mod moving;
 mod released;
+mod salvage;
 mod script;
 mod strict;
 mod transfer;

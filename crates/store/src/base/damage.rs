@@ -72,7 +72,7 @@ impl Patch {
 type See<'a> = dyn FnMut(Result<&Block, Keys>) -> bool + 'a;
 
 impl Run {
-    fn walk(&self, see: &mut See<'_>) -> bool {
+    pub(super) fn walk(&self, see: &mut See<'_>) -> bool {
         let mut end = self.summary.last.clone();
         if end.len() < BOUND_BYTES_MAX {
             end.push(0);
@@ -139,16 +139,21 @@ impl Stored {
             let end = next.map_or(&gap.end, |next| (&next.start).min(&gap.end));
             *gap = (&gap.start).max(&section.start).clone()..end.clone();
         }
-        gaps.sort_by(|one, other| one.start.cmp(&other.start));
-        gaps.dedup_by(|later, earlier| {
-            let touches = later.start <= earlier.end;
-            if touches && later.end > earlier.end {
-                earlier.end.clone_from(&later.end);
-            }
-            touches
-        });
-        gaps
+        joined(gaps)
     }
+}
+
+/// Sorts ranges, and joins those that touch.
+pub(super) fn joined(mut gaps: Vec<Keys>) -> Vec<Keys> {
+    gaps.sort_by(|one, other| one.start.cmp(&other.start));
+    gaps.dedup_by(|later, earlier| {
+        let touches = later.start <= earlier.end;
+        if touches && later.end > earlier.end {
+            earlier.end.clone_from(&later.end);
+        }
+        touches
+    });
+    gaps
 }
 
 impl Base {

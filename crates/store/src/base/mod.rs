@@ -45,6 +45,7 @@ mod manifest;
 mod pinned;
 mod plan;
 mod run;
+mod salvage;
 mod section;
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,7 @@ use manifest::Manifest;
 pub(crate) use manifest::NAME_COPY;
 pub use pinned::Pinned;
 use plan::{Job, Merge, Planner};
+pub use salvage::Salvage;
 use section::Section;
 pub(crate) use section::{Lookup, Stored};
 use write::{Cutter, Writer, without_first_start};
