@@ -264,7 +264,7 @@ impl<M: StateMachine> Driver<M> {
         // If the log was opened before this replica existed, it does not know yet what the base has.
         self.peers.release(shard, replica.durable);
         // After a slow start, a tick comes before the first pass. It must not take the log for rebuilt.
-        self.healing.shards.extend(replica.health.is_in_doubt().then_some(shard));
+        self.healing.shards.extend((!replica.health.is_quiet()).then_some(shard));
         self.dirty.insert(shard);
         self.leaders.set(shard, Leader { replica: 0, here: false, term: replica.consensus.term() });
         let before = self.replicas.insert(shard, replica);

@@ -35,6 +35,7 @@ mod post;
 mod replica;
 mod replicated;
 mod runner;
+mod salvaged_rows;
 mod scrub;
 mod snapshot;
 mod threads;
@@ -48,12 +49,16 @@ pub use inbox::wake_afterwards;
 pub use leaders::{Leader, Leaders};
 pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
-pub use replica::{Condition, Incident, IncidentKind, Members, Replica, ReplicaConfig, ReplicaStatus};
+pub use replica::{
+    Condition, Incident, IncidentKind, Members, Replica, ReplicaConfig, ReplicaStatus, SalvageOrder,
+    SalvageStatus,
+};
 pub use replicated::{
     Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
     Unanswered, Unasked, machine_key, pack, unpack,
 };
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
+pub use salvaged_rows::SalvagedRows;
 pub use snapshot::{RepairWork, SnapshotDone, SnapshotWork};
 pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};
 pub use z4_types::Fault;

@@ -21,6 +21,7 @@ mod threaded;
 
 pub(crate) use agreement::Heard;
 pub use health::{Incident, IncidentKind};
+pub use repair::{SalvageOrder, SalvageStatus};
 pub use status::{Condition, Members, ReplicaStatus};
 
 use std::collections::VecDeque;
@@ -170,6 +171,9 @@ impl<M: StateMachine> Replica<M> {
             health,
         };
 
+        if this.store.checkpointed().is_discarded() {
+            this.await_salvaged_rows();
+        }
         if let Some(remains) = config.remains {
             this.begin_log_recovery(remains);
         }

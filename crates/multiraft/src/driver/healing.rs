@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use z4_types::{Fault, ShardId};
+use z4_store::{Staged, View};
+use z4_types::{Fault, Index, ShardId};
 
 use super::{Driver, LogOrder};
 use crate::machine::StateMachine;
 use crate::part::Part;
-use crate::replica::{Incident, IncidentKind};
+use crate::replica::{Incident, IncidentKind, SalvageOrder, SalvageStatus};
 use crate::snapshot::SnapshotWork;
 
 /// How many incidents can wait until somebody takes them.
@@ -72,6 +73,29 @@ impl<M: StateMachine> Driver<M> {
             .iter()
             .filter_map(|shard| Some((*shard, self.replicas.get(shard)?.health.trouble()?)))
             .collect()
+    }
+
+    /// Gives an order of the salvage `id` to the replica of `shard`. If there is none, answers like one without rows.
+    pub fn obey_salvage(&mut self, shard: ShardId, id: u64, order: SalvageOrder) -> SalvageStatus {
+        let mut status =
+            self.replicas.get_mut(&shard).map(|local| local.obey_salvage(id, order)).unwrap_or_default();
+        status.is_busy |= self.peers.is_receiving(shard);
+        self.heal(shard);
+        status
+    }
+
+    /// Returns the rows of `shard`, if they are paused for the salvage `id` at the entry `applied`.
+    pub fn paused_view(&mut self, shard: ShardId, id: u64, applied: Index) -> Option<View> {
+        self.replicas.get_mut(&shard)?.paused_view(id, applied)
+    }
+
+    /// Begins to install the rows that the salvage `id` has mended. All other replicas must have discarded theirs.
+    /// Returns false if the pause has ended.
+    pub fn replace_rows(&mut self, id: u64, staged: Staged) -> bool {
+        let shard = staged.shard();
+        let has_begun = self.replicas.get_mut(&shard).is_some_and(|local| local.replace_rows(id, staged));
+        self.heal(shard);
+        has_begun
     }
 
     fn look_for_damage(&mut self) {

@@ -96,6 +96,12 @@ impl Peers {
         self.receiving.contains_key(&shard)
     }
 
+    /// Removes the receiver of `shard`, unless it belongs to another stream by now.
+    fn take_receiving(&mut self, shard: ShardId, stream: u64) -> Option<Receiving> {
+        self.receiving.get(&shard).filter(|receiving| receiving.stream() == stream)?;
+        self.receiving.remove(&shard)
+    }
+
     pub(super) fn began_write(&mut self) {
         self.forgetting.append(&mut self.forgets);
     }
@@ -321,7 +327,13 @@ impl<M: StateMachine> Driver<M> {
         Ok(())
     }
 
-    fn offered(&mut self, shard: ShardId, stream: u64, bytes: u64, message: Message) -> Result<(), Fault> {
+    pub(crate) fn offered(
+        &mut self,
+        shard: ShardId,
+        stream: u64,
+        bytes: u64,
+        message: Message,
+    ) -> Result<(), Fault> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let mark = message.snapshot().expect("an offer has a mark");
         if !local.consensus.needs_snapshot(mark.index) {
@@ -385,7 +397,8 @@ impl<M: StateMachine> Driver<M> {
             Outcome::Nothing => {}
             Outcome::Repair(shard, done) => {
                 if let Some(local) = self.replicas.get_mut(&shard) {
-                    local.repair_done(done);
+                    local.repair_done(done)?;
+                    self.memory.count(&local.store);
                 }
                 self.heal(shard);
             }
@@ -408,18 +421,14 @@ impl<M: StateMachine> Driver<M> {
 
             // Receiving. We can give up at any point, because the leader offers its snapshot again.
             Outcome::Staged { shard, stream, appended } => {
-                let receiving = self.peers.receiving.remove(&shard);
-                match receiving.filter(|receiving| receiving.stream() == stream) {
-                    Some(receiving) => {
-                        let (receiving, received) = receiving.appended(appended);
-                        self.peers.receiving.extend(receiving.map(|receiving| (shard, receiving)));
-                        self.received(shard, received)?;
-                    }
-                    // Another stream has replaced it. Its file is deleted together with the next one.
-                    None => drop(appended),
+                // If another stream has replaced this one, its file is deleted together with the next one.
+                if let Some(receiving) = self.peers.take_receiving(shard, stream) {
+                    let (receiving, received) = receiving.appended(appended);
+                    self.peers.receiving.extend(receiving.map(|receiving| (shard, receiving)));
+                    self.received(shard, received)?;
                 }
             }
-            Outcome::NotStaged { shard } => drop(self.peers.receiving.remove(&shard)),
+            Outcome::NotStaged { shard, stream } => drop(self.peers.take_receiving(shard, stream)),
 
             // Installing and deleting are decided already, so they are repeated until they succeed.
             Outcome::Installed { shard, applied, rows } => self.installed(shard, applied, rows)?,

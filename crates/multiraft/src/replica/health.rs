@@ -233,7 +233,7 @@ impl<M: StateMachine> Replica<M> {
             Healing::Offer(index) => self.hear_offer(from, index),
             // The driver keeps the routes.
             Healing::Routes(_) => {}
-            Healing::Rows { digest, keys, rows } => self.hear_rows(digest, keys, rows),
+            Healing::Rows { digest, keys, rows } => self.hear_rows(from, digest, keys, rows),
         }
     }
 

@@ -13,8 +13,13 @@
 //! A replica is *stuck* if it needs the damaged rows to go on. It goes back to its checkpoint, and can meet others only
 //! before the entry that failed. If the round fails, it asks the leader for a snapshot. One that is not stuck serves
 //! again between rounds.
+//!
+//! # Not here
+//! - Going on without rows that no replica can read: `repair/salvage.rs`.
 
-use std::collections::BTreeMap;
+mod salvage;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -28,6 +33,7 @@ use crate::digests::Digests;
 use crate::machine::StateMachine;
 use crate::part::Healing;
 use crate::snapshot::{RepairDone, RepairWork};
+pub use salvage::{SalvageOrder, SalvageStatus};
 
 /// How long to wait for lower offers when there is one.
 const OFFERS_TICKS: u32 = 8;
@@ -63,6 +69,10 @@ pub(super) struct Repair {
     rest_ticks: u32,
     /// Set when rounds keep failing.
     lost: Option<(Index, String)>,
+    /// Set while a salvage needs the rows to stand still. There are no rounds meanwhile.
+    pause: Option<salvage::Pause>,
+    /// Whether another replica salvages the shard, so that only its snapshot may end this repair.
+    is_discarded: bool,
 }
 
 #[derive(Default)]
@@ -75,6 +85,8 @@ struct Round {
     patch: Option<Patch>,
     /// Chooses among the donors.
     turn: usize,
+    /// The donors that cannot read the first gap either.
+    unable: BTreeSet<u64>,
     /// The applied index at the last tick, and for how many ticks there has been no progress.
     seen: Index,
     quiet: u32,
@@ -100,6 +112,9 @@ impl Repair {
     }
 
     pub(super) fn trouble(&self) -> String {
+        if self.is_discarded {
+            return self.damage.clone();
+        }
         self.lost
             .as_ref()
             .map_or_else(|| format!("{}; it is being repaired", self.damage), |(_, why)| why.clone())
@@ -126,6 +141,8 @@ impl<M: StateMachine> Replica<M> {
     #[inline]
     pub(super) fn apply_limit(&self) -> Index {
         match self.health.repair.as_deref() {
+            Some(repair @ Repair { pause: Some(pause), .. }) => pause.target.min(repair.reach()),
+            Some(Repair { is_discarded: true, .. }) => Index(0),
             Some(Repair { round: Some(round), .. }) => round.target.unwrap_or_default(),
             Some(Repair { stuck: Some(_), .. }) => Index(0),
             _ => Index(u64::MAX),
@@ -208,8 +225,13 @@ impl<M: StateMachine> Replica<M> {
             return Ok(());
         };
 
+        repair.pause.take_if(salvage::Pause::tick);
+        if repair.pause.is_some() {
+            return Ok(());
+        }
+
         // Each patch replaces a damaged section, so we are done when none is left.
-        if self.store.damage().is_none() && !repair.needs_snapshot {
+        if self.store.damage().is_none() && !repair.needs_snapshot && !repair.is_discarded {
             let is_unloaded = repair.is_unloaded;
             self.repaired("in place");
             return if is_unloaded { self.load_machine() } else { Ok(()) };
@@ -222,7 +244,9 @@ impl<M: StateMachine> Replica<M> {
             self.consensus.withdraw_snapshot_request();
         }
 
-        if repair.round.is_some() {
+        if repair.is_discarded {
+            self.consensus.request_snapshot();
+        } else if repair.round.is_some() {
             self.tick_round(others);
         } else if let Some(rest) = repair.rest_ticks.checked_sub(1) {
             repair.rest_ticks = rest;
@@ -252,7 +276,16 @@ impl<M: StateMachine> Replica<M> {
         round.target.take_if(|target| *target < applied);
 
         let has_all = round.offers.len() >= others;
-        let is_late = round.quiet > TIMEOUT_TICKS;
+
+        // The replica is paused, and all others may be too. So we do not wait for rows that will not come.
+        let mut donors = round.offers.iter().filter(|(_, index)| Some(**index) == round.target);
+        let is_hopeless =
+            has_all && !round.unable.is_empty() && donors.all(|(donor, _)| round.unable.contains(donor));
+        if round.unable.len() >= others && is_hopeless {
+            return self.fail_round();
+        }
+
+        let is_late = round.quiet > TIMEOUT_TICKS || is_hopeless;
         match round.target {
             // We choose the lowest offer, because the higher ones can still be reached afterwards.
             None if has_all || round.quiet >= OFFERS_TICKS => {
@@ -305,7 +338,10 @@ impl<M: StateMachine> Replica<M> {
         // A single failure may only mean that a donor was restarting.
         if repair.lost.is_none() && (is_alone || repair.failures > 1) {
             let what = self.machine.describe(&repair.gaps);
-            let why = format!("no good copy of {what} was found; {ADVICE} ({})", repair.damage);
+            let why = format!(
+                "no good copy of {what} was found; run `z4t shard salvage {}`, or if hosts are lost, {ADVICE} ({})",
+                self.shard, repair.damage
+            );
             repair.lost = Some((self.durable, why.clone()));
             self.health.report(IncidentKind::Lost, why);
         }
@@ -323,15 +359,25 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes the result of a job.
-    pub(crate) fn repair_done(&mut self, done: RepairDone) {
-        if let RepairDone::Read(to, rows) = done {
-            return self.health.send(to, rows);
+    ///
+    /// # Errors
+    /// If the rows of a salvage cannot be understood.
+    pub(crate) fn repair_done(&mut self, done: RepairDone) -> Result<(), Fault> {
+        match done {
+            RepairDone::Read(to, rows) => self.health.send(to, rows),
+            RepairDone::Replaced => return self.salvaged(),
+            RepairDone::NotReplaced => self.end_pause(),
+            done => self.round_work_done(done),
         }
+        Ok(())
+    }
 
+    fn round_work_done(&mut self, done: RepairDone) {
         let is_alone = self.is_alone();
         let Some(repair) = self.health.repair.as_deref_mut() else { return };
         repair.is_working = false;
         match (done, &mut repair.round) {
+            _ if repair.pause.is_some() || repair.is_discarded => {}
             (RepairDone::Surveyed(gaps), round @ None) if !gaps.is_empty() || repair.needs_snapshot => {
                 repair.gaps = gaps;
                 *round = Some(Round::default());
@@ -376,13 +422,17 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn hear_rows(&mut self, digest: u64, keys: Keys, rows: Vec<Row>) {
+    pub(super) fn hear_rows(&mut self, from: u64, digest: u64, keys: Keys, rows: Vec<Row>) {
         // An answer can be late, repeated, or from a replica that differs. The digest shows that it is of our state.
-        if let Some(Round { patch: Some(patch), quiet, .. }) = self.round()
+        if let Some(Round { patch: Some(patch), quiet, unable, .. }) = self.round()
             && patch.meta().digest == digest
             && patch.gap().is_some_and(|gap| gap.start == keys.start)
-            && !keys.is_empty()
         {
+            if keys.is_empty() {
+                unable.insert(from);
+                return;
+            }
+            unable.clear();
             patch.fill(rows, keys.end);
             *quiet = 0;
             self.fetch();

@@ -1,5 +1,6 @@
 //! Replicas that heal each other, without drivers: each case of ADR-0037 for rows, logs and forks.
 
+mod salvage;
 mod shard;
 
 use z4_consensus::{Position, Takeover};

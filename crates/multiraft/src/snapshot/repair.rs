@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use z4_store::{Error, Keys, Patch, Store, View};
+use z4_store::{Error, Keys, Patch, Staged, Store, View};
 use z4_types::{Kind, ShardId};
 
 use crate::part::Healing;
@@ -18,6 +18,8 @@ pub enum RepairWork {
     Salvage(usize),
     /// Replace a damaged section.
     Write(Patch),
+    /// Replace all rows by those of a salvage.
+    Replace(Staged),
     /// Read rows for this other replica.
     Read(u64, Arc<View>, Keys),
 }
@@ -26,6 +28,8 @@ pub(crate) enum RepairDone {
     Surveyed(Vec<Keys>),
     Salvaged(Option<Patch>),
     Written,
+    Replaced,
+    NotReplaced,
     Read(u64, Healing),
 }
 
@@ -44,6 +48,14 @@ impl RepairWork {
                 // On a full disk the damage stays, so the repair goes on.
                 Err(error) if error.kind() != Kind::Overloaded => return Err(error),
                 _ => RepairDone::Written,
+            },
+            Self::Replace(staged) => match store.install(&staged) {
+                Ok(_) => RepairDone::Replaced,
+                Err(error) if error.kind() == Kind::Overloaded => {
+                    staged.discard();
+                    RepairDone::NotReplaced
+                }
+                Err(error) => return Err(error),
             },
             Self::Read(to, view, keys) => {
                 let (rows, until) = view.intact(&keys, ROWS_BYTES);

@@ -54,6 +54,7 @@ pub(crate) enum Outcome {
     /// The staging file could not be opened.
     NotStaged {
         shard: ShardId,
+        stream: u64,
     },
     /// The staging file is closed by now. That frees its space, which takes too long for the driver's thread.
     Installed {
@@ -115,7 +116,7 @@ impl SnapshotWork {
             Self::Read { shard, to, reader, seek, count } => read(shard, to, reader, seek, count),
             Self::Stage { shard, stream } => match store.stage(shard, stream) {
                 Ok(staging) => finish(shard, stream, staging, true),
-                Err(error) if error.kind() == Kind::Overloaded => Outcome::NotStaged { shard },
+                Err(error) if error.kind() == Kind::Overloaded => Outcome::NotStaged { shard, stream },
                 Err(error) => Outcome::Failed(error),
             },
             Self::Append { staging, chunks } => append(staging, &chunks),

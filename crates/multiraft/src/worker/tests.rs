@@ -287,3 +287,22 @@ fn own_files_survive_a_missing_kind_and_a_half_loaded_snapshot_and_go_with_their
     cluster.pass(1);
     assert!(!dir.exists());
 }
+
+#[test]
+fn the_late_result_of_a_replaced_snapshot_leaves_the_new_one_alone() {
+    use z4_consensus::{Membership, Message, SnapshotMark};
+    use z4_types::{Index, Term};
+
+    let mut cluster = Cluster::new([Bug::None; 3].map(rows));
+    let driver = &mut cluster.hosts[1].driver;
+    let mark = SnapshotMark { index: Index(1_000), term: Term(9), membership: Membership::of(vec![1, 2, 3]) };
+    for stream in [1, 2] {
+        driver.offered(SHARD, stream, 0, Message::of_snapshot(2, &mark)).expect("it goes on");
+    }
+    drop(driver.take_frames());
+
+    for work in driver.snapshot_work() {
+        driver.snapshot_done(work.run(driver.store())).expect("it goes on");
+    }
+    assert_eq!(driver.take_frames().len(), 1, "it asks for the chunks of the second one");
+}

@@ -54,7 +54,7 @@ pub(super) struct Host {
     pub(super) replica: Replica<Replicated>,
     pub(super) incidents: Vec<IncidentKind>,
     disk: MemoryDisk,
-    store: Store,
+    pub(super) store: Store,
 }
 
 impl Host {
@@ -69,7 +69,24 @@ impl Host {
         }
         shard.set_applied(Index(1), Term(1));
         checkpoint(&store, &mut shard);
+        Self::on(disk, store, replica, entries, remains)
+    }
 
+    /// Opens the replica again from its disk. It has no log, and does not know of its damage.
+    pub(super) fn restart(&mut self) {
+        let disk = self.disk.copy(1);
+        let store = Store::open(Arc::new(disk.clone()), z4_store::Config::new("/data")).expect("in memory");
+        *self = Self::on(disk, store, self.replica.consensus.replica(), Vec::new(), None);
+    }
+
+    fn on(
+        disk: MemoryDisk,
+        store: Store,
+        replica: u64,
+        entries: Vec<Entry>,
+        remains: Option<Remains>,
+    ) -> Self {
+        let shard = store.shard(SHARD).expect("in memory");
         let config = ReplicaConfig {
             shard: SHARD,
             replica,
@@ -117,7 +134,7 @@ impl Host {
         let effects = std::mem::take(&mut replica.health.effects);
         self.incidents.extend(effects.incidents.iter().map(|(kind, _)| *kind));
         for work in effects.work {
-            replica.repair_done(work.run(SHARD, &self.store).expect("in memory"));
+            replica.repair_done(work.run(SHARD, &self.store).expect("in memory")).expect("it goes on");
         }
         if effects.wants_checkpoint {
             checkpoint(&self.store, &mut replica.store);
