@@ -76,3 +76,15 @@ pub fn not_leader(shard: ShardId, leader: Option<Leader>) -> Failure {
     };
     failure.with_retry_after(ELECTION_WAIT)
 }
+
+impl Error {
+    /// Returns the error of a call that needs damaged rows of `shard`. `detail` is what the store has said.
+    #[must_use]
+    pub fn damaged(shard: ShardId, detail: &str) -> Self {
+        let text = format!(
+            "shard {shard} has rows that cannot be read; try again in a moment, or if `z4t status` says that they have \
+             no good copy, run `z4t shard salvage {shard}` ({detail})"
+        );
+        Self::Failed(Box::new(Failure::new(Kind::Corrupt, reason::INTERNAL, text)))
+    }
+}

@@ -55,6 +55,8 @@ impl<'a> Batches<'a> {
     /// call whose batch may have been done.
     pub(crate) fn is_part(&self, failure: &Failure, some: bool) -> bool {
         let passes = failure.kind.is_temporary() || failure.reason == reason::QUEUE_NOT_FOUND;
-        passes && (some || self.is_first && failure.kind == Kind::OutcomeUnknown)
+        // Damage will fail the next call too. But first the caller and the audit trail must learn what was done.
+        let is_damage = failure.kind == Kind::Corrupt;
+        (passes || is_damage) && (some || self.is_first && failure.kind == Kind::OutcomeUnknown)
     }
 }

@@ -400,6 +400,10 @@ impl StateMachine for TaskShard {
                 break;
             }
             let next = self.pending.pop_front().expect("looked at above");
+            if let Err(damage) = self.machine.probe(&rows, &next.encoded) {
+                next.waiter.fail(&Error::damaged(self.shard, &damage.what));
+                continue;
+            }
             entry.push_encoded(&next.encoded);
             if let Waiter::Caller { due_now: Some((queue, due_now)), .. } = &next.waiter {
                 self.activity.watch(queue, &self.machine);

@@ -69,20 +69,31 @@ pub(super) async fn run(z4: &Session, shards: &[String], deep: bool) -> Result<(
     }
 }
 
-/// Lets all hosts read their data, and gives them some time for repairs.
-async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failure> {
-    let (client, id, mut progress) = (
-        z4.patient_client()?,
-        z4.clock().await.now().0 << 20 ^ u64::from(std::process::id()),
-        output::Progress::new("read"),
-    );
-    let silent = loop {
+/// Returns a number for a job on the hosts that was not used before.
+pub(super) async fn job_id(z4: &Session) -> u64 {
+    z4.clock().await.now().0 << 20 ^ u64::from(std::process::id())
+}
+
+/// Lets all hosts read their data. Returns those that do not answer.
+pub(super) async fn read_disks(
+    z4: &Session,
+    progress: &mut output::Progress,
+) -> Result<Vec<String>, Failure> {
+    let client = z4.patient_client()?;
+    let id = job_id(z4).await;
+    loop {
         let hosts = client.scrub(z4_proto::v1::ScrubRequest { id }).await?;
         if hosts.busy.is_empty() {
-            break hosts.silent;
+            return Ok(hosts.silent);
         }
         progress.step(&format!("reading the disks of {}", hosts.busy.join(", ")), None);
-    };
+    }
+}
+
+/// Lets all hosts read their data, and gives them some time for repairs.
+async fn scrub(z4: &Session, shards: &[u32]) -> Result<Vec<ShardVerdict>, Failure> {
+    let mut progress = output::Progress::new("read");
+    let silent = read_disks(z4, &mut progress).await?;
     if !silent.is_empty() {
         return Err(Failure::NotServing(format!(
             "the disks of {} were not read: no answer",

@@ -16,6 +16,7 @@ pub(crate) struct Jobs {
     /// The id of each scrub, and whether it has ended. The oldest is first.
     pub(super) scrubs: Mutex<Vec<(u64, watch::Receiver<bool>)>>,
     pub(super) backups: Mutex<BTreeMap<u64, Views>>,
+    pub(super) salvages: super::salvage::Salvages,
     /// By the floor of their restore.
     pub(super) loads: Mutex<BTreeMap<(u64, ShardId), SharedLoad>>,
 }

@@ -91,7 +91,7 @@ impl Recovery<'_> {
         }
     }
 
-    async fn link_again(self, shard: ShardId) -> Result<(), Failure> {
+    pub(super) async fn link_again(self, shard: ShardId) -> Result<(), Failure> {
         let (call, mut next) = (self.0, Some(Vec::new()));
         while let Some(from) = next {
             let notices;
