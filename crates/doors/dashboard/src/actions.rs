@@ -5,13 +5,14 @@
 
 mod bulk;
 mod new_schedule;
+mod removal;
 mod single;
 
 use z4_types::{Failure, Kind};
 
 use crate::frame::{Answer, Page};
 use crate::link::Link;
-use crate::parts::{Card, Field, Form, Html, Line, Span, command, paragraph, stack};
+use crate::parts::{Card, Facts, Field, Form, Html, Line, Span, command, paragraph, stack};
 use crate::visit::Visit;
 use crate::words::Command;
 use bulk::Bulk;
@@ -54,6 +55,13 @@ pub(crate) fn find(page: &str) -> Option<Action> {
 impl Action {
     pub(crate) async fn answer(self, visit: &Visit, is_post: bool) -> Result<Answer, Failure> {
         visit.refuse_if_remote()?;
+        if let Self::Bulk(action) = self
+            && action.removes()
+            && !visit.get("download").is_empty()
+        {
+            return removal::download(visit, action).await;
+        }
+
         let mut failure = None;
         if is_post && !matches!(self, Self::Bulk(action) if action.must_ask_again(visit)) {
             let done = match self {
@@ -99,6 +107,13 @@ impl Question {
         };
         page.add(Card::plain().add(self.body))
     }
+}
+
+/// Names the cluster that a dangerous action would change, as the previews of `z4t` do.
+fn cluster(visit: &Visit) -> Facts {
+    let handle = visit.session.service().handle();
+    let name = |life| format!("life {life}, through host {}", handle.identity().host);
+    Facts::default().maybe("Cluster", handle.registry().life().map(name))
 }
 
 /// Returns the form of an action. `about` is shown below its fields, and then the command.

@@ -141,6 +141,10 @@ fn respond(answer: Result<Answer, Failure>, visit: Option<&Visit>) -> Response {
             let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
             (page.status, kind, page.framed(visit, *ASSETS_VERSION)).into_response()
         }
+        Answer::File { name, lines } => {
+            let saved_as = [(header::CONTENT_DISPOSITION, format!("attachment; filename=\"{name}\""))];
+            ([(header::CONTENT_TYPE, "application/jsonl")], saved_as, lines).into_response()
+        }
         Answer::See(link) => see(link).into_response(),
         Answer::SeeWithCookie(link, cookie) => ([(header::SET_COOKIE, cookie)], see(link)).into_response(),
     }

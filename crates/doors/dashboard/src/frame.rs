@@ -42,6 +42,11 @@ pub(crate) enum Answer {
     See(Link),
     /// The same, with the value of `Set-Cookie`.
     SeeWithCookie(Link, String),
+    /// Lines of JSON, which the browser should save.
+    File {
+        name: String,
+        lines: String,
+    },
 }
 
 /// The content of a page.

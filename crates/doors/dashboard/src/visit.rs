@@ -10,6 +10,7 @@ use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::v1::insights_client::InsightsClient;
 use z4_proto::v1::queues_client::QueuesClient;
+use z4_proto::v1::recovery_client::RecoveryClient;
 use z4_proto::v1::schedules_client::SchedulesClient;
 use z4_proto::v1::sql_client::SqlClient;
 use z4_proto::v1::tasks_client::TasksClient;
@@ -52,6 +53,7 @@ impl Visit {
         events: EventsClient, CALL_MS;
         insights: InsightsClient, CALL_MS;
         queues: QueuesClient, CALL_MS;
+        recovery: RecoveryClient, CALL_MS;
         schedules: SchedulesClient, CALL_MS;
         sql: SqlClient, STATEMENT_MS;
         tasks: TasksClient, CALL_MS;

@@ -9,9 +9,9 @@
 
 use z4_proto::v1::{self, Matched, PurgeState};
 use z4_service::Verb;
-use z4_types::Failure;
+use z4_types::{Failure, TaskId};
 
-use super::{Question, form};
+use super::{Question, cluster, form, removal};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Facts, Field, Form, Notice, Span, Tone, paragraph, progress, stack};
@@ -47,21 +47,20 @@ impl Bulk {
                 "The dead tasks that match get all their attempts again, and are due now.",
             ],
             Self::Run => ["Run", "Made due", "The tasks that match and are not due yet become due now."],
-            Self::Cancel => [
-                "Cancel",
-                "Cancelled",
-                "The tasks that match are never delivered again. This cannot be undone.",
-            ],
-            Self::Purge => {
-                ["Purge", "Purged", "The tasks are deleted and are not kept. This cannot be undone."]
-            }
+            Self::Cancel => ["Cancel", "Cancelled", "The tasks that match are never delivered again."],
+            Self::Purge => ["Purge", "Purged", "The tasks are deleted and are not kept."],
         }
+    }
+
+    /// Returns whether the tasks are gone afterwards.
+    pub(super) fn removes(self) -> bool {
+        matches!(self, Self::Cancel | Self::Purge)
     }
 
     /// Says which tasks are meant.
     fn subject(visit: &Visit) -> Facts {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
-        Facts::default()
+        cluster(visit)
             .add("Queue", if queue.is_empty() { "all queues".into() } else { Span::queue(queue) })
             .maybe("Filter", (!filter.is_empty()).then(|| Span::code(filter)))
     }
@@ -107,11 +106,16 @@ impl Bulk {
         } else {
             Vec::new()
         };
-        let (tasks, link) =
-            (things(total, "task"), visit.here("page", "").with("counted", "").with("total", total));
+
+        let offer =
+            if self.removes() { removal::offer(visit, self, total).await? } else { Default::default() };
+        let total = offer.tasks.unwrap_or(total);
+        let tasks = things(total, "task");
+        let link =
+            visit.here("page", "").with("counted", "").with("total", total).with("before", offer.before);
         let link = link.with("shown", if self == Self::Purge { purged(visit).0 } else { "" });
-        let form = form(link, &format!("{verb} {tasks}"), fields, None, &self.command(visit));
-        let form = if matches!(self, Self::Cancel | Self::Purge) { form.dangerous() } else { form };
+        let form = form(link, &format!("{verb} {tasks}"), fields, offer.about, &self.command(visit));
+        let form = if self.removes() { form.dangerous() } else { form };
         Ok(question(format!("{verb} {tasks}?"), what, form))
     }
 
@@ -128,7 +132,8 @@ impl Bulk {
             .below(if visit.get("queue").is_empty() { "tasks" } else { "queues" })
             .narrow();
         if piece.next_page_token.is_empty() {
-            let mut notice = Notice::new(Tone::Good, format!("{past} {}.", things(changed, "task")));
+            let tone = if changed == 0 { Tone::Warn } else { Tone::Good };
+            let mut notice = Notice::new(tone, format!("{past} {}.", things(changed, "task")));
             if skipped > 0 {
                 notice = notice.line(format!(
                     "Left out: {}, which had changed meanwhile or which you may not change.",
@@ -152,6 +157,10 @@ impl Bulk {
     async fn piece(self, visit: &Visit, dry_run: bool) -> Result<Matched, Failure> {
         let [queue, filter, page_token] =
             ["queue", "filter", "page"].map(|value| visit.get(value).to_owned());
+        let before = if self.removes() && !dry_run { visit.link.number("before")? } else { 0 };
+        if before > 0 && !queue.is_empty() {
+            return removal::remove_piece(visit, self, before, page_token).await;
+        }
         if self == Self::Purge {
             return purge(visit, queue, page_token, dry_run).await;
         }
@@ -160,8 +169,7 @@ impl Bulk {
             return Ok(self.change(visit, selection, Vec::new(), Vec::new()).await?.0.unwrap_or_default());
         }
         // A selection has one queue. So we search, and name the tasks. Their etags make sure that they still match.
-        let request = v1::SearchTasksRequest { filter: self.narrowed(&filter), page_size: PIECE, page_token };
-        let found = visit.insights().search_tasks(request).await.answer()?;
+        let found = self.search(visit, before, page_token).await?;
         let (ids, etags): (Vec<_>, _) = found.tasks.into_iter().map(|task| (task.id, task.etag)).unzip();
         let matched = ids.len() as u64;
         let skipped = if dry_run || ids.is_empty() {
@@ -170,6 +178,25 @@ impl Bulk {
             self.change(visit, None, ids, etags).await?.1.len() as u64
         };
         Ok(Matched { changed: matched - skipped, skipped, next_page_token: found.next_page_token })
+    }
+
+    /// Returns a piece of the tasks of all queues. Unless `before` is 0, those created after that time are left out.
+    pub(super) async fn search(
+        self,
+        visit: &Visit,
+        before: u64,
+        page_token: String,
+    ) -> Result<v1::SearchTasksResponse, Failure> {
+        let request = v1::SearchTasksRequest {
+            filter: self.narrowed(visit.get("filter")),
+            page_size: PIECE,
+            page_token,
+        };
+        let mut found = visit.insights().search_tasks(request).await.answer()?;
+        found.tasks.retain(|task| {
+            before == 0 || task.id.parse::<TaskId>().is_ok_and(|id| id.created_at().0 <= before)
+        });
+        Ok(found)
     }
 
     async fn change(
@@ -224,7 +251,7 @@ impl Bulk {
 }
 
 /// Returns which tasks to purge, as a word and for the API.
-fn purged(visit: &Visit) -> (&'static str, &'static [PurgeState]) {
+pub(super) fn purged(visit: &Visit) -> (&'static str, &'static [PurgeState]) {
     match visit.get("which") {
         "dead" => ("dead", &[PurgeState::Dead]),
         "finished" => ("finished", &[PurgeState::Finished]),

@@ -47,6 +47,7 @@ class Cluster:
     def __init__(self, folder: Path, hosts: int = 1, secured: bool = False, **settings: str) -> None:
         self.hosts: list[Server] = []
         self._env = environment(PATH=f"{program('z4t').parent}{os.pathsep}{os.environ['PATH']}")
+        self._env["XDG_STATE_HOME"] = str(folder)
         if secured:
             secret = folder / "secret"
             secret.touch(0o600)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 from typing import Callable
 
 import pytest
@@ -125,6 +126,41 @@ def test_a_purge_asks_again_if_its_number_was_for_other_tasks(
     assert cluster.client.queue_stats(queue).dead == 2
     submit(page).click()
     expect(main(page)).to_contain_text("Purged 3 tasks")
+
+
+@pytest.mark.parametrize("action", ["purge-queue", "cancel-tasks", "cancel-everywhere"])
+def test_the_offered_file_undoes_it(page: Page, cluster: Cluster, tmp_path: Path, action: str) -> None:
+    client, queue = cluster.client, f"undone/{action}"
+    first = client.push(queue, "x", metadata={"undone": action})
+    follower = client.push(queue + "/next", "y", after=[first])
+    matching = f'metadata.undone = "{action}"'
+    links = {
+        "purge-queue": link(action, queue=queue),
+        "cancel-tasks": link(action, queue=queue, filter=matching),
+        "cancel-everywhere": link("cancel-tasks", filter=matching),
+    }
+    page.goto(cluster.url + links[action])
+    expect(main(page)).to_contain_text("This also cancels 1 follower")
+    undo = page.get_by_text("z4t task import").inner_text()
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download the tasks first").click()
+    download.value.save_as(tmp_path / download.value.suggested_filename)
+
+    later = client.push(queue, "not in the file", metadata={"undone": action})
+    submit(page).click()
+    expect(main(page)).to_contain_text("ed 1 task.")
+    until(lambda: client.queue_stats(queue + "/next").blocked == 0, "the end of the follower")
+
+    cluster.shell(f"cd '{tmp_path}' && {undo}")
+    assert [client.get(id).state for id in (first, follower, later)] == ["due", "blocked", "due"]
+
+
+def test_a_file_that_is_too_large_is_not_offered(page: Page, cluster: Cluster, queue: str) -> None:
+    for _ in range(18):
+        cluster.client.push(queue, "x" * 1_000_000)
+    page.goto(cluster.url + link("purge-queue", queue=queue))
+    expect(main(page)).to_contain_text("too large to download")
+    assert page.request.get(page.url + "&download=tasks").status == 400
 
 
 def test_an_action_that_comes_too_late_says_so(page: Page, cluster: Cluster, queue: str) -> None:

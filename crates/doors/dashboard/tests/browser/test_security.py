@@ -173,6 +173,15 @@ def test_a_user_of_some_queues_sees_only_these(page: Page, cluster: Cluster) -> 
     assert [client.queue_stats(name).dead for name in ids] == [0, 1]
 
 
+def test_the_file_of_a_purge_needs_the_right_to_payloads(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.client.push(queue, "secret")
+    cluster.z4t("role", "create", "cleaner", "--verbs", "read,change", "--queues", "*")
+    token = cluster.z4t("user", "create", "janitor", "--role", "cleaner").strip()
+    log_in(page, token, cluster.url + link("purge-queue", queue=queue))
+    expect(main(page)).to_contain_text("You may not read the payloads")
+    assert page.goto(page.url + "&download=tasks").status == 403
+
+
 def check_another_site(page: Page, cluster: Cluster, queue: str) -> None:
     """The form of another site must be refused, and its link must open."""
     cluster.client.push(queue, "x")

@@ -1,0 +1,261 @@
+//! What a purge or a cancel takes, and the file that undoes it (ADR-0043).
+//!
+//! The question fixes a bound, `before`, and both its download and its button pass that on. So tasks that are pushed
+//! later are neither in the file nor removed.
+//!
+//! # Caveats
+//! - The host keeps nothing between the download and the click. A task that changes in between is removed if it matches
+//!   then, whatever the file says. The page therefore advises to pause a busy queue, or to use `z4t`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use z4_proto::removals::Followers;
+use z4_proto::v1::{self, Matched};
+use z4_service::Verb;
+use z4_types::{Failure, Kind, reason};
+
+use super::bulk::{Bulk, purged};
+use crate::frame::Answer;
+use crate::parts::{Html, Notice, Span, Tone, paragraph, stack};
+use crate::visit::{CALL_MS, Called as _, Visit, queue_or_any};
+use crate::words::things;
+
+/// The largest file. It is made in memory, so that a failure shows an error and never leaves half a file.
+const FILE_BYTES_MAX: usize = 16 << 20;
+const FILE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How many followers we look for, and in how many calls. A file could not hold more.
+const FOLLOWERS_MAX: usize = 30_000;
+const FOLLOWER_CALLS_MAX: usize = 200;
+/// A host exports no more tasks than this in one call.
+const EXPORT_TASKS: usize = 1_000;
+const TOO_LARGE: &str = "These tasks are too large to download here. The z4t command saves them in a file.";
+
+/// What the question of a removal adds to its form.
+#[derive(Default)]
+pub(super) struct Offer {
+    /// The number of tasks, if the plan has seen all.
+    pub(super) tasks: Option<u64>,
+    /// The bound for newer tasks. Empty if there is none.
+    pub(super) before: String,
+    pub(super) about: Option<Html>,
+}
+
+/// Looks at the first page of about `total` tasks, and offers their file or says why there is none.
+pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Offer, Failure> {
+    let no_file =
+        |why: &str| Html::from(Notice::new(Tone::Warn, "Only a backup can undo this.").line(why.to_owned()));
+    let looked = async {
+        let page = plan(visit, action, 0, String::new()).await?;
+        Ok::<_, Failure>((
+            followers(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?,
+            page,
+        ))
+    };
+    let (mut followers, page) = match looked.await {
+        Err(failure) if failure.reason == reason::UPGRADE_NEEDED => {
+            let about =
+                no_file("The dashboard can save tasks when the upgrade is finished. Until then, use z4t.");
+            return Ok(Offer { about: Some(about), ..Offer::default() });
+        }
+        looked => looked?,
+    };
+
+    let bytes = (page.bytes / page.tasks.len().max(1) as u64).saturating_mul(total);
+    let file = if total == 0 {
+        paragraph("No task matches.")
+    } else if !page.exportable {
+        no_file("You may not read the payloads, so you cannot save these tasks.")
+    } else if bytes > FILE_BYTES_MAX as u64 {
+        no_file(TOO_LARGE)
+    } else {
+        let link = visit.here("page", "").with("before", page.before).with("download", "tasks");
+        let life = visit.session.service().handle().registry().life();
+        let life = life.map(|life| format!(" --life {life}")).unwrap_or_default();
+        stack([
+            paragraph(
+                "You can save the tasks in a file. Pause a busy queue before that. This brings them back:",
+            ),
+            paragraph(Span::code(format!("z4t task import {}{life}", file_name(visit, page.before)))),
+            paragraph(Span::button("Download the tasks first", &link).primary()),
+        ])
+    };
+
+    let is_all = page.next_page_token.is_empty();
+    Ok(Offer {
+        tasks: is_all.then_some(page.tasks.len() as u64),
+        before: page.before.to_string(),
+        about: Some(stack([warning(&mut followers, is_all), file])),
+    })
+}
+
+/// Warns of the tasks that are cancelled with a single one.
+pub(super) async fn followers_of_task(visit: &Visit, id: &str) -> Result<Html, Failure> {
+    match followers(visit, vec![id.to_owned()]).await {
+        Err(failure) if failure.kind.is_temporary() => Err(failure),
+        // The cluster is too old to tell, or the cancel itself will say what is wrong with the id.
+        Err(_) => Ok(warning(&mut Followers::default(), false)),
+        Ok(mut followers) => Ok(warning(&mut followers, true)),
+    }
+}
+
+/// Returns the file with the tasks and their followers.
+pub(super) async fn download(visit: &Visit, action: Bulk) -> Result<Answer, Failure> {
+    let before = visit.link.number("before")?;
+    let lines = timeout(FILE_TIMEOUT, export(visit, action, before)).await.map_err(|_| too_large())??;
+    Ok(Answer::File { name: file_name(visit, before), lines })
+}
+
+/// Removes tasks of one queue for about a second, from `page_token` on.
+pub(super) async fn remove_piece(
+    visit: &Visit,
+    action: Bulk,
+    before: u64,
+    page_token: String,
+) -> Result<Matched, Failure> {
+    let v1::PlanRemovalRequest { queue, states, filter, .. } = request(visit, action);
+    let until = Instant::now() + Duration::from_millis(u64::from(CALL_MS) / 4);
+    let mut matched = Matched { next_page_token: page_token, ..Matched::default() };
+    let mut page_token = loop {
+        let page = plan(visit, action, before, matched.next_page_token).await?;
+        let mut rest = v1::RemoveTasksRequest {
+            queue: queue.clone(),
+            states: states.clone(),
+            filter: filter.clone(),
+            tasks: page.tasks,
+        };
+        while !rest.tasks.is_empty() {
+            let answers = visit.recovery().remove_tasks(rest.clone()).await.answer()?.removed;
+            rest.tasks.drain(..answers.len());
+            for is_removed in answers {
+                matched.changed += u64::from(is_removed);
+                matched.skipped += u64::from(!is_removed);
+            }
+        }
+
+        matched.next_page_token = page.next_page_token;
+        if matched.next_page_token.is_empty() {
+            break page.reserved_keys_token;
+        }
+        if Instant::now() >= until {
+            return Ok(matched);
+        }
+    };
+
+    // The tasks are gone. What remains are the keys that finished ones have reserved.
+    while !page_token.is_empty() {
+        let request = v1::PurgeQueueRequest { queue: queue.clone(), states: states.clone(), page_token };
+        page_token = visit.queues().purge_queue(request).await.answer()?.next_page_token;
+    }
+    Ok(matched)
+}
+
+async fn export(visit: &Visit, action: Bulk, before: u64) -> Result<String, Failure> {
+    let mut file = String::new();
+    let mut saved = BTreeSet::new();
+    let mut page_token = String::new();
+    loop {
+        let page = plan(visit, action, before, page_token).await?;
+        let mut ids = Vec::from_iter(page.tasks.into_iter().map(|task| task.id));
+        let mut followers = followers(visit, ids.clone()).await?;
+        if followers.next_request().is_some() {
+            return Err(too_large());
+        }
+        ids.extend(followers.exportable());
+        ids.retain(|id| saved.insert(id.clone()));
+
+        while !ids.is_empty() {
+            let request =
+                v1::ExportTasksByIdRequest { ids: ids.iter().take(EXPORT_TASKS).cloned().collect() };
+            let lines = visit.recovery().export_tasks_by_id(request).await.answer()?.lines;
+            ids.drain(..lines.len());
+            file.extend(lines.iter().flat_map(|line| [line, "\n"]));
+            if file.len() > FILE_BYTES_MAX {
+                return Err(too_large());
+            }
+        }
+
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return Ok(file);
+        }
+    }
+}
+
+/// Returns a page of the tasks. For all queues, that comes from a search, and `before` is a time.
+async fn plan(
+    visit: &Visit,
+    action: Bulk,
+    before: u64,
+    page_token: String,
+) -> Result<v1::PlanRemovalResponse, Failure> {
+    if !visit.get("queue").is_empty() {
+        let request = v1::PlanRemovalRequest { before, page_token, ..request(visit, action) };
+        return visit.recovery().plan_removal(request).await.answer();
+    }
+
+    let before = if before == 0 { visit.clock.now.0 } else { before };
+    let found = action.search(visit, before, page_token).await?;
+    Ok(v1::PlanRemovalResponse {
+        exportable: found.tasks.iter().all(|task| visit.may(Verb::ReadPayloads, queue_or_any(&task.queue))),
+        tasks: found.tasks.into_iter().map(|task| v1::PlannedTask { id: task.id, etag: task.etag }).collect(),
+        before,
+        next_page_token: found.next_page_token,
+        ..Default::default()
+    })
+}
+
+fn request(visit: &Visit, action: Bulk) -> v1::PlanRemovalRequest {
+    let mut request = v1::PlanRemovalRequest { queue: visit.get("queue").to_owned(), ..Default::default() };
+    match action {
+        Bulk::Purge => request.states = purged(visit).1.iter().map(|state| *state as i32).collect(),
+        _ => request.filter = visit.get("filter").to_owned(),
+    }
+    request
+}
+
+/// Looks for the followers of tasks. If there are too many, the result still has a next request.
+async fn followers(visit: &Visit, ids: Vec<String>) -> Result<Followers, Failure> {
+    let mut followers = Followers::of(ids);
+    for _ in 0..FOLLOWER_CALLS_MAX {
+        let Some(request) = followers.next_request() else { break };
+        followers.add(visit.recovery().list_followers(request).await.answer()?);
+        if followers.cancelled.len() > FOLLOWERS_MAX {
+            break;
+        }
+    }
+    Ok(followers)
+}
+
+/// Names the followers. They are those of the first tasks only, unless `is_all`.
+fn warning(followers: &mut Followers, is_all: bool) -> Html {
+    if !is_all || followers.next_request().is_some() {
+        return paragraph(
+            "Tasks that wait for these are cancelled too. The z4t command counts them with --dry-run.",
+        );
+    }
+    if followers.cancelled.is_empty() {
+        return stack([]);
+    }
+
+    let queues = followers.cancelled.values().map(|follower| match &*follower.queue {
+        "" => "queues that you may not see (not saved)".to_owned(),
+        queue if follower.exportable => queue.to_owned(),
+        queue => format!("{queue} (not saved)"),
+    });
+    let queues = Vec::from_iter(BTreeSet::from_iter(queues)).join(", ");
+    let count = things(followers.cancelled.len() as u64, "follower");
+    Notice::new(Tone::Warn, format!("This also cancels {count}."))
+        .line(format!("Followers are tasks that wait for these. Their queues: {queues}."))
+        .into()
+}
+
+fn file_name(visit: &Visit, before: u64) -> String {
+    let queue = visit.get("queue").replace(|each: char| !each.is_ascii_alphanumeric(), "-");
+    format!("z4-{queue:.60}-{before}.jsonl")
+}
+
+fn too_large() -> Failure {
+    Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, TOO_LARGE)
+}
