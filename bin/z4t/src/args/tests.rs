@@ -239,7 +239,7 @@ fn what_cannot_be_is_refused_with_code_2() {
 #[test]
 fn tasks_are_named_by_id_key_or_filter() {
     let named = |line: &str| match parse_line(line).expect(line).verb {
-        Some(Verb::Task(TaskVerb::Cancel(which))) => which.named(),
+        Some(Verb::Task(TaskVerb::Cancel { which, .. })) => which.named(),
         other => panic!("{other:?}"),
     };
     let id = "00000000000000000000000007";

@@ -79,6 +79,11 @@ async fn agreed(
 
     let old =
         policies.into_iter().find(|policy| policy.pattern == pattern).and_then(|policy| policy.settings);
+    if old.is_none() && new.is_none() && consent.dry_run {
+        return Err(Failure::NotFound(format!(
+            "there is no policy for {pattern}; see `z4t queue policy list`"
+        )));
+    }
     preview.line("replaces", settings_text(old.as_ref()));
 
     // Which value applies to a queue also depends on its own settings and on other policies.

@@ -11,7 +11,7 @@ use serde_json::json;
 use z4_client::{Error, Kind};
 
 use crate::args::HostRemove;
-use crate::ask::{Preview, some_of};
+use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, talk, things};
 use crate::session::Session;
@@ -24,7 +24,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(60);
 pub(super) async fn run(z4: &Session, remove: HostRemove) -> Result<(), Failure> {
     let HostRemove { host, no_wait, consent } = remove;
     let mut preview = Preview::asking_only_people(z4).await?;
-    describe(z4, std::slice::from_ref(&host), Leaving::ForGood, &mut preview).await?;
+    describe(z4, std::slice::from_ref(&host), Leaving::ForGood, consent, &mut preview).await?;
     if !preview.agreed(z4, consent, &format!("Remove {host} from the cluster?"))? {
         return Ok(());
     }
@@ -38,11 +38,12 @@ pub(super) enum Leaving {
     ForGood,
 }
 
-/// Adds to a preview what `hosts` have, and who remains.
+/// Adds to a preview what `hosts` have, and who remains. A dry run fails where the registry would refuse.
 pub(super) async fn describe(
     z4: &Session,
     hosts: &[String],
     leaving: Leaving,
+    consent: Consent,
     preview: &mut Preview,
 ) -> Result<(), Failure> {
     preview.fact("hosts", hosts);
@@ -55,17 +56,24 @@ pub(super) async fn describe(
             shards.iter().filter(|shard| shard.replicas.iter().any(|each| each.host == *host)).count();
         // Only the registry knows whether that is a misspelt name, or a removal that is repeated.
         if copies == 0 && info.members.iter().all(|member| member.id != *host) {
-            preview.line(label, format!("nothing: {host} is not a member of this cluster"));
-        } else {
-            preview.line(
-                label,
-                format!("{host}, whose data of {} moves to other hosts", things(copies as u64, "shard")),
-            );
+            let why = format!("{host} is not a member of this cluster; `z4t host list` shows the hosts");
+            preview.line(label, format!("nothing: {why}"));
+            return if consent.dry_run { Err(Failure::NotFound(why)) } else { Ok(()) };
         }
+        preview.line(
+            label,
+            format!("{host}, whose data of {} moves to other hosts", things(copies as u64, "shard")),
+        );
     }
 
     let active = info.members.iter().filter(|member| !member.draining && !member.learner);
     let others = Vec::from_iter(active.map(|member| &member.id).filter(|id| !hosts.contains(id)));
+    if others.is_empty() && consent.dry_run {
+        return Err(Failure::Conflict(
+            "no host would be left for the data; add or undrain one first".to_owned(),
+        ));
+    }
+
     // Of fewer than three hosts, a majority is all of them.
     let risk = if matches!(others.len(), 1 | 2) { "; after this, no host may fail" } else { "" };
     preview.line("leaves", format!("{}{risk}", some_of(others)));
