@@ -449,7 +449,7 @@ impl World {
         if !self.nodes[at].is_up() {
             return Ok(());
         }
-        self.note_synced(at);
+        self.note_synced(at)?;
         self.read_messages(at)?;
         self.follow_full_api()?;
         self.follow_counter()?;
@@ -481,12 +481,12 @@ impl World {
     }
 
     /// Tells the checker of consensus which log records a running host has synced since the last call.
-    fn note_synced(&mut self, at: usize) {
+    fn note_synced(&mut self, at: usize) -> Checked {
         let shell = self.nodes[at].shell.as_mut().expect("it is up");
         let records = shell.take_synced();
         // The replica may have been removed right after it had written and confirmed these records.
         let replica_of = |shard| shell.records.get(&shard).map(|record| record.replica.max(record.removed));
-        self.consensus.synced(&records, replica_of);
+        self.consensus.synced(&records, replica_of)
     }
 
     /// Checks the replicas of a running host, and what its disk says about them.

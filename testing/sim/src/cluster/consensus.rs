@@ -86,10 +86,26 @@ pub struct Consensus {
 
 impl Consensus {
     /// Notes which log records became durable on a host. `replica_of` returns the host's replica of a shard.
-    pub fn synced(&mut self, records: &[Record], replica_of: impl Fn(ShardId) -> Option<u64>) {
+    ///
+    /// # Errors
+    /// A violation of C5.
+    pub fn synced(&mut self, records: &[Record], replica_of: impl Fn(ShardId) -> Option<u64>) -> Checked {
         for record in records {
             let Some(id) = replica_of(record.shard) else { continue };
             let replica = self.replicas.entry((record.shard, id)).or_default();
+
+            // Only a snapshot leaves a gap in the log. It may bring a new term, but a heartbeat nearly always comes
+            // first. So we look at the commit index, which it always raises, and which is written together with the term.
+            let last = replica.log.keys().next_back().copied().unwrap_or_default().max(replica.recovered);
+            if let Some(snapshot) = record.truncate.filter(|from| from.0 > last.0 + 1) {
+                ensure!(
+                    record.hard_state.is_some_and(|state| state.commit >= snapshot),
+                    "C5",
+                    "shard {}, replica {id}: the snapshot at entry {snapshot} is on disk without its hard state",
+                    record.shard
+                );
+            }
+
             if let Some(hard_state) = &record.hard_state {
                 replica.may_have_lost_term &= hard_state.term < replica.promised;
                 replica.promised = replica.promised.max(hard_state.term);
@@ -101,6 +117,7 @@ impl Consensus {
             }
             replica.log.extend(record.entries.iter().map(|entry| (entry.index, entry.term)));
         }
+        Ok(())
     }
 
     /// Notes that a disk was lost. Its replicas must not be seen again.

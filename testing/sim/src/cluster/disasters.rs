@@ -452,7 +452,7 @@ impl Run {
             world.nodes[at].run((90, 80), false, &mut world.reached).map_err(|fault| ended(at, fault))?;
             world.carry_commands(at);
             if world.nodes[at].is_up() {
-                world.note_synced(at);
+                world.note_synced(at)?;
             }
             if !self.left_behind.contains(&at) {
                 world.check_consensus(at)?;
