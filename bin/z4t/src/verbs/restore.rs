@@ -125,6 +125,9 @@ pub(super) async fn import_keys(z4: &Session, file: &str, consent: Consent) -> R
             "{file} has no keys, so nothing was imported; check the snapshot"
         )));
     }
+    if Target::read(z4, true).await?.used_shards.iter().any(|shard| shard == "kv") {
+        return Err(Failure::Conflict("the key-value store is in use; import into a new cluster".into()));
+    }
     let coming = format!(
         "{} and {} at revision {revision}",
         things(keys as u64, "key"),
@@ -134,7 +137,7 @@ pub(super) async fn import_keys(z4: &Session, file: &str, consent: Consent) -> R
     let mut preview = Preview::of(z4).await?;
     preview.needs_yes = false;
     preview.line("comes", coming.clone());
-    preview.line("goes", "nothing: a store that is in use refuses the import");
+    preview.line("goes", "no data");
     preview.fact("keys", keys);
     if !preview.agreed(z4, consent, "Import them?")? {
         return Ok(());
