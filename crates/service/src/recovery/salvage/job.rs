@@ -23,7 +23,7 @@ use crate::step::{Sent, Step};
 /// How long a replica may take to answer an order. It is well below the time after which its pause ends.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long we wait for the end of a pause that an interrupted salvage has left.
+/// How long we wait for the end of a failed snapshot, or of the pause of an interrupted salvage.
 const TURN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long we wait for replicas that get no further.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,7 +91,8 @@ impl<'a> Job<'a> {
                 "each damaged row has a good copy on some host, and is repaired from there; wait for that",
             ));
         }
-        if !apart.is_empty() && !chosen.status.is_lost {
+        let may_still_help = apart.iter().any(|other| !other.status.is_discarded);
+        if may_still_help && !chosen.status.is_lost {
             return Err(refusal(
                 "the replicas are still trying to repair each other; wait until `z4t status` says \"no good copy\"",
             ));
@@ -116,8 +117,14 @@ impl<'a> Job<'a> {
 
     /// Pauses the replicas that have rows, as close to each other as they can get, and returns them.
     async fn pause(&self) -> Result<Vec<Replica<'a>>, Failure> {
-        let mut replicas = self.damaged(SalvageOrder::Look).await?;
+        // A leader may have begun a snapshot before it knew of its damage. The receiver gives up after a while.
         let deadline = Instant::now() + TURN_TIMEOUT;
+        let is_busy = |replica: &Replica<'_>| replica.status.is_busy;
+        while self.order_all(SalvageOrder::Look).await?.iter().any(is_busy) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+
+        let mut replicas = self.damaged(SalvageOrder::Look).await?;
         while !replicas.iter().all(|replica| replica.status.is_paused) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             replicas = self.damaged(SalvageOrder::PauseAt(Index(0))).await?;
@@ -269,6 +276,7 @@ impl<'a> Job<'a> {
         // A client would repeat a temporary error, and only get the result of this job again.
         answer.map_err(|error| match error.kind() {
             Kind::Conflict => error.into(),
+            Kind::Unavailable | Kind::OutcomeUnknown => silent(host),
             Kind::Corrupt | Kind::Internal => self.incurable(&error.to_string()),
             _ => refusal(format!(
                 "the salvage has failed on host {host}; give the same command again ({error})"
