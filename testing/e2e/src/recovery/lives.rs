@@ -191,15 +191,14 @@ async fn awaited_restore(programs: &Path) -> Result<()> {
     cluster.lose_disks(0..3)?;
     cluster.settled().await?;
     cluster.says("status", "waits for `z4t restore").await?;
-    cluster.refuses("task push early x --timeout 1s", "closed until").await?;
-    cluster.refuses("kv get colour --timeout 1s", "closed until").await?;
+    cluster.says("task push early x --timeout 1s", "closed until").await?;
+    cluster.says("kv get colour --timeout 1s", "closed until").await?;
     cluster.refuses("restore --release", "nothing was restored").await?;
-    let restarted = tools::z4t(programs, ("Z4_URL", application.url.clone()))();
-    let login = tools::with_words(restarted, "whoami --timeout 1s").await;
-    ensure!(
-        format!("{login:?}").contains("closed until"),
-        "a worker that starts now would give up: {login:?}"
-    );
+
+    // A worker that starts now would give up if it heard that its token is wrong.
+    let restarted = tools::z4t(programs, ("Z4_URL", application.url.clone()));
+    let log_in = async || format!("{:?}", tools::with_words(restarted(), "whoami --timeout 1s").await);
+    WAIT.until("a login is told to wait", async || log_in().await.contains("closed until")).await?;
 
     cluster.z4t("restore saved").await?;
     cluster.z4t("restore --release").await?;
