@@ -160,17 +160,22 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
         .admin
         .end_backup(z4_proto::v1::EndBackupRequest { backup: done.backup, saved_at_ms: at_ms })
         .await?;
+    hosts.lose_standby().await?;
+    prometheus
+        .expect(
+            "the last backup is two days old; the standby is down",
+            &["Z4BackupOverdue", "Z4StandbyBehind"],
+        )
+        .await?;
+
+    // This alert ends by itself, so it cannot wait for others.
     super::recovery::flip(&(
         super::recovery::files(&hosts.servers.folder().join("peer1"), "wal").pop().context("no log")?,
         100,
     ))?;
-    hosts.lose_standby().await?;
     hosts.admin.scrub(z4_proto::v1::ScrubRequest { id: 1 }).await?;
     prometheus
-        .expect(
-            "the last backup is two days old; a bit has flipped; the standby is down",
-            &["Z4BackupOverdue", "Z4DamageFound peer1", "Z4StandbyBehind"],
-        )
+        .expect("a bit has flipped too", &["Z4BackupOverdue", "Z4DamageFound peer1", "Z4StandbyBehind"])
         .await
 }
 

@@ -6,6 +6,7 @@ use rcgen::{
 };
 
 use super::*;
+use crate::dial;
 use crate::{ClientTls, Files, Listener, Secret, Source};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -71,7 +72,7 @@ async fn peers(a: &Tls, b: &Tls) -> Ends {
     connect(
         "127.0.0.1",
         async |stream| a.accept_host(stream).await,
-        async |at| b.secure_to_host(crate::dial(at, TIMEOUT).await?, at, TIMEOUT).await,
+        async |at| b.secure_to_host(dial(at, TIMEOUT).await?, at, TIMEOUT).await,
     )
     .await
 }

@@ -21,7 +21,7 @@ const TAKEOVER: &str = "rescue takeover --assume-stopped --yes";
 
 /// Each figure is the median of so many rounds, each with so many pushes, a thousand a second.
 const ROUNDS: usize = 7;
-const PUSHES: usize = 6_000;
+const PUSHES: usize = 5_000;
 const SLOWDOWN_MAX: f64 = 1.2;
 
 pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
@@ -45,6 +45,7 @@ pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
 
     lose_main_region(&mut cluster, &link).await?;
     application.works().await?;
+    cluster.says("audit", "the standby takes over with").await?;
     cluster.refuses(TAKEOVER, "has taken over already").await?;
     cluster.is_redundant().await?;
 

@@ -26,11 +26,11 @@ pub(super) fn health(page: &mut Page, handle: &Handle) {
         let seconds = handle.standby_lag(&host.id).map(|lag| (lag.0 as f64 / 1_000.0).to_string());
         (host.id.to_string(), seconds.unwrap_or_else(|| "+Inf".into()))
     });
-    if registry.standby_hosts().next().is_some() {
-        let meaning =
-            "A host of the standby has everything that is older than this. +Inf without a complete copy.";
-        page.by(Metric::gauge("z4_standby_lag_seconds", Min, meaning), "standby", lags);
-    }
+
+    let meaning =
+        "A host of the standby has everything that is older than this. +Inf without a complete copy.";
+    page.by(Metric::gauge("z4_standby_lag_seconds", Min, meaning), "standby", lags);
+
     // From afar, a cut link looks like an outage, and an outage may not show.
     if registry.is_standby(&handle.identity().host) {
         return;
