@@ -75,12 +75,14 @@ trait Value: Sized {
 }
 
 /// Defines each setting once, and generates the code for merging, encoding and naming them.
+///
+/// One that 0.1.0 does not have ends with `=> #[serde(with = "z4_types::Since::<2>")]`.
 macro_rules! settings {
-    ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty,)*) => {
+    ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty $(=> #[$since:meta])?,)*) => {
         /// The settings of a queue or of a policy. A field that is `None` is not set.
         #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
         pub struct Settings {
-            $($(#[$doc])* pub $field: Option<$type>,)*
+            $($(#[$doc])* $(#[$since])? pub $field: Option<$type>,)*
         }
 
         impl Fields {
