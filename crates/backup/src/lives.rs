@@ -76,7 +76,8 @@ impl Place {
 }
 
 impl Backup {
-    /// Opens the backup whose folder `place` is, or else the newest complete one in `place`, of `life` if that is given.
+    /// Opens the backup whose folder `place` is, or else the newest complete one in `place`, of `life` if that is
+    /// given.
     ///
     /// # Errors
     /// `Conflict` with a list of the lives, if it is not clear which one is meant. Otherwise as [`Backup::open`].

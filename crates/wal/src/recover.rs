@@ -306,8 +306,8 @@ impl Replay<'_> {
             return Err(unreadable.damage(path));
         }
 
-        // The next batch gets the number of the torn one, whose leftovers could then pass for a part of it. A bad sector
-        // is cut off, so that no batch is written there.
+        // The next batch gets the number of the torn one, whose leftovers could then pass for a part of it. A bad
+        // sector is cut off, so that no batch is written there.
         let end = stop.batch_at;
         let grows = (bytes.len() as u64) < config.segment_bytes || unreadable.is_some();
         if grows {

@@ -122,8 +122,8 @@ impl Node {
         true
     }
 
-    /// Takes the term of a replica that is about to get our pre-vote for the next one. So no candidate is ever more than
-    /// one term ahead of a majority, which log recovery relies on.
+    /// Takes the term of a replica that is about to get our pre-vote for the next one. So no candidate is ever more
+    /// than one term ahead of a majority, which log recovery relies on.
     pub(super) fn catch_up_for_pre_vote(&mut self, request: &Message) {
         let raft = &mut self.engine.raft;
         let their_term = request.term - 1;

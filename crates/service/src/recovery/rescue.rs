@@ -156,8 +156,8 @@ impl Recovery<'_> {
     /// Carries out a rescue, and returns what it has done. It can be repeated.
     ///
     /// # Errors
-    /// `Conflict` if a lost host may be running, if another one does not answer, or if more would be lost than `options`
-    /// allow.
+    /// `Conflict` if a lost host may be running, if another one does not answer, or if more would be lost than
+    /// `options` allow.
     pub async fn rescue(self, options: &RescueOptions) -> Result<Rescue, Failure> {
         let lost = &options.lost;
         let fenced = self.directories(lost);

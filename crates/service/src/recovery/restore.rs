@@ -188,7 +188,8 @@ impl Recovery<'_> {
         Ok(self.used_shards().await?.iter().any(is_replaced))
     }
 
-    /// Checks that the task shard `name` holds only buckets whose rows are `coming`. The others would lose their queues.
+    /// Checks that the task shard `name` holds only buckets whose rows are `coming`. The others would lose their
+    /// queues.
     fn require_buckets(self, name: &str, coming: &BucketSet) -> Result<(), Failure> {
         if self.0.handle().registry().buckets_of(name).without(coming) == BucketSet::NONE {
             return Ok(());

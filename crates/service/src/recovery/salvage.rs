@@ -1,8 +1,8 @@
 //! Gives up the rows of a shard that have no good copy (ADR-0042).
 //!
-//! A salvage can take longer than a call. So it runs as a job on the host of the shard's first replica, and calls to any
-//! host ask there how it is going. The job goes on if the operator hangs up. A preview is the same job without its last
-//! steps, and returns a fingerprint of the losses, without which nothing is changed.
+//! A salvage can take longer than a call. So it runs as a job on the host of the shard's first replica, and calls to
+//! any host ask there how it is going. The job goes on if the operator hangs up. A preview is the same job without its
+//! last steps, and returns a fingerprint of the losses, without which nothing is changed.
 //!
 //! # Not here
 //! - The order of the steps: `salvage/job.rs`. What each host does: `salvage/steps.rs`.

@@ -1,4 +1,5 @@
-//! The queues of a bucket in a salvage: their records begin without tasks, and are compared with the old ones at the end.
+//! The queues of a bucket in a salvage: their records begin without tasks, and are compared with the old ones at the
+//! end.
 //!
 //! The name of a queue is in two rows, and one is enough. If both are lost, its tasks are kept under a new name.
 

@@ -95,7 +95,8 @@ impl Consensus {
             let replica = self.replicas.entry((record.shard, id)).or_default();
 
             // Only a snapshot leaves a gap in the log. It may bring a new term, but a heartbeat nearly always comes
-            // first. So we look at the commit index, which it always raises, and which is written together with the term.
+            // first. So we look at the commit index, which it always raises, and which is written together with the
+            // term.
             let last = replica.log.keys().next_back().copied().unwrap_or_default().max(replica.recovered);
             if let Some(snapshot) = record.truncate.filter(|from| from.0 > last.0 + 1) {
                 ensure!(
