@@ -28,7 +28,7 @@ class InfoRequest(_message.Message):
     def __init__(self, without_shards: bool = ..., addresses_only: bool = ...) -> None: ...
 
 class InfoResponse(_message.Message):
-    __slots__ = ("server_id", "leader_address", "members", "cluster_name", "cluster_id", "shards", "version", "uptime", "grace")
+    __slots__ = ("server_id", "leader_address", "members", "cluster_name", "cluster_id", "shards", "version", "uptime", "grace", "life", "backed_up_at")
     SERVER_ID_FIELD_NUMBER: _ClassVar[int]
     LEADER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,8 @@ class InfoResponse(_message.Message):
     VERSION_FIELD_NUMBER: _ClassVar[int]
     UPTIME_FIELD_NUMBER: _ClassVar[int]
     GRACE_FIELD_NUMBER: _ClassVar[int]
+    LIFE_FIELD_NUMBER: _ClassVar[int]
+    BACKED_UP_AT_FIELD_NUMBER: _ClassVar[int]
     server_id: str
     leader_address: str
     members: _containers.RepeatedCompositeFieldContainer[Member]
@@ -47,10 +49,12 @@ class InfoResponse(_message.Message):
     version: str
     uptime: _duration_pb2.Duration
     grace: _duration_pb2.Duration
-    def __init__(self, server_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., shards: _Optional[_Iterable[_Union[Shard, _Mapping]]] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., grace: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    life: str
+    backed_up_at: _timestamp_pb2.Timestamp
+    def __init__(self, server_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., cluster_name: _Optional[str] = ..., cluster_id: _Optional[str] = ..., shards: _Optional[_Iterable[_Union[Shard, _Mapping]]] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., grace: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., life: _Optional[str] = ..., backed_up_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("id", "address", "service_address", "role", "leader", "draining", "silent", "tags", "kinds", "liveness", "learner")
+    __slots__ = ("id", "address", "service_address", "role", "leader", "draining", "silent", "tags", "kinds", "liveness", "learner", "standby", "standby_lag_ms")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -69,6 +73,8 @@ class Member(_message.Message):
     KINDS_FIELD_NUMBER: _ClassVar[int]
     LIVENESS_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_LAG_MS_FIELD_NUMBER: _ClassVar[int]
     id: str
     address: str
     service_address: str
@@ -80,7 +86,9 @@ class Member(_message.Message):
     kinds: _containers.RepeatedScalarFieldContainer[str]
     liveness: str
     learner: bool
-    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ..., service_address: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ..., leader: bool = ..., draining: bool = ..., silent: bool = ..., tags: _Optional[_Mapping[str, str]] = ..., kinds: _Optional[_Iterable[str]] = ..., liveness: _Optional[str] = ..., learner: bool = ...) -> None: ...
+    standby: bool
+    standby_lag_ms: int
+    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ..., service_address: _Optional[str] = ..., role: _Optional[_Union[ReplicaRole, str]] = ..., leader: bool = ..., draining: bool = ..., silent: bool = ..., tags: _Optional[_Mapping[str, str]] = ..., kinds: _Optional[_Iterable[str]] = ..., liveness: _Optional[str] = ..., learner: bool = ..., standby: bool = ..., standby_lag_ms: _Optional[int] = ...) -> None: ...
 
 class Shard(_message.Message):
     __slots__ = ("id", "leader", "term", "commit", "applied", "last_index", "digest", "replica", "role", "digests")
