@@ -9,6 +9,7 @@
 
 mod access;
 mod connection;
+mod consent;
 mod consume;
 mod help;
 mod hints;
@@ -36,6 +37,7 @@ use crate::time::parse_span;
 
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
+pub(crate) use consent::{Consent, Saving};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostKeep, HostRemove, HostVerb, UpgradeVerb};
 pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, Search};

@@ -8,20 +8,10 @@ use std::io::{BufRead as _, Write as _};
 
 use serde_json::{Map, Value};
 
+pub(crate) use crate::args::Consent;
 use crate::failure::Failure;
 use crate::output::{self, Text, is_person};
 use crate::session::Session;
-
-// The options of every destructive command. A doc comment would replace the help of those commands.
-#[derive(Debug, Clone, Copy, Default, clap::Args)]
-pub(crate) struct Consent {
-    /// Do not ask
-    #[arg(short, long)]
-    pub(crate) yes: bool,
-    /// Only show what would happen
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-}
 
 /// What a destructive command is about to do.
 pub(crate) struct Preview {

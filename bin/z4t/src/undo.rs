@@ -17,9 +17,10 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{Access, access, statvfs};
 use z4_types::values::rough_size;
 
+pub(crate) use crate::args::Saving;
 use crate::ask::Preview;
 use crate::failure::Failure;
-use crate::output::{self, Text};
+use crate::output::{self, Text, quoted};
 use crate::session::Session;
 
 /// How long files stay in the default folder. They have payloads, and a nightly purge must not fill the disk.
@@ -27,17 +28,6 @@ const KEPT_DAYS: u64 = 30;
 /// How the names of those files end. No other file is ever deleted.
 const SUFFIX: &str = ".z4-undo.jsonl";
 const ADVICE: &str = "choose another place with --save FILE, or give up the undo with --no-save";
-
-// The options of commands that save what they remove. A doc comment would replace the help of those commands.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub(crate) struct Saving {
-    /// Save what is removed in this new file [default: one in ~/.local/state/z4/undo, which stays for 30 days]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) save: Option<PathBuf>,
-    /// Save nothing. Then only a backup can undo this
-    #[arg(long, conflicts_with = "save")]
-    no_save: bool,
-}
 
 impl Saving {
     /// Chooses the file for about `bytes` of a queue, and names it in the preview. If saving is impossible, `bytes` is
@@ -148,12 +138,6 @@ impl UndoFile {
         output::talk(format_args!("to undo: z4t{} task import {}{life}", z4.typed_options, quoted(&path)));
         Some(path)
     }
-}
-
-/// Returns a word as a shell needs it.
-pub(crate) fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|each| each.is_ascii_alphanumeric() || "/._-:,".contains(each));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
 fn default_folder() -> Option<PathBuf> {

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use z4_access::Verb;
 
 use super::Feed;
+use super::consent::Consent;
 use super::values::{Count, parse_size};
-use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::undo::quoted;
+use crate::output::quoted;
 
 /// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we
 /// could not tell an option from a variable.

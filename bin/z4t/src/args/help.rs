@@ -89,6 +89,7 @@ Cluster
 Disasters
   backup create | list | verify save everything to a folder or to S3; check it
   restore FROM                  fill a new cluster, or bring back one queue
+  shard salvage SHARD           give up just the rows that have no good copy
   rescue plan | apply           go on after most hosts are lost for good
   rescue takeover               let the standby go on without the main region
 

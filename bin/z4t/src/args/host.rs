@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::consent::Consent;
 use super::values::parse_pair;
-use crate::ask::Consent;
 use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]

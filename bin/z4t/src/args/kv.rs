@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand, value_parser};
 
+use super::consent::Consent;
 use super::values::Count;
-use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvVerb {
@@ -41,7 +41,7 @@ del KEY [END]. Exit code 4 if a condition did not hold.")]
         /// What `etcdctl snapshot save` has written, from etcd or from z4
         file: String,
         #[command(flatten)]
-        consent: crate::ask::Consent,
+        consent: Consent,
     },
 }
 

@@ -5,11 +5,10 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventType, EventsFrom, PurgeState, TaskId};
 
+use super::consent::{Consent, Saving};
 use super::values::{Count, parse_rate};
 use super::{QueueForecast, QueueRedrive, QueueStats, SettingFlags};
-use crate::ask::Consent;
 use crate::time::parse_span;
-use crate::undo::Saving;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use z4_types::Life;
 
+use super::consent::Consent;
 use super::values::parse_size;
-use crate::ask::Consent;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupKey {
@@ -127,7 +127,7 @@ pub(crate) struct RescueFlags {
     #[arg(long)]
     pub(crate) assume_stopped: bool,
     #[command(flatten)]
-    pub(crate) consent: crate::ask::Consent,
+    pub(crate) consent: Consent,
 }
 
 fn parse_life(text: &str) -> Result<Life, &'static str> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::RetryPolicy;
 
+use super::consent::Consent;
 use super::settings::parse_retry;
 use super::values::{Count, parse_pair};
-use crate::ask::Consent;
 use crate::time::{Time, parse_span, parse_time};
 
 /// Arguments that name a schedule: its queue and its own name.

@@ -2,9 +2,9 @@
 
 use clap::{Args, Subcommand};
 
+use super::consent::Consent;
 use super::placement::{PlacementFlags, Rule};
 use super::values::Count;
-use crate::ask::Consent;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardVerb {
@@ -141,7 +141,7 @@ Use this when `z4t status` says \"no good copy\". It prints what was lost.")]
         /// Name or number of the shard
         shard: String,
         #[command(flatten)]
-        consent: crate::ask::Consent,
+        consent: Consent,
     },
 
     /// Delete a shard and its data for good. A task shard first gives its queues to the others

@@ -8,14 +8,13 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventsFrom, TaskId, TaskState};
 
+use super::consent::{Consent, Saving};
 use super::insights::Search;
 use super::push::Push;
 use super::queue::{WhichEvents, parse_from};
 use super::values::{Count, parse_id, parse_pair, parse_rate};
-use crate::ask::Consent;
 use crate::failure::Failure;
 use crate::time::{Time, parse_span, parse_time};
-use crate::undo::Saving;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskVerb {
