@@ -167,6 +167,9 @@ pub(crate) struct Greeting {
     /// Whether it wants to join as a host of the standby.
     #[prost(bool, tag = "6")]
     pub(crate) standby: bool,
+    /// The life of its cluster. 0 if it has none yet, and from 0.1.0.
+    #[prost(fixed64, tag = "7")]
+    pub(crate) life: u64,
 }
 
 /// How full a host's disk is, and for how many seconds some of its state machines have hung.

@@ -62,6 +62,9 @@ impl Handler for Answers {
 
     fn refused(&self, by: &HostId, refusal: &z4_transport::Refusal) {
         let Some(cluster) = self.cluster() else { return };
+        if refusal.reason == Reason::WrongInstance {
+            cluster.ask_for_life(by);
+        }
         if refusal.reason == Reason::Removed && !cluster.router.removed.swap(true, Relaxed) {
             tracing::error!(
                 %by,
@@ -158,6 +161,7 @@ impl Cluster {
             led: self.router.local.elected(SHARD).is_some(),
             runs_tasks: self.runs(ShardKind::TASKS),
             standby: self.config.standby,
+            life: self.registry().first_instance,
             version: self.config.machines.versions().number,
         })
     }
@@ -194,6 +198,11 @@ impl Cluster {
         if !self.leads(SHARD) {
             return Err(Error::NotLeader(SHARD));
         }
+
+        // If the caller and another host have just lost their disks, we still lead for a second. Our entry would then
+        // wait in the log, and change the members in the middle of the rescue.
+        self.router.local.read_view(SHARD, None, |_, _| Ok(())).await?;
+
         let greeting = self.reach(from, &address).await.map_err(|why| Error::Peer(Kind::Invalid, why))?;
         let command = Box::new(self.admission(from, greeting, address)?);
         // With a user, the change is in the audit trail.
@@ -245,7 +254,9 @@ impl Cluster {
         }
         // A rescue removes hosts by their names. So it would also remove an empty one that has just taken such a name.
         let is_being_rescued = registry.recovery.is_settling && self.is_fenced(&registry, host);
-        if is_being_rescued || self.has_begun_rescue(&registry) {
+        let is_admitted_already =
+            registry.admit(host, peer.instance).is_ok() && !self.is_fenced(&registry, host);
+        if is_being_rescued || self.has_begun_rescue(&registry) && !is_admitted_already {
             return Err(Refusal::Invalid(super::recovery::RESCUE_UNFINISHED.into()));
         }
         if greeting.standby && registry.host(host).is_none_or(|known| !known.is_member()) {

@@ -220,11 +220,12 @@ impl Cluster {
         })
     }
 
-    /// Returns warnings about DNS, and about a rescue that was interrupted before the registry has heard of it.
+    /// Returns warnings about DNS, another life, and a rescue that was interrupted before the registry has heard of it.
     pub(crate) fn recovery_warnings(&self) -> Vec<String> {
         let registry = self.registry();
         let mut warnings =
             Vec::from_iter(self.has_begun_rescue(&registry).then(|| RESCUE_UNFINISHED.to_owned()));
+        warnings.extend(self.other_life_warning());
 
         let mut unresolved: Vec<_> = registry.members().map(|host| self.router.address(host)).collect();
         unresolved.retain(|address| self.speaks.resolver.fails(address));
@@ -232,7 +233,9 @@ impl Cluster {
             warnings.push(format!(
                 "host {} cannot resolve {}, and uses the last known IP addresses; if those hosts are running, repair \
                  DNS before you restart any host",
-self.config.host, unresolved.join(", ")));
+                self.config.host,
+                unresolved.join(", ")
+            ));
         }
         warnings
     }

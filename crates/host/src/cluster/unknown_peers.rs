@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use z4_registry::Registry;
 use z4_transport::{Identity, Reason, Refusal};
-use z4_types::HostId;
+use z4_types::{HostId, Life};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::questions::{PeerAnswer, Question, read_registry};
@@ -38,6 +38,9 @@ const ASKED_MAX: usize = 4;
 /// After an unknown host was asked for its registry, wait this long before another one is asked in its place.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// For how long we warn of another life after we have last seen it, nanoseconds.
+const OTHER_LIFE_NS: u64 = 10_000_000_000;
+
 /// Unknown hosts that are being asked, and the newest registry that one of them has shown. See the documentation
 /// of the module.
 pub(super) struct UnknownPeers {
@@ -46,6 +49,8 @@ pub(super) struct UnknownPeers {
     shown: RwLock<Option<Arc<Registry>>>,
     /// The addresses of some hosts that have connected before this one had a cluster.
     callers: RwLock<BTreeMap<HostId, String>>,
+    /// A warning about the last host that has shown another life of our cluster, and its monotonic time.
+    other_life: RwLock<Option<(String, u64)>>,
 }
 
 impl Default for UnknownPeers {
@@ -54,6 +59,7 @@ impl Default for UnknownPeers {
             places: Arc::new(Semaphore::new(ASKED_MAX)),
             shown: RwLock::default(),
             callers: RwLock::default(),
+            other_life: RwLock::default(),
         }
     }
 }
@@ -154,10 +160,45 @@ impl Cluster {
         tokio::spawn(async move {
             if let Some(cluster) = this.upgrade() {
                 cluster.look_at_registry_of(&peer).await;
+                cluster.compare_lives(&peer.host, &peer.address).await;
             }
             sleep(PAUSE).await;
             drop(place);
         });
+    }
+
+    /// Finds out whether a member that refuses our data directory belongs to another life.
+    pub(super) fn ask_for_life(self: &Arc<Self>, host: &HostId) {
+        let Some(known) = self.registry().host(host).cloned() else { return };
+        let Ok(place) = Arc::clone(&self.unknown_peers.places).try_acquire_owned() else { return };
+        let this = Arc::downgrade(self);
+        tokio::spawn(async move {
+            if let Some(cluster) = this.upgrade() {
+                cluster.compare_lives(&known.id, &known.address).await;
+            }
+            drop(place);
+        });
+    }
+
+    /// Returns a warning if hosts have founded this cluster a second time, and both lives are running (ADR-0041).
+    pub(super) fn other_life_warning(&self) -> Option<String> {
+        let (warning, seen_ns) = self.unknown_peers.other_life.read().clone()?;
+        (self.clock.monotonic_ns() < seen_ns + OTHER_LIFE_NS).then_some(warning)
+    }
+
+    async fn compare_lives(&self, host: &HostId, address: &str) {
+        let answer = self.ask(address, Some(host), Question::Greet(()), QUESTION_TIMEOUT).await;
+        let Ok((_, PeerAnswer::Greeting(greeting))) = answer else { return };
+        let Some(own) = self.registry().life().filter(|own| ![0, own.0].contains(&greeting.life)) else {
+            return;
+        };
+
+        let warning = format!(
+            "this cluster was founded twice: it has life {own} here, but {} on host {host}, with other data. Stop the \
+             hosts of the side that you give up, and then run `z4t status` on the other side",
+            Life(greeting.life)
+        );
+        *self.unknown_peers.other_life.write() = Some((warning, self.clock.monotonic_ns()));
     }
 
     async fn look_at_registry_of(&self, peer: &Identity) {

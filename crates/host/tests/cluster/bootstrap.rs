@@ -38,8 +38,13 @@ async fn a_first_host_that_has_lost_its_disk_returns_to_its_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shard_whose_voters_all_start_late_gets_a_leader() {
-    let mut hosts =
-        Hosts::new(3).configure(|config| (config.task_shards, config.replication) = (3, 1)).together();
+    let mut hosts = Hosts::new(3)
+        .configure(|config| {
+            config.task_shards = 3;
+            config.replication = 1;
+            config.bootstrap_with_majority = true;
+        })
+        .together();
     hosts[..2].iter_mut().for_each(TestHost::start);
     let registry =
         until("two hosts have formed the cluster", async || hosts[0].handle().newest_registry().await.ok())

@@ -175,8 +175,12 @@ impl Recovery<'_> {
         }
 
         // This host may not have known all hosts and shards until now.
-        if self.directories(lost).iter().any(|(host, instance)| fenced.get(host) != Some(instance)) {
-            return Err(refusal("a lost host has joined again with a new disk; see `z4t rescue plan`"));
+        let renewed =
+            self.directories(lost).into_iter().find(|(host, instance)| fenced.get(host) != Some(instance));
+        if let Some((host, _)) = renewed {
+            return Err(refusal(format!(
+                "host {host} has joined again with a new disk; give the same command again, without it in --lost"
+            )));
         }
         rescue.shards = self.census(lost, &fenced).await?;
         rescue.shards[0] = of_registry;
