@@ -1,7 +1,7 @@
 //! Looks into the rows of a backup: to cut them into requests, and to find the tasks of one queue.
 
 use bytes::Bytes;
-use z4_tasks::{Machine, MemoryStore, SetupLine, Store as _};
+use z4_tasks::{Machine, MemoryStore, Paused, SetupLine, Store as _};
 use z4_types::{BucketId, BucketSet, Failure, QueueName, Reader, ShardKind, TaskId};
 
 use crate::{Backup, damaged};
@@ -99,6 +99,15 @@ impl SavedQueue {
             lines.extend(page.into_iter().map(SetupLine::of_schedule));
         }
         Ok(lines.iter().map(|line| serde_json::json!(line).to_string()).collect())
+    }
+
+    /// Returns the pause of the queue, if a person has made one.
+    ///
+    /// # Errors
+    /// If a row is malformed.
+    pub fn paused(&self) -> Result<Option<Paused>, Failure> {
+        let config = Machine::open(&self.rows).map_err(damaged)?.config(&self.queue);
+        Ok(config.and_then(|config| config.paused).filter(|paused| paused.until.is_none()))
     }
 
     /// Returns the next tasks as they would be exported, or None at the end. After that it begins again.

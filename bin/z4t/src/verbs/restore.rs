@@ -156,8 +156,8 @@ impl Target {
     async fn read(z4: &Session, find_data: bool) -> Result<Self, Failure> {
         let plan = match z4.patient_client()?.plan_restore(PlanRestoreRequest { find_data }).await {
             Ok(plan) => plan,
-            // The host itself then refuses to replace a cluster with data.
-            Err(error) if matches!(error.kind(), Kind::Unsupported | Kind::Denied) => {
+            // An old host refuses by itself to replace data. And it takes no admin to bring back a queue.
+            Err(error) if error.kind() == Kind::Unsupported || error.kind() == Kind::Denied && !find_data => {
                 return Ok(Self {
                     registry: Registry::unknown(),
                     founded_at: Millis(0),

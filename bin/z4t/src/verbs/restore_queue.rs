@@ -51,7 +51,9 @@ pub(super) async fn run(
         return Ok(());
     }
 
-    if let Err(error) = client.create_queue(queue, Default::default()).await
+    // The audit trail would show a needless attempt as a failure.
+    if client.get_queue(queue).await.is_err()
+        && let Err(error) = client.create_queue(queue, Default::default()).await
         && error.kind() != Kind::AlreadyExists
     {
         return Err(error.into());

@@ -87,6 +87,11 @@ pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wa
             "the registry cannot be deleted, because it describes the cluster".to_owned(),
         ));
     }
+    if name == "kv" && shard.kind == "kv" {
+        return Err(Failure::Usage(
+            "this shard holds the key-value store; delete its keys instead".to_owned(),
+        ));
+    }
 
     let mut preview = Preview::of(z4).await?;
     describe_deletion(z4, &shard, &mut preview).await?;

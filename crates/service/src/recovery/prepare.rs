@@ -29,7 +29,7 @@ pub(super) static IS_CLOSED: Step<(), bool> = Step::new("restore.is-closed", |he
 });
 
 impl Recovery<'_> {
-    /// Says what a restore would find. With `finds_data`, all shards must answer.
+    /// Says what a restore would find. With `finds_data`, all shards and their voters must answer.
     pub async fn plan_restore(self, finds_data: bool) -> Result<RestorePlan, Failure> {
         self.require_admin()?;
         self.0.cluster().catch_up().await?;
@@ -40,6 +40,10 @@ impl Recovery<'_> {
 
         // The shards of an interrupted restore have no leaders, and nothing but its own rows.
         let looks = finds_data && !registry.recovery.is_restoring;
+        if looks && registry.has_version(ClusterVersion::SECOND) {
+            // A silent host would stop the restore anyway, and should do so before the clients are shut out.
+            self.is_closed_everywhere().await?;
+        }
         let used_shards = if looks { self.used_shards().await? } else { Vec::new() };
         Ok(RestorePlan { registry, founded_at, used_shards })
     }
@@ -47,7 +51,7 @@ impl Recovery<'_> {
     /// Closes or opens the cluster, and notes the backup whose tasks are `carried` over the restore, if any.
     ///
     /// # Errors
-    /// `Unavailable` if some host may still accept tasks. The cluster is closed all the same.
+    /// If some host may still accept tasks. The cluster is closed all the same.
     pub async fn prepare_restore(self, closes: bool, carried: String) -> Result<(), Failure> {
         self.require_admin()?;
         self.0.require_version(ClusterVersion::SECOND, "a restore into a cluster with data").await?;
@@ -90,21 +94,26 @@ impl Recovery<'_> {
         Ok(registry.policies.is_held || registry.recovery.is_preparing)
     }
 
-    /// Waits for all hosts that could lead a shard.
     async fn wait_until_closed(self) -> Result<(), Failure> {
         let mut pauses = Pauses::default();
-        loop {
-            let answers = self.everywhere(&IS_CLOSED, ()).await;
-            let registry = self.0.handle().registry();
-            let votes =
-                |host| registry.task_shards().any(|shard| shard.voters().any(|voter| voter.host == host));
-            let open =
-                answers.into_iter().find(|(host, answer)| !matches!(answer, Ok(true)) && votes(host.clone()));
-            let Some((host, _)) = open else { return Ok(()) };
-
-            let why = format!("host {host} has not confirmed that it refuses clients; start it or remove it");
-            self.0.pause(&mut pauses, too_slow(&why)).await?;
+        while !self.is_closed_everywhere().await? {
+            self.0.pause(&mut pauses, too_slow("some hosts still accept clients")).await?;
         }
+        Ok(())
+    }
+
+    /// Asks all hosts that could lead a task shard. Fails if one of them is silent.
+    async fn is_closed_everywhere(self) -> Result<bool, Failure> {
+        let registry = self.0.handle().registry();
+        let mut is_closed = true;
+        for (host, answer) in self.everywhere(&IS_CLOSED, ()).await {
+            if registry.task_shards().any(|shard| shard.voters().any(|voter| voter.host == host)) {
+                let why =
+                    format!("host {host} does not answer, and may still accept tasks; start it or remove it");
+                is_closed &= answer.map_err(|_| refusal(why))?;
+            }
+        }
+        Ok(is_closed)
     }
 
     pub(super) async fn used_shards(self) -> Result<Vec<String>, Failure> {

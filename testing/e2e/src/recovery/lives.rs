@@ -110,6 +110,7 @@ async fn backed_up(programs: &Path, users: &[&str]) -> Result<(Cluster, Vec<Stri
         );
     }
     let confirmed = push(&cluster.client()?, 100).await?;
+    cluster.z4t("queue set alpha --max-attempts 3").await?;
     cluster.z4t("backup create saved").await?;
     Ok((cluster, confirmed, urls))
 }
@@ -121,6 +122,7 @@ async fn early_push(programs: &Path) -> Result<()> {
     cluster.settled().await?;
     cluster.z4t("backup create empty").await?;
     confirmed.extend(push(&cluster.client()?, 1).await?);
+    cluster.z4t("queue pause bravo").await?;
     let mut application = Application::start(&cluster).await?;
 
     let mut first =
@@ -139,6 +141,7 @@ async fn early_push(programs: &Path) -> Result<()> {
     cluster.z4t("restore saved --yes").await?;
     cluster.z4t("restore --release").await?;
     cluster.has(&confirmed).await?;
+    ensure!(cluster.z4t("status").await?.contains("queue resume bravo"), "the pause is lost");
     application.has_lost_nothing().await
 }
 
@@ -212,6 +215,8 @@ async fn awaited_restore(programs: &Path) -> Result<()> {
     // Without it, a host computes another id, but is still let in.
     cluster.settled().await?;
     cluster.servers[2].set("Z4_AWAIT_RESTORE", "false");
+    cluster.power_off([2]);
+    cluster.refuses("restore saved --replace --dry-run", "host peer3 does not answer").await?;
     cluster.lose_disks([2])?;
     cluster.says("host can-stop peer1", "peer1 can stop").await?;
 
@@ -253,7 +258,13 @@ async fn later_member(programs: &Path) -> Result<()> {
     cluster.says("host list", "peer4").await?;
     cluster.settled().await?;
 
-    two_empty_hosts_wait(&mut cluster).await
+    two_empty_hosts_wait(&mut cluster).await?;
+
+    // Now nobody stops them. When the third returns, they must say what has happened.
+    cluster.power_off([3]);
+    cluster.says("kv set colour red", "revision").await?;
+    cluster.power_on([2])?;
+    cluster.says("status", "founded twice").await.map(drop)
 }
 
 /// The first two hosts lose their disks while the third is down.

@@ -8,7 +8,7 @@
 
 use serde_json::json;
 use z4_backup::{Backup, Contents, Place, RATE_DEFAULT, SavedQueue};
-use z4_proto::v1::{BeginRestoreRequest, PrepareRestoreRequest};
+use z4_proto::v1::{BeginRestoreRequest, ImportSetupRequest, PrepareRestoreRequest};
 use z4_types::{BucketSet, ClusterVersion, QueueName};
 
 use super::upload::Upload;
@@ -48,13 +48,28 @@ pub(super) async fn run(
 
     let present = Present::of(&source, target);
     present.check(options)?;
+    let can_close = target.registry.has_version(ClusterVersion::SECOND);
+    if present.has_data() && !can_close {
+        return Err(Failure::Conflict(
+            "this cluster has data, and needs cluster version 2 to save it; see `z4t upgrade status`".into(),
+        ));
+    }
+
     let contents =
         Contents::read(&source.backup, &BucketSet::ALL, meter("checked", source.backup.manifest.bytes()))
             .await?;
     let save_to = options.save_to.clone().unwrap_or_else(|| source.backup.place.parent() + "/before-restore");
 
     source.announce(&contents, options.empty, &mut preview)?;
-    present.show(z4, &save_to, &mut preview).await?;
+    preview.needs_yes = present.has_data();
+    if target.registry.is_known() {
+        present.show(z4, &save_to, &mut preview).await?;
+    } else {
+        preview.line(
+            "goes",
+            "nothing: this host of 0.1.0 cannot say whether there is data, but refuses if there is",
+        );
+    }
     show_state(&source, target, &mut preview);
     let warning = users::choose(&mut source, target, options.old_users, &mut preview).await;
     if !preview.agreed(z4, options.consent, "Restore this backup?")? {
@@ -62,9 +77,8 @@ pub(super) async fn run(
     }
 
     // An empty cluster of version 1 cannot be closed, but it can be restored as in 0.1.0.
-    let closes = target.registry.has_version(ClusterVersion::SECOND) || present.has_data();
     let mut carried = state.carried.clone();
-    if closes && !state.is_restoring {
+    if can_close && !state.is_restoring {
         let saved = close_and_save(z4, &source, &save_to, options).await;
         if saved.is_err() && prepare(z4, false, "").await.is_ok() {
             output::talk(format_args!("the restore has not begun, and nothing was changed"));
@@ -122,7 +136,6 @@ impl Present {
     }
 
     async fn show(&self, z4: &Session, save_to: &str, preview: &mut Preview) -> Result<(), Failure> {
-        preview.needs_yes = self.has_data();
         if !self.has_data() {
             preview.line("goes", "no data");
             return Ok(());
@@ -144,6 +157,10 @@ impl Present {
             if self.is_new {
                 preview.line("stays", text);
                 preview.line("goes", "their settings and schedules, where the backup has others");
+                preview.line(
+                    "waits",
+                    "in the saved copy: a task whose key the backup has too, or whose queue is full",
+                );
             } else {
                 preview.line("goes", Text::bad(text));
             }
@@ -233,15 +250,23 @@ async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failu
     })?;
 
     let contents = Contents::read(&saved, &BucketSet::ALL, drop).await?;
+    let client = z4.patient_client()?;
     let mut importer = Importer::new(z4, None)?;
     for name in contents.queues.keys().filter_map(|name| QueueName::new(name).ok()) {
-        let Some(mut queue) = SavedQueue::find(&saved, name, drop).await? else { continue };
-        let mut next = Some(queue.setup_lines()?);
-        while let Some(lines) = next {
+        let Some(mut queue) = SavedQueue::find(&saved, name.clone(), drop).await? else { continue };
+
+        // These only fill in what the backup has not brought.
+        for line in queue.setup_lines()? {
+            client.import_setup(ImportSetupRequest { queue: name.to_string(), line, dry_run: false }).await?;
+        }
+        if let Some(paused) = queue.paused()? {
+            client.pause_queue(name.as_str(), &paused.note, &paused.author).await?;
+        }
+
+        while let Some(lines) = queue.next_lines()? {
             for line in lines {
                 importer.add(line).await?;
             }
-            next = queue.next_lines()?;
         }
     }
 

@@ -26,6 +26,8 @@ pub(super) async fn run(
     mut preview: Preview,
     options: &Restore,
 ) -> Result<(), Failure> {
+    let numbered = name.parse().ok().and_then(|number| target.registry.shard(ShardId(number)));
+    let name = numbered.map_or(name, |shard| &shard.name);
     let task_shard = target.registry.shard_named(name).filter(|shard| shard.kind == ShardKind::TASKS);
     let buckets = target.registry.buckets_of(name);
     if task_shard.is_some() {
