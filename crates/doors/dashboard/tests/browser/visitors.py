@@ -97,12 +97,21 @@ def crawl(page: Page, start: str) -> Iterator[tuple[str, int]]:
     while waiting:
         url = waiting.pop(0)
         kind = (name_of(url), *sorted(parse_qs(urlsplit(url).query)))
-        if kind not in seen:
-            seen.add(kind)
-            response = page.goto(url)
-            assert response, url
-            waiting += links(page)
-            yield url, response.status
+        if kind in seen:
+            continue
+        seen.add(kind)
+
+        if "download" in kind:
+            # A file is not a page. It has payloads, so the browser must save it and never show it.
+            file = page.request.get(url)
+            assert file.ok, url
+            assert file.headers["content-disposition"].startswith("attachment"), url
+            continue
+
+        response = page.goto(url)
+        assert response, url
+        waiting += links(page)
+        yield url, response.status
 
 
 def request(url: str, form: dict[str, str] | None = None, **headers: str) -> tuple[int, str]:
