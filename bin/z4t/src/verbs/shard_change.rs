@@ -8,7 +8,6 @@
 
 use serde_json::json;
 use z4_client::{Kind, Placement, ShardPlacement};
-use z4_proto::etcd::RangeRequest;
 
 use crate::args::{PlacementFlags, Rule, Wait};
 use crate::ask::{Consent, Preview, some_of};
@@ -94,7 +93,7 @@ pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wa
     }
 
     let mut preview = Preview::of(z4).await?;
-    describe_deletion(z4, &shard, &mut preview).await?;
+    describe_deletion(&shard, &mut preview);
     if !preview.agreed(z4, consent, &format!("Delete shard {name}?"))? {
         return Ok(());
     }
@@ -115,11 +114,7 @@ pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wa
     output::line(format_args!("shard {name} {}", if is_gone { "deleted" } else { "is being deleted" }))
 }
 
-async fn describe_deletion(
-    z4: &Session,
-    shard: &ShardPlacement,
-    preview: &mut Preview,
-) -> Result<(), Failure> {
+fn describe_deletion(shard: &ShardPlacement, preview: &mut Preview) {
     let hosts = some_of(shard.replicas.iter().map(|replica| &replica.host));
     preview.line("deletes", format!("shard {} of kind {}, on {hosts}", shard.name, shard.kind));
     preview.fact("id", shard.id);
@@ -127,20 +122,9 @@ async fn describe_deletion(
 
     if shard.kind == "tasks" {
         preview.line("loses", "nothing: its queues move to the other task shards");
-        return Ok(());
+    } else {
+        preview.line("loses", "all its data; only a backup brings that back");
     }
-    preview.line("loses", "all its data; only a backup brings that back");
-
-    // We cannot look into the state machines of users.
-    if shard.name == "kv" {
-        let all =
-            RangeRequest { key: "\0".into(), range_end: "\0".into(), count_only: true, ..Default::default() };
-        if let Some(keys) = preview.if_allowed(z4.client.kv_range(all).await)? {
-            preview.line("contains", things(keys.count as u64, "key"));
-            preview.fact("keys", keys.count);
-        }
-    }
-    Ok(())
 }
 
 fn combine(rules: Placement, flags: PlacementFlags) -> Result<Placement, Failure> {

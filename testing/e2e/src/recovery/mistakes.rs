@@ -251,7 +251,7 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
         ("kv txn < txn", "2 keys from a"),
         ("user remove janitor", "1 token"),
         ("role remove cleaner", "janitor"),
-        ("shard delete kv", "2 keys"),
+        ("shard delete 1", "its queues move"),
         ("shard voters 1", "0 hosts"),
         (&format!("replica delete --shard kv --host {host}"), "voter"),
         (&format!("host remove {host}"), "no host may fail"),
@@ -261,6 +261,7 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
     ] {
         contains(&shell(cluster, &format!("z4t {command} --yes --dry-run")).await?, &["life ", named])?;
     }
+    cluster.refuses("shard delete kv --dry-run", "delete its keys instead").await?;
     ensure!(shell(cluster, state).await? == before, "a dry run has changed something");
     Ok(())
 }
