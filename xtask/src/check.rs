@@ -74,14 +74,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         has("z4") || has("z4t") || files.iter().flatten().any(|file| file.starts_with("docs/guide"));
     std::thread::scope(|scope| {
         let simulating = scope.spawn(|| simulator.map(|folder| simulations(&folder, arguments)).transpose());
-        if !crates.is_empty() {
-            tests(&crates, is_all)?;
+        let mut tested = if crates.is_empty() { Ok(()) } else { tests(&crates, is_all) };
+        if tested.is_ok() && affects_guide {
+            tested = timed("examples in the guide", "cargo xtask guide", || {
+                guide::run(&guide::Arguments::default())
+            });
         }
-        if affects_guide {
-            timed("examples in the guide", "cargo xtask guide", || guide::run(&guide::Arguments::default()))?;
-        }
+
+        // We have to wait for the simulations anyway, so a failed test must not hide their results.
         print!("{}", simulating.join().expect("it only runs commands")?.unwrap_or_default());
-        anyhow::Ok(())
+        tested
     })?;
 
     println!("{LEFT_OUT}");
