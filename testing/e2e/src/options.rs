@@ -17,8 +17,8 @@ pub struct Arguments {
     /// Run all tests of a suite.
     #[arg(long, conflicts_with = "tests")]
     suite: Option<Suite>,
-    /// How many tests run at the same time. With more than one for each core, they may run into timeouts.
-    #[arg(long, default_value = "2")]
+    /// How many tests run at the same time. With many more than there are cores, they run into timeouts.
+    #[arg(long, default_value = "3")]
     pub(crate) jobs: NonZeroUsize,
     /// Use a real etcd instead of z4, to check the test itself. For gateway, coredns, patroni and kubernetes.
     #[arg(long)]
