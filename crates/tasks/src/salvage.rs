@@ -32,7 +32,7 @@ use crate::{Fault, Machine, Policies, move_state};
 use traces::Traces;
 pub use traces::lost_tasks;
 
-/// The letters of the rows that follow from the others.
+/// The kinds of rows that can be computed from other rows, by the letter in their keys (FORMATS.md).
 const DERIVED: &[u8] = b"EFGHLSUWXdiru";
 
 /// What the registry knows about a shard. It stands in for rows that are lost.

@@ -59,7 +59,7 @@ pub(crate) async fn standby(programs: &Path, long: bool) -> Result<()> {
     Ok(())
 }
 
-/// Starts the main region, and all further hosts as its standby. For a measurement, these have their data `apart`.
+/// Starts the main region, and all further hosts as its standby. These keep their data in `apart`, if it is given.
 async fn start(programs: &Path, hosts: usize, apart: Option<&Path>) -> Result<(Cluster, Link)> {
     let mut cluster = Cluster::secured(programs, hosts, &[])?;
     cluster.use_names(apart.is_some())?;
@@ -139,7 +139,7 @@ async fn lose_main_region(cluster: &mut Cluster, link: &Link) -> Result<()> {
     say!("{}", cluster.z4t("rescue takeover --assume-stopped --dry-run").await?);
     cluster.says("status", "z4t rescue takeover").await?;
     let done: Value = serde_json::from_str(&cluster.z4t(&format!("{TAKEOVER} -o json")).await?)?;
-    let until = done["complete_until"].as_str().context("the takeover names no time")?;
+    let until = done["complete_until"].as_str().context("the takeover does not say up to when it has everything")?;
     let until = Millis::from_rfc3339(until, z4_types::values::SubMillis::Refuse)?;
     ensure!((began..=cut_at).contains(&until), "{until:?} is not between {began:?} and {cut_at:?}");
 
