@@ -347,6 +347,8 @@ impl Cluster {
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
             this.note_hanging(driver);
+            let standby = registry.hosts.iter().filter(|host| host.is_standby());
+            driver.set_standby(standby.map(|host| host.id.clone()).collect());
             driver.hear_clocks(this.walls(), crate::clocks::counted(&registry, &this.config.host));
             (controller.pass(driver, &registry, &records), registry)
         });

@@ -310,6 +310,7 @@ impl<M: StateMachine> Driver<M> {
             self.tick_snapshots();
             self.tick_machines();
             self.healing.is_due = true;
+            self.post.has_ticked = true;
         }
         self.dirty.extend(self.deadlines.due(self.now));
     }

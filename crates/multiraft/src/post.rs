@@ -3,11 +3,14 @@
 //! All parts of a pass for the same host travel in one frame. So a thousand busy shards need no more frames than a
 //! single one. Urgent parts get frames of their own.
 //!
+//! No commit waits for a host of the standby. So its entries are collected until the next tick: a frame for each push
+//! would cost the leader as much as another voter does.
+//!
 //! # Invariants
 //! - Parts of the same urgency keep their order.
 //! - A part for a replica whose host is not known is dropped. The consensus engine repeats what matters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_env::Frame;
 use z4_types::{HostId, ShardId};
@@ -20,6 +23,8 @@ const FRAME_BYTES: usize = 1 << 20;
 /// A frame of urgent messages is complete when it has this many bytes. That is small, so that the next frame does
 /// not have to wait.
 const URGENT_FRAME_BYTES: usize = 64 << 10;
+/// A frame for the standby does not wait for the tick once it has this many bytes. So waiting limits no throughput.
+const STANDBY_FRAME_BYTES: usize = 64 << 10;
 
 /// For how many replicas of a shard we remember on which host they run. No shard has nearly as many.
 const ROUTES_MAX: usize = 1_024;
@@ -34,6 +39,10 @@ pub(crate) struct Post {
     hosts: Vec<(HostId, [Vec<u8>; 2])>,
     /// Complete frames, in order, with the position of the host.
     closed: Vec<(usize, Frame)>,
+    /// The hosts of the standby.
+    pub(crate) standby: BTreeSet<HostId>,
+    /// Whether there has been a tick since frames were last taken.
+    pub(crate) has_ticked: bool,
 }
 
 impl Post {
@@ -117,9 +126,12 @@ impl Post {
 
     /// Returns the frames that are waiting to be sent, each with its host.
     pub(crate) fn take(&mut self) -> Vec<(HostId, Frame)> {
-        for (at, (_, open)) in self.hosts.iter_mut().enumerate() {
+        let has_ticked = std::mem::take(&mut self.has_ticked);
+        for (at, (host, open)) in self.hosts.iter_mut().enumerate() {
+            let bulk_waits =
+                !has_ticked && open[0].len() < STANDBY_FRAME_BYTES && self.standby.contains(host);
             for (urgent, frame) in [(true, 1), (false, 0)] {
-                if !open[frame].is_empty() {
+                if !open[frame].is_empty() && (urgent || !bulk_waits) {
                     self.closed.push((at, Frame { urgent, body: std::mem::take(&mut open[frame]) }));
                 }
             }
@@ -166,6 +178,21 @@ mod tests {
         }
         assert!(post.take().is_empty());
         assert_eq!(post.replicas_on(ShardId(1), &host("b")).collect::<Vec<_>>(), [21]);
+    }
+
+    #[test]
+    fn small_parts_for_the_standby_wait_for_the_tick() {
+        let mut post = Post { standby: [host("far")].into(), ..Post::default() };
+        post.set_routes(ShardId(1), &[(1, host("far"))].into());
+        let chunk = |bytes| Part::Chunk { to: 1, bytes: vec![0; bytes].into() };
+
+        post.put(ShardId(1), &chunk(100));
+        assert!(post.take().is_empty());
+        post.has_ticked = true;
+        assert_eq!(post.take().len(), 1);
+
+        post.put(ShardId(1), &chunk(STANDBY_FRAME_BYTES));
+        assert_eq!(post.take().len(), 1);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! # Not here
 //! - Which replicas there should be: the registry. Which step comes next: the controller in `z4-host`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::{Change, Error};
 use z4_types::{HostId, ShardId};
@@ -18,6 +18,11 @@ impl<M: StateMachine> Driver<M> {
     pub fn set_routes(&mut self, shard: ShardId, routes: &BTreeMap<u64, HostId>) {
         self.post.set_routes(shard, routes);
         self.hibernation.touch(shard);
+    }
+
+    /// Sets the hosts of the standby. They get their entries in batches, at most a tick late.
+    pub fn set_standby(&mut self, hosts: BTreeSet<HostId>) {
+        self.post.standby = hosts;
     }
 
     /// Returns the shards that have a replica here.

@@ -139,7 +139,8 @@ async fn lose_main_region(cluster: &mut Cluster, link: &Link) -> Result<()> {
     say!("{}", cluster.z4t("rescue takeover --assume-stopped --dry-run").await?);
     cluster.says("status", "z4t rescue takeover").await?;
     let done: Value = serde_json::from_str(&cluster.z4t(&format!("{TAKEOVER} -o json")).await?)?;
-    let until = done["complete_until"].as_str().context("the takeover does not say up to when it has everything")?;
+    let until =
+        done["complete_until"].as_str().context("the takeover does not say up to when it has everything")?;
     let until = Millis::from_rfc3339(until, z4_types::values::SubMillis::Refuse)?;
     ensure!((began..=cut_at).contains(&until), "{until:?} is not between {began:?} and {cut_at:?}");
 
