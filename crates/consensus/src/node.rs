@@ -38,6 +38,7 @@ use crate::ready::{Outbox, ReadState, Ready};
 use crate::recovered::{Config, Recovered};
 use crate::votes::{ELECTION_TICKS, election_timeout};
 
+mod early_election;
 mod opening;
 mod queries;
 mod recovery;
@@ -88,6 +89,9 @@ pub struct Node {
     least_log: Position,
     /// See [`Node::set_reluctant`].
     is_reluctant: bool,
+    /// See [`Node::set_impaired`].
+    is_impaired: bool,
+    early_election: Option<early_election::EarlyElection>,
 }
 
 impl Node {
@@ -162,6 +166,8 @@ impl Node {
             applied,
             least_log: Position::default(),
             is_reluctant: false,
+            is_impaired: false,
+            early_election: None,
         })
     }
 
@@ -172,14 +178,15 @@ impl Node {
     /// the only voter still has entries on their way to the disk: it would win at once and treat them as durable.
     ///
     pub fn tick(&mut self) {
+        self.tick_early_election();
         if self.must_not_campaign() {
             // The leader's lease must still end, or this replica would vote for nobody else.
             self.engine.raft.election_elapsed += usize::from(self.lacks_log());
             return;
         }
+        let timeout = election_timeout(self.election_seed, self.replica, self.term().0, self.elections);
+        let timeout = if self.leads_last() { 2 * ELECTION_TICKS - 1 - timeout % 4 } else { timeout };
         let raft = &mut self.engine.raft;
-        let timeout = election_timeout(self.election_seed, self.replica, raft.term, self.elections);
-        let timeout = if self.is_reluctant { 2 * ELECTION_TICKS - 1 - timeout % 4 } else { timeout };
         raft.set_randomized_election_timeout(timeout);
         let campaigns =
             raft.state != StateRole::Leader && raft.promotable() && raft.election_elapsed + 1 >= timeout;
@@ -241,6 +248,10 @@ impl Node {
             return Ok(());
         }
 
+        if !self.screen_for_early_election(&message) {
+            return Ok(());
+        }
+
         // The sender counts on entries that we do not have. The engine cannot handle that, so the caller must.
         let current = message.term == self.engine.raft.term;
         let last = self.last().0;
@@ -268,7 +279,7 @@ impl Node {
         }
 
         // A hand-over starts an election without a tick, so it would get around the check in `tick`.
-        if kind == MessageType::MsgTimeoutNow && (self.is_reluctant || self.must_not_campaign()) {
+        if kind == MessageType::MsgTimeoutNow && (self.leads_last() || self.must_not_campaign()) {
             return Ok(());
         }
 

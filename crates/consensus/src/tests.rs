@@ -6,6 +6,7 @@
 
 mod checks;
 mod codec;
+mod early_election;
 mod recovery;
 mod rng;
 mod scripts;

@@ -37,17 +37,17 @@ fn open(replica: u64, voters: u64, terms: &[u64]) -> Node {
         .expect("it fits together")
 }
 
-struct Shard {
+pub(super) struct Shard {
     nodes: BTreeMap<u64, Node>,
     in_flight: Vec<Message>,
 }
 
 impl Shard {
-    fn new(voters: u64) -> Self {
+    pub(super) fn new(voters: u64) -> Self {
         Self { nodes: (1..=voters).map(|id| (id, open(id, voters, &[]))).collect(), in_flight: Vec::new() }
     }
 
-    fn node(&mut self, id: u64) -> &mut Node {
+    pub(super) fn node(&mut self, id: u64) -> &mut Node {
         self.nodes.get_mut(&id).expect("a voter")
     }
 
@@ -61,7 +61,7 @@ impl Shard {
         }
     }
 
-    fn deliver(&mut self, from: u64, to: u64) {
+    pub(super) fn deliver(&mut self, from: u64, to: u64) {
         self.flush(from);
         let due: Vec<_> =
             self.in_flight.extract_if(.., |each| (each.from(), each.to()) == (from, to)).collect();
@@ -71,7 +71,7 @@ impl Shard {
     }
 
     /// Delivers the messages of `id` to `others`, and then their answers.
-    fn round_trip(&mut self, id: u64, others: &[u64]) {
+    pub(super) fn round_trip(&mut self, id: u64, others: &[u64]) {
         for other in others {
             self.deliver(id, *other);
         }
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Returns whether `others` elect `id`. If so, they have committed its first entry.
-    fn elect(&mut self, id: u64, others: &[u64]) -> bool {
+    pub(super) fn elect(&mut self, id: u64, others: &[u64]) -> bool {
         self.pre_vote(id, others);
         for _ in 0..3 {
             self.round_trip(id, others);
