@@ -208,7 +208,8 @@ impl Wal {
     }
 
     /// Writes a batch. Its entries can be read at once, and are durable after the next [`Wal::sync`]. An empty
-    /// batch writes nothing, unless something waits for the next batch (see [`Wal::forget`] and [`Wal::recycle`]).
+    /// batch writes what waits for the next one (see [`Wal::forget`] and [`Wal::recycle`]), or else a seal. So it can
+    /// be used to test the disk.
     ///
     /// # Errors
     /// `Overloaded` if the disk is full, `Invalid` if the batch has 4 GiB or more: nothing was written and the log can
@@ -218,7 +219,8 @@ impl Wal {
     /// Panics if the last batch was not synced, or if a record breaks the rules of [`Record`], since such a log could
     /// not be recovered.
     pub fn append(&mut self, batch: &Batch) -> Result<(), Error> {
-        self.write(batch, false)
+        let is_empty = batch.records.is_empty() && self.to_forget.is_empty() && self.to_copy.is_empty();
+        self.write(batch, is_empty)
     }
 
     /// Makes the last batch durable with one fdatasync. Does nothing if the batch is durable already.
