@@ -1,0 +1,142 @@
+//! The health of a host: whether it gets its work done, compared with the other hosts.
+//!
+//! # The problem
+//! Raft replaces a leader that falls silent. But a leader whose disk hangs still sends heartbeats, and so does one that
+//! loses only large packets. Its shards stand still, although two healthy hosts could serve them.
+//!
+//! # The simplest solution, and why it is not enough
+//! A leader could step down when a write has taken half a second. But if all disks are slow, the next leader does the
+//! same, and a slow cluster becomes one that only holds elections.
+//!
+//! # Our solution
+//! A host steps down only when the others have proved that they do better at this very moment.
+//! ```text
+//!   0 ms  A begins a write
+//! 100 ms  it is still pending, so A asks B and C to write too
+//! 102 ms  both report that this took 1 ms
+//! 500 ms  A is an outlier: it steps down and says so, and B and C elect a leader at once
+//! ```
+//! `monitor.rs` decides, with the help of `writes.rs` for our own disk and `peer.rs` for each other host. This file has
+//! the verdicts, which any thread can read.
+//!
+//! # Not here
+//! - Stepping down: `driver/failover.rs`. A driver that stands still itself: `runner/watchdog.rs`.
+//! - Damaged data: `replica/health.rs`. Full disks: `disk_space.rs`.
+//!
+//! Sources: ADR-0045; TiKV's slow score; Huang et al., "Gray Failure" (HotOS 2017).
+
+mod monitor;
+mod peer;
+mod report;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use parking_lot::RwLock;
+use z4_types::HostId;
+
+pub(crate) use monitor::Monitor;
+pub(crate) use report::{HealthReport, LinkProbe};
+
+/// What keeps a host from doing its work. The numbers are those in a health report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cause {
+    /// Writes to the log hang or are slow.
+    Log = 1,
+    /// Memory is full, and the checkpoint that would free it does not end.
+    Checkpoint = 2,
+    /// Small messages between this host and the others arrive, but large ones do not.
+    Network = 3,
+    /// The thread that runs all replicas stands still, usually in a read from the disk.
+    Driver = 4,
+}
+
+/// Why a running host does not get its work done. As text, it can follow the name of the host and a colon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Impairment {
+    /// What is wrong.
+    pub cause: Cause,
+    /// How long work has had to wait for it, milliseconds.
+    pub delay_ms: u32,
+    /// Whether the other hosts do better. Then this one gives up all shards that have a quorum without it.
+    pub is_outlier: bool,
+}
+
+/// What a host knows about its own health and that of others. Reading it never waits for the driver.
+#[derive(Debug, Default)]
+pub struct HealthBoard {
+    pub(crate) verdicts: RwLock<Verdicts>,
+    /// Set by the watchdog while the driver stands still. The driver clears it.
+    pub(crate) hang: RwLock<Option<Impairment>>,
+}
+
+/// The result of the monitor's last check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Verdicts {
+    pub(crate) own: Option<Impairment>,
+    pub(crate) others: BTreeMap<HostId, Impairment>,
+    pub(crate) broken_links: BTreeSet<HostId>,
+    pub(crate) is_on_probation: bool,
+    /// The other hosts that are on probation.
+    pub(crate) on_probation: BTreeSet<HostId>,
+    /// The hosts that could take over from this one. Empty if they are too few.
+    pub(crate) successors: BTreeSet<HostId>,
+}
+
+impl Cause {
+    /// All causes.
+    pub const ALL: [Self; 4] = [Self::Log, Self::Checkpoint, Self::Network, Self::Driver];
+
+    /// Returns one word for the cause, for labels and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Log => "log",
+            Self::Checkpoint => "checkpoint",
+            Self::Network => "network",
+            Self::Driver => "driver",
+        }
+    }
+}
+
+impl fmt::Display for Impairment {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = format!("{:.1} s", f64::from(self.delay_ms) / 1e3);
+        match self.cause {
+            Cause::Log => write!(out, "its disk has needed {time} for a write of the log"),
+            Cause::Checkpoint => write!(out, "it has waited {time} for its disk to write a checkpoint"),
+            Cause::Network => write!(out, "its network has lost large packets for {time} (check the MTU)"),
+            Cause::Driver => write!(out, "it has stood still for {time}, probably in a read from its disk"),
+        }
+    }
+}
+
+impl HealthBoard {
+    /// Returns what is wrong with this host, if anything.
+    #[must_use]
+    pub fn own(&self) -> Option<Impairment> {
+        let hang = *self.hang.read();
+        hang.or_else(|| self.verdicts.read().own)
+    }
+
+    /// Returns the impaired hosts among those that vote in a shard together with this one. Silent hosts are left out.
+    #[must_use]
+    pub fn others(&self) -> BTreeMap<HostId, Impairment> {
+        self.verdicts.read().others.clone()
+    }
+
+    /// Returns the hosts to which, or from which, only small messages get through.
+    #[must_use]
+    pub fn broken_links(&self) -> BTreeSet<HostId> {
+        self.verdicts.read().broken_links.clone()
+    }
+
+    /// Returns whether this host was an outlier a short while ago, so that balancing gives it no shards yet.
+    #[must_use]
+    pub fn is_on_probation(&self) -> bool {
+        self.verdicts.read().is_on_probation
+    }
+}
