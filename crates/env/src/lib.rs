@@ -18,6 +18,7 @@ pub mod disk;
 mod log_limiter;
 mod net;
 mod rng;
+mod thread_state;
 
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
@@ -25,3 +26,4 @@ pub use disk::{DirLock, Disk, DiskTurn, File, MemoryDisk, OpenMode, RealDisk, Sp
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};
 pub use rng::{Rng, SeededRng, entropy};
+pub use thread_state::ThreadState;

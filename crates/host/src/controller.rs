@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_consensus::{Change, Error};
 use z4_multiraft::{Driver, Members};
 use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
-use z4_types::{HostId, Index, ShardId, Term};
+use z4_types::{ClusterVersion, HostId, Index, ShardId, Term};
 
 use crate::machine::HostMachine;
 use crate::machines::Machines;
@@ -113,6 +113,12 @@ pub trait Replicas {
     }
     /// Lets the replica of a shard start an election now.
     fn campaign(&mut self, _shard: ShardId) {}
+    /// Sets the hosts with which this one compares its health.
+    fn set_health_peers(&mut self, _hosts: BTreeSet<HostId>) {}
+    /// Returns the other hosts that are impaired, or were a short while ago (ADR-0045).
+    fn unwell_hosts(&self) -> BTreeSet<HostId> {
+        BTreeSet::new()
+    }
     /// Returns the monotonic time.
     fn now_ns(&self) -> u64;
     /// Returns for each replica its shard, how many bytes of log it has committed since it started, and whether it
@@ -196,6 +202,11 @@ impl Controller {
             errands.push(errand);
         }
 
+        if self.turn == 0 {
+            replicas.set_health_peers(health_peers(registry, &self.own.host));
+        }
+        let passed_over = &self.full | &replicas.unwell_hosts();
+
         // Idle shards take turns, so that thousands of them cost little in each pass.
         self.turn = (self.turn + 1) % RESTING_PASSES;
         for shard in &registry.shards {
@@ -236,7 +247,7 @@ impl Controller {
             // The passes that a resting shard has skipped count too.
             let quiet = self.quiet.entry(shard.id).or_default();
             *quiet = quiet.saturating_add(if rests { RESTING_PASSES - 1 } else { 0 });
-            errands.extend(lead(replicas, registry, shard, &members, quiet, &self.unfit, &self.full));
+            errands.extend(lead(replicas, registry, shard, &members, quiet, &self.unfit, &passed_over));
         }
         errands
     }
@@ -279,7 +290,18 @@ impl Controller {
     }
 }
 
+/// Returns the hosts that vote in a shard together with `own`, if they understand health reports.
+fn health_peers(registry: &Registry, own: &HostId) -> BTreeSet<HostId> {
+    if !registry.has_version(ClusterVersion::SECOND) {
+        return BTreeSet::new();
+    }
+    let ours = registry.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *own));
+    let hosts: BTreeSet<&HostId> = ours.flat_map(|shard| shard.voters()).map(|voter| &voter.host).collect();
+    hosts.into_iter().filter(|host| *host != own).cloned().collect()
+}
+
 /// Takes the next step to change the members of a Raft group, if this host leads it. Returns what to tell the registry.
+/// Balancing gives no shards to the hosts that are `passed_over`.
 fn lead(
     replicas: &mut dyn Replicas,
     registry: &Registry,
@@ -287,7 +309,7 @@ fn lead(
     members: &Members,
     quiet: &mut u32,
     unfit: &BTreeSet<HostId>,
-    full: &BTreeSet<HostId>,
+    passed_over: &BTreeSet<HostId>,
 ) -> Option<Errand> {
     // Only a leader whose members are certainly the newest may draw conclusions from them.
     let passes = std::mem::take(quiet);
@@ -330,10 +352,13 @@ fn lead(
             let home = home(shard, unfit).filter(can_lead);
             let next = if is_on(shard, members.replica, unfit) {
                 // The preferred leader may be down. Then any fit voter is better than this one.
-                let mut voters = shard.voters().map(|voter| voter.id);
-                home.or_else(|| voters.find(|id| can_lead(id) && !is_on(shard, *id, unfit)))
+                let fit = shard
+                    .voters()
+                    .map(|voter| voter.id)
+                    .filter(|id| can_lead(id) && !is_on(shard, *id, unfit));
+                home.into_iter().chain(fit).min_by_key(|id| is_on(shard, *id, passed_over))
             } else {
-                home.filter(|id| passes >= HOME_PASSES && !is_on(shard, *id, full))
+                home.filter(|id| passes >= HOME_PASSES && !is_on(shard, *id, passed_over))
             };
             if let Some(next) = next {
                 replicas.transfer_leader(shard.id, next)
@@ -416,6 +441,14 @@ impl Replicas for Driver<HostMachine> {
 
     fn campaign(&mut self, shard: ShardId) {
         self.campaign(shard);
+    }
+
+    fn set_health_peers(&mut self, hosts: BTreeSet<HostId>) {
+        self.set_health_peers(hosts);
+    }
+
+    fn unwell_hosts(&self) -> BTreeSet<HostId> {
+        self.unwell_hosts()
     }
 
     fn now_ns(&self) -> u64 {

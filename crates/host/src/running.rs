@@ -273,6 +273,7 @@ impl Host {
     /// If the host has ended by itself before, returns the reason.
     pub fn stop(&self) -> Result<(), Fault> {
         self.handle.router().stopping.store(true, Relaxed);
+        self.handle.router().local.streams.close_all();
         let stopped = self.runner.stop();
         self.handle.router().close();
         self.living.iter().for_each(tokio::task::AbortHandle::abort);
@@ -351,6 +352,6 @@ fn runner_config(config: &Config, net: Box<dyn Net>) -> RunnerConfig {
         scrub_bytes_per_second: config.sizes.scrub_rate,
         disks: Box::new(move || Ok(Disks { log: disk.space(&log_dir)?, base: disk.space(&base_dir)? })),
         reserve: config.sizes.reserve,
-        net,
+        net: Arc::new(net.into()),
     }
 }

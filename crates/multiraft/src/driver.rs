@@ -54,7 +54,7 @@
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`.
 //!   Members and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`. Damage:
-//!   `driver/healing.rs`.
+//!   `driver/healing.rs`. Hosts that hang: `driver/failover.rs`.
 //! - Threads and sleeping: `runner.rs`. Whoever writes the batch ends the process if the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,6 +68,7 @@ use z4_wal::Batch;
 
 use crate::clock::WallClock;
 use crate::deadlines::Deadlines;
+use crate::host_health::{HealthBoard, Monitor};
 use crate::idle::Hibernation;
 use crate::leaders::{Leader, Leaders};
 use crate::machine::{Admission, Applied, Read, Refuse, Refused, StateMachine, refuse};
@@ -79,6 +80,7 @@ use pace::Pace;
 
 mod admission;
 mod checkpoints;
+mod failover;
 mod healing;
 mod machines;
 mod members;
@@ -207,6 +209,8 @@ pub struct Driver<M: StateMachine> {
     peers: peers::Peers,
     machines: machines::Machines,
     healing: healing::Healing,
+    monitor: Monitor,
+    health: Arc<HealthBoard>,
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -252,6 +256,8 @@ impl<M: StateMachine> Driver<M> {
             peers: peers::Peers::default(),
             machines: machines::Machines::default(),
             healing: healing::Healing::default(),
+            monitor: Monitor::default(),
+            health: Arc::default(),
         }
     }
 
@@ -301,11 +307,13 @@ impl<M: StateMachine> Driver<M> {
     /// before every pass.
     pub fn advance(&mut self) {
         self.advance_wall();
+        self.monitor.advance(self.unmoved_ns);
         let mono = self.mono_ns;
         if mono >= self.next_tick_ns {
             // There is one tick, however late it is. If this host has slept, it must not think that the others were
             // silent for long.
             self.next_tick_ns = mono + self.settings.tick_ns;
+            self.tick_health();
             self.tick_replicas();
             self.tick_snapshots();
             self.tick_machines();
@@ -317,6 +325,7 @@ impl<M: StateMachine> Driver<M> {
 
     fn advance_wall(&mut self) {
         (self.mono_ns, self.unmoved_ns) = (self.clock.monotonic_ns(), self.clock.unmoved_ns());
+        self.stalls.pass(self.unmoved_ns, self.settings.tick_ns);
         let steps = self.wall.steps();
         self.now = self.wall.now(&*self.clock);
         if self.wall.steps() != steps {
@@ -348,6 +357,7 @@ impl<M: StateMachine> Driver<M> {
         if stalled {
             self.pace.hold_up();
         }
+        self.monitor.set_awaits_checkpoint(stalled && self.checkpoint_failed.is_none());
         let may_propose = self.writing.is_none() && !stalled;
         if !may_propose {
             self.deferred.extend(&self.dirty);
@@ -365,7 +375,7 @@ impl<M: StateMachine> Driver<M> {
             local.confirm_time(&self.wall, mono_ns);
             if may_propose {
                 let now = local.time(now, mono_ns);
-                if self.stalls.is_late(shard, self.unmoved_ns) {
+                if local.is_leading() && self.stalls.has_stalled(shard, self.unmoved_ns) {
                     local.machine.stalled();
                 }
                 local.propose(now)?;
@@ -378,11 +388,16 @@ impl<M: StateMachine> Driver<M> {
         let marked = std::mem::replace(&mut self.dirty, dirty);
         self.dirty.extend(marked);
 
-        // Only one batch is written at a time. A removed replica needs one even if there are no records.
-        let forgets = self.peers.takes_forgets();
-        if self.writing.is_some() || self.collected.records.is_empty() && !forgets {
+        // The news that we have stepped down must follow our last heartbeats, or these would contradict it.
+        self.send_health_reports();
+
+        // Only one batch is written at a time. A removed replica or a test of the disk needs one even without records.
+        let is_needed =
+            !self.collected.records.is_empty() || self.peers.takes_forgets() || self.monitor.wants_write();
+        if self.writing.is_some() || !is_needed {
             return Ok(None);
         }
+        self.monitor.write_began();
         self.peers.began_write();
         self.writing = Some(std::mem::take(&mut self.collected_promises));
         Ok(Some(std::mem::take(&mut self.collected)))
@@ -422,6 +437,9 @@ impl<M: StateMachine> Driver<M> {
     /// # Errors
     /// If storage fails. The host must stop.
     pub fn persisted(&mut self) -> Result<(), Fault> {
+        self.monitor.advance(self.clock.unmoved_ns());
+        self.monitor.write_ended();
+
         for promise in self.writing.take().expect("a batch is under way") {
             let Promise { shard, replica, number, messages } = promise;
             // The replica may have been removed in the meantime.
@@ -488,6 +506,8 @@ impl<M: StateMachine> Driver<M> {
             let shard_now = local.time(now, mono_ns);
             self.machines.serve(local, shard_now, true);
             let deadline = local.deadline(shard_now)?;
+            let last = local.has_taken_over().then(|| local.consensus.last());
+            self.stalls.progress(shard, local.store.meta().applied, last, self.unmoved_ns);
             self.stalls.expect(shard, deadline, shard_now.wall, self.unmoved_ns);
 
             // If an entry is due soon, it carries the commit index, which saves a message.
@@ -547,7 +567,7 @@ impl<M: StateMachine> Driver<M> {
             // While a checkpoint proceeds, a little more memory becomes available all the time.
             until = until.min(if self.checkpointing { mono + ROOM_NS } else { u64::MAX });
         } else if !self.is_writing() {
-            if !self.dirty.is_empty() {
+            if !self.dirty.is_empty() || self.monitor.wants_write() {
                 return 0;
             }
             let deadline = self.deadlines.first();

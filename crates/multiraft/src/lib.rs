@@ -25,6 +25,7 @@ mod deadlines;
 mod digests;
 mod disk_space;
 mod driver;
+mod host_health;
 mod idle;
 mod inbox;
 mod leaders;
@@ -44,6 +45,7 @@ mod worker;
 pub use clock::WallClock;
 pub use disk_space::{Disks, Fullness, Holding, Reserve, Room};
 pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings, loaded_meta};
+pub use host_health::{Cause, HealthBoard, Impairment};
 pub use inbox::Inbox;
 pub use inbox::wake_afterwards;
 pub use leaders::{Leader, Leaders};
@@ -55,7 +57,7 @@ pub use replica::{
 };
 pub use replicated::{
     Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
-    Unanswered, Unasked, machine_key, pack, unpack,
+    StreamSink, Unanswered, Unasked, machine_key, pack, unpack,
 };
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use salvaged_rows::SalvagedRows;

@@ -12,6 +12,7 @@ use bytes::{Buf as _, Bytes};
 use z4_consensus::Message;
 use z4_types::{Index, ShardId};
 
+use crate::host_health::{HealthReport, LinkProbe};
 use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
 
 mod healing;
@@ -32,6 +33,8 @@ const DIGEST: u8 = 5;
 const HEARTBEAT: u8 = 6;
 const COMPARE: u8 = 7;
 const HEALING: u8 = 8;
+const HEALTH: u8 = 9;
+const PROBE: u8 = 10;
 
 /// The frame is not from a driver of a version that this program can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -60,6 +63,10 @@ pub(crate) enum Part {
     Heartbeat(Heartbeat),
     /// A message about forks or damage.
     Healing { to: u64, from: u64, what: Healing },
+    /// How well the sender's host does its work. It is for the host.
+    Health(HealthReport),
+    /// A test of the bulk lane. It is for the host.
+    Probe(LinkProbe),
 }
 
 impl Part {
@@ -67,12 +74,13 @@ impl Part {
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
             Self::Message(message) => message.is_urgent(),
-            Self::Chunk { .. } => false,
+            Self::Chunk { .. } | Self::Probe(_) => false,
             Self::Healing { what, .. } => what.is_urgent(),
             Self::Offer { .. }
             | Self::Want { .. }
             | Self::Digest { .. }
             | Self::Compare { .. }
+            | Self::Health(_)
             | Self::Heartbeat(_) => true,
         }
     }
@@ -86,7 +94,7 @@ impl Part {
             | Self::Digest { to, .. }
             | Self::Healing { to, .. }
             | Self::Compare { to, .. } => *to,
-            Self::Heartbeat(_) => 0,
+            Self::Heartbeat(_) | Self::Health(_) | Self::Probe(_) => 0,
         }
     }
 
@@ -95,7 +103,11 @@ impl Part {
         match self {
             Self::Message(message) | Self::Offer { message, .. } => Some(message.from()),
             Self::Want { from, .. } | Self::Healing { from, .. } | Self::Compare { from, .. } => Some(*from),
-            Self::Chunk { .. } | Self::Digest { .. } | Self::Heartbeat(_) => None,
+            Self::Chunk { .. }
+            | Self::Digest { .. }
+            | Self::Heartbeat(_)
+            | Self::Health(_)
+            | Self::Probe(_) => None,
         }
     }
 
@@ -114,6 +126,8 @@ impl Part {
             Self::Compare { .. } => COMPARE,
             Self::Heartbeat(_) => HEARTBEAT,
             Self::Healing { .. } => HEALING,
+            Self::Health(_) => HEALTH,
+            Self::Probe(_) => PROBE,
         };
 
         // The body is encoded in place to save a copy, so its length is filled in afterwards.
@@ -124,6 +138,8 @@ impl Part {
 
         match self {
             Self::Message(message) => message.encode(frame),
+            Self::Health(report) => report.put(frame),
+            Self::Probe(probe) => probe.put(frame),
             Self::Healing { to, from, what } => {
                 frame.extend_from_slice([*to, *from].map(u64::to_le_bytes).as_flattened());
                 what.put(shard, frame);
@@ -256,6 +272,9 @@ fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
             }
             Some(Part::Heartbeat(Heartbeat { digest, known, claims }))
         }
+
+        HEALTH => HealthReport::read(bytes).map(Part::Health),
+        PROBE => LinkProbe::read(bytes).map(Part::Probe),
         _ => None,
     }
 }

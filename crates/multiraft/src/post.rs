@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_env::Frame;
 use z4_types::{HostId, ShardId};
 
-use crate::idle::Heartbeat;
 use crate::part::Part;
 
 /// Messages for a host are collected in a frame until it has this many bytes. A single message can be larger.
@@ -90,10 +89,10 @@ impl Post {
         Some(&self.hosts[*self.routes.get(&shard)?.get(&replica)?].0)
     }
 
-    /// Adds a heartbeat to the frame for `host`.
-    pub(crate) fn put_heartbeat(&mut self, host: &HostId, heartbeat: Heartbeat) {
+    /// Adds a part that is for `host` itself, and not for one of its replicas.
+    pub(crate) fn put_for_host(&mut self, host: &HostId, part: &Part) {
         let host = self.position(host);
-        self.append(host, ShardId(0), &Part::Heartbeat(heartbeat), true);
+        self.append(host, ShardId(0), part, part.is_urgent());
     }
 
     /// Adds a part to the frame for the host of its replica.

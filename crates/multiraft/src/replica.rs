@@ -539,6 +539,12 @@ impl<M: StateMachine> Replica<M> {
         self.leading
     }
 
+    /// Stops leading, without choosing a successor.
+    pub(crate) fn step_down(&mut self) {
+        self.consensus.step_down();
+        self.follow_role();
+    }
+
     fn follow_role(&mut self) {
         let (leads, term) = (self.consensus.is_leader() && self.may_lead(), self.consensus.term());
         if leads == self.leading && (!leads || term == self.lead_term) {

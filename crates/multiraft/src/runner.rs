@@ -13,6 +13,7 @@
 
 mod disks;
 mod housekeeping;
+mod watchdog;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -23,13 +24,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use z4_env::{Clock, Frame, Net, Urgency};
+use z4_env::{Clock, Frame, Net, ThreadState, Urgency};
 use z4_store::{Done, Frozen};
 use z4_types::{Fault, HostId, Kind};
 use z4_wal::{Batch, Wal};
 
 use crate::disk_space::{Disks, Fullness, Reserve, Room};
 use crate::driver::{Driver, Input};
+use crate::host_health::HealthBoard;
 use crate::inbox::Inbox;
 use crate::leaders::Leaders;
 use crate::machine::{Refused, StateMachine};
@@ -39,6 +41,7 @@ use crate::scrub::Hurry;
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
 use crate::worker::{MachineDone, MachineJob, Pool};
+use watchdog::{Progress, Watchdog};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
@@ -68,8 +71,8 @@ pub struct RunnerConfig {
     pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
     /// How much disk space is reserved for work that frees space.
     pub reserve: Reserve,
-    /// Sends frames to other hosts.
-    pub net: Box<dyn Net>,
+    /// Sends frames to other hosts, for the driver and for its watchdog.
+    pub net: Arc<Mutex<Box<dyn Net>>>,
 }
 
 /// The network of a host without other hosts.
@@ -109,6 +112,7 @@ pub struct Runner<M: StateMachine + 'static> {
     inbox: Arc<Inbox<DriverMessage<M>>>,
     metrics: Arc<Metrics>,
     leaders: Arc<Leaders>,
+    health: Arc<HealthBoard>,
     threads: Mutex<Option<Threads>>,
 }
 
@@ -159,11 +163,27 @@ impl<M: StateMachine + 'static> Runner<M> {
             }
         };
 
+        let health = Arc::clone(driver.health());
+        let progress = Arc::<Progress>::default();
+        let watchdog = Watchdog {
+            progress: Arc::clone(&progress),
+            health: Arc::clone(&health),
+            net: Arc::clone(&config.net),
+            log_mode: config.log_mode,
+        };
+        let (watched, to_watch) = std::sync::mpsc::channel();
+        others.push(shared.clone().spawn("z4-watchdog", move |_| {
+            watchdog.run(&to_watch);
+            Ok(())
+        })?);
+
         let room = Room::new(config.reserve);
         let results = Arc::clone(&inbox);
         let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
+            let _ = watched.send(ThreadState::of_this_thread());
             let mut shell = Shell {
+                progress,
                 driver: &mut driver,
                 shared: &shared,
                 log,
@@ -196,6 +216,7 @@ impl<M: StateMachine + 'static> Runner<M> {
             let result = catch_unwind(AssertUnwindSafe(|| shell.run())).unwrap_or_else(|_| {
                 Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
             });
+            drop(watched);
 
             // Users' machines are closed on the pool, where one that hangs cannot keep the host from stopping.
             let mut last_jobs = shell.driver.close_machines();
@@ -214,7 +235,7 @@ impl<M: StateMachine + 'static> Runner<M> {
             result
         })?;
 
-        Ok(Self { inbox, metrics, leaders, threads: Mutex::new(Some(Threads { driver, others })) })
+        Ok(Self { inbox, metrics, leaders, health, threads: Mutex::new(Some(Threads { driver, others })) })
     }
 
     /// Sends an input to the driver, or refuses it if the driver has ended. Callers limit how many inputs they send.
@@ -237,6 +258,12 @@ impl<M: StateMachine + 'static> Runner<M> {
     #[must_use]
     pub fn leaders(&self) -> &Arc<Leaders> {
         &self.leaders
+    }
+
+    /// Returns the health of this host and of others. It can be read while the driver hangs.
+    #[must_use]
+    pub fn health(&self) -> &Arc<HealthBoard> {
+        &self.health
     }
 
     /// Calls `look` with the driver between two passes, on the driver's thread. If the driver has ended, `look` is
@@ -298,6 +325,7 @@ enum Log {
 struct Shell<'a, M: StateMachine> {
     driver: &'a mut Driver<M>,
     shared: &'a Shared<M>,
+    progress: Arc<Progress>,
     log: Log,
     spares: Sender<()>,
     scrub: Sender<Hurry>,
@@ -393,6 +421,7 @@ impl<M: StateMachine> Shell<'_, M> {
     /// Returns whether nothing is in progress.
     fn passes(&mut self) -> Result<bool, Fault> {
         loop {
+            self.progress.note();
             self.driver.advance();
             let batch = self.driver.prepare()?;
             let written = batch.is_some();
@@ -423,7 +452,7 @@ impl<M: StateMachine> Shell<'_, M> {
     fn send(&mut self) {
         let mut lost: Vec<HostId> = Vec::new();
         for (to, frame) in self.driver.take_frames() {
-            if !self.config.net.send(&to, frame) && !lost.contains(&to) {
+            if !self.config.net.lock().send(&to, frame) && !lost.contains(&to) {
                 lost.push(to);
             }
         }
@@ -555,7 +584,9 @@ impl<M: StateMachine> Shell<'_, M> {
         }
         if ns > 0 {
             // While a batch is being written, nothing can be done with new writes.
+            self.progress.note_sleep();
             self.shared.inbox.wait(Duration::from_nanos(ns), self.driver.is_writing());
+            self.progress.note();
         }
         Ok(())
     }

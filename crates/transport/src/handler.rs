@@ -26,6 +26,16 @@ pub trait Handler: Send + Sync + 'static {
     /// Some may be missing, but none comes twice.
     fn frame(&self, from: &HostId, arrival: Arrival);
 
+    /// Called ten times a second while a large frame arrives slowly.
+    fn receiving(&self, from: &HostId) {
+        let _ = from;
+    }
+
+    /// Called after the last frame when another host has closed its urgent lane. Its process has probably ended.
+    fn closed(&self, by: &HostId) {
+        let _ = by;
+    }
+
     /// Answers a request from another host, which may not be a member yet. Cancelled if nobody waits for the
     /// answer any more.
     fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes>;

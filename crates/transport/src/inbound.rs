@@ -39,6 +39,8 @@ const SLOTS_MAX: usize = 2_048;
 const BYE_TIMEOUT: Duration = Duration::from_millis(100);
 /// After reading this many bytes, a connection lets other tasks on its thread run.
 const BURST_BYTES: usize = 1 << 20;
+/// How often the handler hears of a frame that is still arriving.
+const PROGRESS_MS: u64 = 100;
 
 /// All incoming lanes: the connections on which other hosts send to us.
 #[derive(Default)]
@@ -238,6 +240,9 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Stream, identity: Identit
             send_bye(&mut *stream.writer, &Refusal::new(Reason::Broken, ended.to_string())).await;
         }
     }
+    if lane == Lane::Urgent && matches!(ended, Error::Ended(_) | Error::Closed | Error::Socket(_)) {
+        shared.handler.closed(&host);
+    }
     drop(entered);
     if shared.handler.admit(&identity, Purpose::Lane(lane)).is_err() {
         shared.inbound.forget(|gone| *gone == host);
@@ -304,7 +309,11 @@ async fn read_frame(
         Kind::Data => {
             // First wait for the memory limit, then allocate.
             let room = slot.room(head.len).await;
-            let body = frames.body(&head).await?;
+            let body = tokio::select! {
+                biased;
+                body = frames.body(&head) => body?,
+                never = report_progress(shared, slot) => match never {},
+            };
             slot.frames.fetch_add(1, Ordering::Relaxed);
             slot.bytes.fetch_add(head.len as u64, Ordering::Relaxed);
             shared.handler.frame(&slot.host, Arrival { lane: slot.lane, body, room });
@@ -314,6 +323,16 @@ async fn read_frame(
         Kind::Beat => return Err(BadFrame::Unexpected.into()),
     }
     Ok(head.len)
+}
+
+/// Tells the handler again and again that bytes are arriving, for as long as they do.
+async fn report_progress(shared: &Shared, slot: &Slot) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(Duration::from_millis(PROGRESS_MS)).await;
+        if slot.lane == Lane::Bulk && slot.contact.age_ms().is_some_and(|age| age < PROGRESS_MS) {
+            shared.handler.receiving(&slot.host);
+        }
+    }
 }
 
 /// Tells the other host why the connection ends, if it still listens.

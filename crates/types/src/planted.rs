@@ -117,6 +117,8 @@ planted_bugs! {
     UnknownCalledRefused = "bug-unknown-called-refused",
     /// Followers go on hibernating when the host of their leader falls silent.
     SleepsThroughSilence = "bug-sleeps-through-silence",
+    /// A leader keeps its shards although its disk or its network has stalled.
+    StalledLeaderKeepsLeading = "bug-stalled-leader-keeps-leading",
 }
 
 impl PlantedBug {

@@ -12,7 +12,8 @@ use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::first_calls::CallName;
 use crate::questions::{
-    DiskReport, Elsewhere, Greeting, Leaders, MachineCall, OfShard, PeerAnswer, Question, read_registry,
+    DiskReport, Elsewhere, Greeting, ImpairmentReport, Leaders, MachineCall, OfShard, PeerAnswer, Question,
+    read_registry,
 };
 use crate::registry_shard::SHARD;
 
@@ -46,6 +47,20 @@ impl Handler for Answers {
     fn frame(&self, from: &HostId, arrival: Arrival) {
         if let Some(cluster) = self.cluster().filter(|cluster| cluster.hears(from)) {
             cluster.runner.receive(from.clone(), arrival.body, Box::new(arrival.room));
+        }
+    }
+
+    fn receiving(&self, from: &HostId) {
+        if let Some(cluster) = self.cluster() {
+            let from = from.clone();
+            cluster.runner.look(move |driver| driver.receiving_from(&from));
+        }
+    }
+
+    fn closed(&self, by: &HostId) {
+        if let Some(cluster) = self.cluster().filter(|cluster| cluster.hears(by)) {
+            let by = by.clone();
+            cluster.runner.look(move |driver| driver.replace_leaders_on(&by));
         }
     }
 
@@ -90,7 +105,11 @@ impl Cluster {
                     fullness: disk.fullness as u32,
                     left_bytes: disk.left,
                     hanging,
+                    impairment: self.router.local.impairment().map(ImpairmentReport::of),
                 }))
+            }
+            Question::Leaders(()) if self.router.local.has_outdated_leaders() => {
+                Ok(PeerAnswer::Leaders(Leaders::default()))
             }
             Question::Leaders(()) => {
                 let leaders = self
@@ -142,7 +161,10 @@ impl Cluster {
             ));
         }
         if from.cluster != self.identity().cluster {
-            return Err(Error::Peer(Kind::Invalid, format!("host {} belongs to another cluster", from.host)));
+            return Err(Error::Peer(
+                Kind::Unavailable,
+                format!("host {} belongs to another cluster", from.host),
+            ));
         }
         self.vet(from).map_err(|refusal| match refusal.reason {
             Reason::Removed => Refusal::Removed(from.host.clone()).into(),

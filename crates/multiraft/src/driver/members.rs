@@ -74,6 +74,13 @@ impl<M: StateMachine> Driver<M> {
     /// `NotLeader`, or `Refused` with the reason.
     pub fn transfer_leader(&mut self, shard: ShardId, replica: u64) -> Result<(), Error> {
         let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
+
+        // It would ignore the hand-over, and the shard would take no writes until we give up.
+        let impairment =
+            self.post.host_of(shard, replica).and_then(|host| self.monitor.verdicts().others.get(host));
+        if impairment.is_some_and(|impairment| impairment.is_outlier) {
+            return Err(Error::Refused(shard, "the host of that replica is impaired"));
+        }
         local.consensus.transfer_leader(replica)?;
         self.dirty.insert(shard);
         Ok(())
@@ -82,16 +89,19 @@ impl<M: StateMachine> Driver<M> {
     /// Hands over the leadership of all shards, each to the voter that has the most entries. Returns how many
     /// shards are still led here although another host could lead them. Call this again until it returns zero.
     pub fn hand_over(&mut self) -> usize {
+        let unwell = self.unwell_hosts();
         let mut left = 0;
         for (shard, local) in &mut self.replicas {
             let own = local.consensus.replica();
             let voters = local.consensus.voters();
+            let is_well =
+                |replica| self.post.host_of(*shard, replica).is_none_or(|host| !unwell.contains(host));
             let furthest = local
                 .consensus
                 .progress()
                 .into_iter()
                 .filter(|peer| peer.replica != own && peer.recent_active && voters.contains(&peer.replica))
-                .max_by_key(|peer| (peer.matched, peer.replica));
+                .max_by_key(|peer| (is_well(peer.replica), peer.matched, peer.replica));
             let Some(furthest) = furthest else { continue };
             left += 1;
             // This is refused only if the other replica is gone. The next call notices that.

@@ -152,10 +152,19 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(());
             }
         };
+
+        self.monitor.advance(self.clock.unmoved_ns());
         for part in parts {
             match part {
                 Ok((_, Part::Heartbeat(heartbeat))) => self.hibernation.hear(from, heartbeat),
-                Ok((shard, part)) => self.hear(from, shard, part)?,
+                Ok((_, Part::Health(report))) => self.hear_health(from, report),
+                Ok((_, Part::Probe(probe))) => self.monitor.hear_probe(from, probe),
+                Ok((shard, part)) => {
+                    if !part.is_urgent() {
+                        self.monitor.hear_bulk(from);
+                    }
+                    self.hear(from, shard, part)?;
+                }
                 Err(error) => self.dropped(from, &error),
             }
         }
@@ -199,7 +208,7 @@ impl<M: StateMachine> Driver<M> {
     fn hear(&mut self, from: &HostId, shard: ShardId, part: Part) -> Result<(), Fault> {
         // A message alone never creates a replica. Only the registry decides where replicas are.
         let to = part.to();
-        let declines = self.declines_entries(shard);
+        let declines = self.declines_entries(shard) || self.monitor.declines_entries();
         let Some(local) = self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == to)
         else {
             return Ok(());
@@ -237,7 +246,7 @@ impl<M: StateMachine> Driver<M> {
             _ if local.ignores(&part) => return Ok(()),
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
             Part::Message(message) if message.snapshot().is_some() => {}
-            Part::Heartbeat(_) => {}
+            Part::Heartbeat(_) | Part::Health(_) | Part::Probe(_) => {}
             Part::Message(message) if declines => local.step(message.without_entries())?,
             Part::Message(message) => local.step(message)?,
 

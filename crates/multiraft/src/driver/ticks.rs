@@ -13,6 +13,7 @@ use z4_types::ShardId;
 use super::Driver;
 use crate::idle::{Claim, Partner};
 use crate::machine::StateMachine;
+use crate::part::Part;
 
 /// The clocks of hibernating shards are updated once in this many ticks. In between, the wall clock cannot be corrected
 /// by so much that it seems to have been set.
@@ -58,7 +59,7 @@ impl<M: StateMachine> Driver<M> {
         }
         if self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64) {
             for (host, heartbeat) in self.hibernation.heartbeats() {
-                self.post.put_heartbeat(host, heartbeat);
+                self.post.put_for_host(host, &Part::Heartbeat(heartbeat));
             }
         }
         if self.ticks.is_multiple_of(CLOCK_TICKS) {

@@ -258,8 +258,7 @@ impl<M: StateMachine> Replica<M> {
             self.health.report(IncidentKind::Lost, &why);
             self.health.send(None, Healing::History(self.health.history.clone()));
             self.health.difference = Some((at, why));
-            self.consensus.step_down();
-            self.follow_role();
+            self.step_down();
         }
     }
 
