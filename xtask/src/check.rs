@@ -131,12 +131,13 @@ fn tests(crates: &[&Crate], is_all: bool) -> Result<()> {
 /// The seeds are always the same, so that a failure belongs to the change. `.ci/long` tries more, and new ones.
 fn simulations(programs: &Path, arguments: &Arguments) -> Result<String> {
     let &Arguments { seeds, clusters, .. } = arguments;
-    // A seed of the last two takes a tenth of the time.
+    // A seed of the last three takes a tenth of the time.
     let scenarios = [
         ("run", seeds),
         ("cluster", clusters),
         ("moves", clusters / 2),
         ("workers", clusters * 3),
+        ("stalls", clusters * 2),
         ("disasters", clusters * 7),
     ];
 

@@ -70,6 +70,7 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             PlantedBug::VotesInDoubt => find::<cluster::disasters::Outcome>(bug, &CONSENSUS, jobs),
             PlantedBug::UnknownCalledRefused => find::<cluster::Outcome>(bug, &REGISTER, jobs),
             PlantedBug::SleepsThroughSilence => find::<cluster::Outcome>(bug, &HIBERNATION, jobs),
+            PlantedBug::StalledLeaderKeepsLeading => find::<cluster::stalls::Outcome>(bug, &CLUSTER, jobs),
             _ => find::<Outcome>(bug, &ONE_HOST, jobs),
         };
         if !is_found {

@@ -72,6 +72,7 @@ mod register;
 mod report;
 pub mod scenario;
 pub mod shrinking;
+pub mod stalls;
 pub mod swarm;
 mod trace;
 pub mod workers;

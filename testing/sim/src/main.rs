@@ -71,6 +71,8 @@ enum Task {
     Workers(Seeds),
     /// Simulate rot, old copies of disks, and rescues. Fails if a task is lost that had a copy.
     Disasters(Seeds),
+    /// Simulate disks that hang and networks that lose large packets. Fails if service is interrupted for too long.
+    Stalls(Seeds),
     /// Simulate three hosts with many shards: they are created, hibernate, and survive the death of hosts.
     ManyShards {
         /// How many shards to create.
@@ -135,6 +137,7 @@ fn main() -> ExitCode {
         Task::Moves(seeds) => seeds.run::<cluster::moving::Outcome>(""),
         Task::Workers(seeds) => seeds.run::<cluster::workers::Outcome>(""),
         Task::Disasters(seeds) => seeds.run::<cluster::disasters::Outcome>(""),
+        Task::Stalls(seeds) => seeds.run::<cluster::stalls::Outcome>(""),
         Task::ManyShards { shards, seed } => many_shards(seed, shards),
         #[cfg(feature = "planted-bugs")]
         Task::Bugs { names, jobs } => bugs::run(&names, jobs),

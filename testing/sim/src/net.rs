@@ -16,6 +16,10 @@ use crate::clock::SimClock;
 /// How many frames can be on their way over a link between two hosts. If there are more, `send` drops the frame and
 /// returns false.
 const FRAMES_PER_LINK_MAX: usize = 4_096;
+/// A narrow link loses larger frames than this.
+const NARROW_BYTES: usize = 1_400;
+/// TCP delivers nothing after a lost packet. So the lane of that frame is blocked for this long, until it reconnects.
+const RECONNECT_NS: u64 = 3_000_000_000;
 
 /// Properties of all links between hosts. Chances are per million frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +87,8 @@ struct State {
     rng: SeededRng,
     links: Links,
     cuts: BTreeSet<(HostId, HostId)>,
+    /// The links that lose large frames, and until when their bulk and their urgent lane are blocked.
+    narrow: BTreeMap<(HostId, HostId), [u64; 2]>,
     /// Frames on their way. The key is the time of arrival and a serial number, so that frames that arrive at the
     /// same time keep their order.
     under_way: BTreeMap<(u64, u64), Delivery>,
@@ -114,6 +120,7 @@ impl SimNet {
             rng: SeededRng::new(seed).fork(4),
             links: Links::default(),
             cuts: BTreeSet::new(),
+            narrow: BTreeMap::new(),
             under_way: BTreeMap::new(),
             on_link: BTreeMap::new(),
             serial: 0,
@@ -155,8 +162,26 @@ impl SimNet {
         self.state().cuts.contains(&(from.clone(), to.clone()))
     }
 
-    /// Repairs all links that were cut.
+    /// Makes the link from `from` to `to` lose large frames, as a wrong MTU does.
+    pub fn narrow(&self, from: &HostId, to: &HostId) {
+        self.state().narrow.entry((from.clone(), to.clone())).or_default();
+    }
+
+    /// Drops the urgent frames that are under way from a host. None arrives after the end of its connection.
+    pub fn drop_urgent_from(&self, from: &HostId) {
+        let State { under_way, on_link, .. } = &mut *self.state();
+        under_way.retain(|_, delivery| {
+            let is_dropped = delivery.from == *from && delivery.frame.urgent;
+            if is_dropped {
+                *on_link.get_mut(&(from.clone(), delivery.to.clone())).expect("it was counted") -= 1;
+            }
+            !is_dropped
+        });
+    }
+
+    /// Repairs all links that were cut or narrowed.
     pub fn heal(&self) {
+        self.state().narrow.clear();
         self.state().cuts.clear();
     }
 
@@ -205,6 +230,16 @@ impl State {
         if self.cuts.contains(&link) {
             self.counters.cut += 1;
             return true;
+        }
+        if let Some(lanes) = self.narrow.get_mut(&link) {
+            let blocked_until = &mut lanes[usize::from(delivery.frame.urgent)];
+            if now >= *blocked_until && delivery.frame.body.len() > NARROW_BYTES {
+                *blocked_until = now + RECONNECT_NS;
+            }
+            if now < *blocked_until {
+                self.counters.cut += 1;
+                return true;
+            }
         }
         if self.links.loss_ppm > 0 && self.rng.chance(u64::from(self.links.loss_ppm), 1_000_000) {
             self.counters.lost += 1;

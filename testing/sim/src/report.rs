@@ -80,6 +80,16 @@ pub const REACHED_BY_DISASTERS: &[&str] = &[
     "lost host returned",
 ];
 
+/// The same for stalls.
+pub const REACHED_BY_STALLS: &[&str] = &[
+    "fault on a leader",
+    "fault on a follower",
+    "two faults at a time",
+    "large frames lost",
+    "all disks slow",
+    "push waited for a second election",
+];
+
 /// How often each state or event was reached.
 #[derive(Debug, Clone, Default)]
 pub struct Reached(BTreeMap<&'static str, u64>);
@@ -93,6 +103,7 @@ impl Reached {
             crate::cluster::REACHED,
             crate::cluster::moving::REACHED,
             REACHED_BY_DISASTERS,
+            REACHED_BY_STALLS,
             REACHED_BY_WORKERS,
             crate::full_api::REACHED,
         ];

@@ -48,8 +48,7 @@ impl World {
             }
             Fault::Kill => {
                 let at = self.some_node();
-                self.nodes[at].disk.kill();
-                self.after(at, Ok(()))?;
+                self.kill(at)?;
             }
             Fault::PowerLoss => {
                 let at = self.some_node();
@@ -89,6 +88,11 @@ impl World {
                 let disk = &self.nodes[at].disk;
                 disk.set_capacity(full.then(|| disk.used_bytes() + room));
             }
+            Fault::SlowDisk if self.swarm.has_second_version && self.rng.chance(1, 2) => {
+                let at = self.some_node();
+                self.lose_large_frames(at);
+                self.mend_later();
+            }
             Fault::SlowDisk => {
                 let at = self.some_node();
                 self.nodes[at].slow_until = self.later();
@@ -127,6 +131,36 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Ends the process of a host. Its kernel closes the connections, which the others see before its last entries.
+    pub(super) fn kill(&mut self, at: usize) -> Checked {
+        self.nodes[at].disk.kill();
+        self.after(at, Ok(()))?;
+
+        let name = self.nodes[at].name.clone();
+        self.net.drop_urgent_from(&name);
+        for node in self.nodes.iter_mut().filter(|node| !self.net.is_cut(&name, &node.name)) {
+            if let Some(shell) = &mut node.shell {
+                shell.driver.replace_leaders_on(&name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Loses the large frames that a host sends, those that it receives, or both.
+    pub(super) fn lose_large_frames(&mut self, at: usize) {
+        let (outgoing, incoming) = [(true, true), (true, false), (false, true)][self.rng.below(3) as usize];
+        let name = &self.nodes[at].name;
+        for other in &self.nodes {
+            if outgoing {
+                self.net.narrow(name, &other.name);
+            }
+            if incoming {
+                self.net.narrow(&other.name, name);
+            }
+        }
+        self.reached.reach("large frames lost");
     }
 
     fn later(&mut self) -> u64 {

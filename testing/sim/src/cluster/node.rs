@@ -10,7 +10,7 @@ use z4_env::disk::{Counters, MemoryDisk};
 use z4_env::{Clock, Disk, Rng, SeededRng};
 use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
 use z4_multiraft::{Fault, Input, ReplicaStatus};
-use z4_registry::{Command, Registry};
+use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
 use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
@@ -101,6 +101,8 @@ pub struct Node {
     pub(super) defect: Defect,
     controller: Option<Controller>,
     controlled_ns: u64,
+    /// See [`Swarm::has_second_version`].
+    has_second_version: bool,
     /// Commands that the host's controller wants to send to the registry.
     pub commands: Vec<Command>,
     rng: SeededRng,
@@ -142,6 +144,7 @@ impl Node {
             defect,
             controller: None,
             controlled_ns: 0,
+            has_second_version: swarm.has_second_version,
             commands: Vec::new(),
             rng: rng.fork(2),
             errors_before: (0, 0),
@@ -313,6 +316,15 @@ impl Node {
         let registry = shell.registry();
         let errands = controller.pass(&mut shell.driver, &registry, &shell.records);
         self.commands.clear();
+
+        // A real host first writes the version to its directories (`host/src/cluster/upgrade.rs`).
+        let is_unreported = registry.host(&self.name).is_some_and(|host| host.program.newest.number == 0);
+        if self.has_second_version && is_unreported {
+            let second = Versions { number: 2, ..Versions::default() };
+            let program = Program { newest: second.clone(), required: second, ..Program::default() };
+            self.commands.push(Command::Upgrade(UpgradeCommand::Report { host: self.name.clone(), program }));
+        }
+
         let unless_full = |done: Result<(), Fault>| match done {
             Err(fault) if fault.kind == Kind::Overloaded => Ok(()),
             other => other,
