@@ -249,7 +249,7 @@ impl Monitor {
 
     fn answer_requests(&mut self) {
         // A disk that is known to be slow needs no test, which would hold up real work.
-        let is_slow = self.writes.delay_ms(self.now_ms) >= SLOW_MS;
+        let is_slow = self.writes.delay_ms(self.now_ms) >= SLOW_MS && !self.writes.is_idle(self.now_ms);
         for peer in self.peers.values_mut() {
             if peer.awaits_write.take_if(|begun| is_slow || self.writes.ended() > *begun).is_some() {
                 peer.answered = peer.report.asked;

@@ -18,7 +18,6 @@ pub(super) struct Writes {
 
 impl Writes {
     pub(super) fn begin(&mut self, now_ms: u64) {
-        self.took_ms = self.delay_ms(now_ms);
         self.begun += 1;
         self.began_ms = Some(now_ms);
     }
@@ -48,8 +47,8 @@ impl Writes {
         self.unused_ms(now_ms) >= IDLE_MS
     }
 
-    /// Returns how long a write takes at present, as far as we know.
+    /// Returns how long the last write took, or the pending one if that is longer.
     pub(super) fn delay_ms(&self, now_ms: u64) -> u64 {
-        if self.is_idle(now_ms) { 0 } else { self.took_ms.max(self.pending_ms(now_ms)) }
+        self.took_ms.max(self.pending_ms(now_ms))
     }
 }
