@@ -10,8 +10,9 @@ use rustls::pki_types::UnixTime;
 use rustls::server::ParsedCertificate;
 
 use crate::certificate::{CaHash, Certificate, read_certificates, read_identity, roots};
-use crate::dial::{dial, within};
+use crate::dial::within;
 use crate::error::{Error, Invalid};
+use crate::resolver::dial;
 use crate::secret::{Secret, is_ca_of_secret};
 use crate::source::Source;
 use crate::stream::{Stream, server_name};

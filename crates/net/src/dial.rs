@@ -4,30 +4,10 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 
 use crate::error::Error;
 use crate::stream::Stream;
-
-/// How many addresses we try if a host name has several.
-const ADDRESSES_MAX: usize = 8;
-
-/// Connects to `address` (host:port). Resolving the name may take as long as `timeout`, and so may connecting.
-///
-/// # Errors
-/// If the name has no address, or none of its addresses accepts in time.
-pub async fn dial(address: &str, timeout: Duration) -> Result<Stream, Error> {
-    let targets = within(timeout, resolve(address)).await.map_err(Error::Unresolved)?;
-    connect(&targets, timeout).await
-}
-
-/// Returns the IP addresses of `address` (host:port). This has no time limit.
-///
-/// # Errors
-/// If the name has no address, or DNS fails.
-pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(lookup_host(address).await?.take(ADDRESSES_MAX).collect())
-}
 
 /// Connects to the first of `targets` that accepts.
 ///

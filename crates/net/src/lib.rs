@@ -14,7 +14,7 @@
 //! ```
 //!
 //! # Not here
-//! - How many connections a port allows, and when it closes idle ones. Each port has its own rules for that.
+//! - Which connection a port closes when it has used up its [`Share`]. Each port has its own rules for that.
 //! - TCP keepalive. The protocols that need to notice a dead connection send their own pings.
 //! - Tokens, and what a user may do: `z4-service`.
 //!
@@ -22,10 +22,12 @@
 
 mod certificate;
 mod client;
+mod descriptors;
 mod dial;
 mod error;
 mod listener;
 mod material;
+mod resolver;
 mod secret;
 mod source;
 mod stream;
@@ -35,10 +37,12 @@ mod verifier;
 
 pub use certificate::CaHash;
 pub use client::ClientTls;
-pub use dial::{connect, dial, machine, resolve};
+pub use descriptors::{Share, connections_shed, set_descriptor_limit};
+pub use dial::{connect, machine};
 pub use error::{Error, Invalid};
 pub use listener::Listener;
 pub use material::{Files, TlsConfig};
+pub use resolver::{Resolver, dial};
 pub use secret::{Secret, UserCertificate};
 pub use source::{Source, is_secret};
 pub use stream::{Proof, Reader, Remote, Stream, Writer};

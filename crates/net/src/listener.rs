@@ -4,8 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, ToSocketAddrs};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs};
 
+use crate::descriptors::{RESERVE_FROM_CLIENTS, RESERVE_FROM_HOSTS, is_reserved};
 use crate::stream::Stream;
 
 /// How long to wait after the system has failed to accept a connection, most likely because there are no free file
@@ -35,10 +36,25 @@ impl Listener {
 
     /// Waits for the next connection, and returns it with the address of the other side. If the system fails to accept
     /// it, logs that and returns `None` after a pause; the caller should go on. Dropping the future loses no
-    /// connection.
-    #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
+    /// connection. Also returns `None`, and closes the connection, if the process has few file descriptors left.
     pub async fn accept(&self) -> Option<(Stream, SocketAddr)> {
+        self.accept_leaving(RESERVE_FROM_CLIENTS).await
+    }
+
+    /// Does the same as [`Listener::accept`] for the peer port, which still gets descriptors when clients get none.
+    pub async fn accept_host(&self) -> Option<(Stream, SocketAddr)> {
+        self.accept_leaving(RESERVE_FROM_HOSTS).await
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the one place that accepts")]
+    async fn accept_leaving(&self, reserve: usize) -> Option<(Stream, SocketAddr)> {
         match self.0.accept().await {
+            Ok((socket, _)) if is_reserved(descriptor(&socket), reserve) => {
+                // Connections that a port has told to end need a turn to do so.
+                drop(socket);
+                tokio::task::yield_now().await;
+                None
+            }
             Ok((socket, from)) => Some((Stream::new(socket, from), from)),
             Err(error) => {
                 let port = self.local_addr().ok().map(|address| address.port());
@@ -48,6 +64,17 @@ impl Listener {
             }
         }
     }
+}
+
+#[cfg(unix)]
+fn descriptor(socket: &TcpStream) -> usize {
+    std::os::fd::AsRawFd::as_raw_fd(socket) as usize
+}
+
+/// Only clients run on other systems.
+#[cfg(not(unix))]
+fn descriptor(_: &TcpStream) -> usize {
+    0
 }
 
 /// For programs and tests that have opened the port themselves.

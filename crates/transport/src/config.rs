@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use z4_env::{Clock, RealClock};
+use z4_net::Resolver;
 use z4_net::Tls;
 use z4_types::ClusterId;
 use z4_types::limits::FRAME_BYTES_MAX;
 
 use crate::error::Error;
 use crate::hello::{Identity, Lane, NAME_BYTES_MAX};
-use crate::resolver::Resolver;
 
 /// The settings of the connections between hosts.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use z4_env::LogLimiter;
-use z4_net::Listener;
+use z4_net::{Listener, Share};
 
 use crate::ask;
 use crate::calls;
@@ -44,14 +44,14 @@ pub(crate) async fn run(
         let accepted = tokio::select! {
             biased;
             () = stopped(&mut stop) => break,
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept_host() => accepted,
         };
         let Some((socket, from)) = accepted else {
             count(&shared.listening.failed);
             continue;
         };
         handshakes.retain(|handshake| !handshake.is_closed());
-        if handshakes.len() == HANDSHAKES_MAX {
+        if Share::Handshakes.must_shed(handshakes.len(), HANDSHAKES_MAX) {
             handshakes.pop_front();
             count(&shared.listening.crowded);
         }

@@ -1,7 +1,8 @@
 //! Raises the limits of the process.
 #![allow(unsafe_code, reason = "getrlimit and setrlimit have no safe form in std")]
 
-/// Raises the limit for open files as far as the administrator allows, because each connection needs one.
+/// Raises the limit for open files as far as the administrator allows, because each connection needs one. Then
+/// tells the ports how many there are.
 pub(crate) fn raise_open_files() {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: `limit` is a valid, writable rlimit.
@@ -15,5 +16,7 @@ pub(crate) fn raise_open_files() {
         tracing::debug!(before, now = limit.rlim_cur, "limit of open files");
     } else {
         tracing::warn!(limit = before, "cannot raise the limit for open files");
+        limit.rlim_cur = before;
     }
+    z4_net::set_descriptor_limit(usize::try_from(limit.rlim_cur).unwrap_or(usize::MAX));
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use z4_net::Share;
 use z4_service::{Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
@@ -77,7 +78,7 @@ impl Processes {
     /// Adds a new connection, and ends that of another stranger if there are too many.
     pub(crate) fn add_stranger(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
         let mut list = self.0.lock();
-        if list.strangers.values().map(BTreeSet::len).sum::<usize>() >= STRANGERS_MAX {
+        if Share::SqlLogins.must_shed(list.strangers.values().map(BTreeSet::len).sum(), STRANGERS_MAX) {
             let most = list.strangers.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
             let oldest = *most.and_then(BTreeSet::first).expect("there are strangers");
             list.entries[&oldest]
@@ -183,7 +184,7 @@ impl Process {
     pub(crate) fn log_in(&self, caller: z4_service::Session) -> Result<()> {
         let mut list = self.all.0.lock();
         if list.entries[&self.id].owner.is_none() {
-            if list.logged_in >= CONNECTIONS_MAX {
+            if Share::Sql.must_shed(list.logged_in, CONNECTIONS_MAX) {
                 return Err(errno::too_many("close some, or use another host"));
             }
             list.logged_in += 1;

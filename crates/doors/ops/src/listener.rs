@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
-use z4_net::{Listener, Protocol, Remote, Stream, Tls};
+use z4_net::{Listener, Protocol, Remote, Share, Stream, Tls};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -116,7 +116,7 @@ impl Limited {
         let (number, (sender, taken)) = (self.accepted, oneshot::channel());
         self.accepted += 1;
         let mut open = self.places.0.lock();
-        if open.len() >= self.connections && open.pop_first().is_some() {
+        if Share::Http.must_shed(open.len(), self.connections) && open.pop_first().is_some() {
             self.closed += 1;
             if self.closed.is_power_of_two() {
                 let closed = self.closed;

@@ -29,7 +29,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
-use z4_net::Remote;
+use z4_net::{Remote, Share};
 use z4_proto::reason;
 use z4_service::{CountedConnection, Session};
 use z4_types::{Failure, Kind};
@@ -128,8 +128,9 @@ impl Connections {
     /// None. The receiver ends when the new connection itself has to be closed.
     pub(crate) fn enter(&self) -> Option<(Link, oneshot::Receiver<()>)> {
         let mut table = self.table.lock();
-        if table.open.len() >= self.max {
-            let id = table.idle().or_else(|| table.lasting(self.now(), self.max / 4 * 3))?;
+        if Share::Service.must_shed(table.open.len(), self.max) {
+            let places = self.max.min(Share::Service.places());
+            let id = table.idle().or_else(|| table.lasting(self.now(), places / 4 * 3))?;
             self.close(&mut table, id);
         }
         let (sender, end) = oneshot::channel();

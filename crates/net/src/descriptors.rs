@@ -1,0 +1,83 @@
+//! Keeps clients from using up the file descriptors that a host needs for its own files.
+//!
+//! Sockets and files count against the same limit. A host that cannot open its next log file has to stop, so anybody
+//! who can open enough connections could stop it. Two rules prevent that.
+//!
+//! Each port has a [`Share`] of the limit. When that is used up, the port does what it does at its own limit, such as
+//! closing an idle connection. So a crowd on one port does not close the others.
+//!
+//! Shares are not enough, because closing a connection takes a moment, and a large base has many files. So the last
+//! descriptors are a reserve. The system always gives out the lowest free number. A new socket with a high number
+//! therefore shows that few are left, without any counting, and the listener closes it at once.
+//!
+//! The limit belongs to the process, and so does the state of this module.
+//!
+//! Sources: POSIX, "File Descriptor Allocation"; ADR-0046.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// Clients leave one in so many descriptors free.
+pub(crate) const RESERVE_FROM_CLIENTS: usize = 8;
+/// Other hosts may use half of that reserve.
+pub(crate) const RESERVE_FROM_HOSTS: usize = 16;
+
+static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
+static SHED: AtomicU64 = AtomicU64::new(0);
+
+/// Tells all ports how many files this process may have open. Without this call, they only keep their own limits.
+pub fn set_descriptor_limit(limit: usize) {
+    LIMIT.store(limit, Relaxed);
+}
+
+/// Returns how many connections were closed or refused in order to save descriptors.
+#[must_use]
+pub fn connections_shed() -> u64 {
+    SHED.load(Relaxed)
+}
+
+/// A kind of connections. Together they get 71% of the descriptors. From 8,192 on, the ports' own limits come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Share {
+    /// Connections to the service port.
+    Service,
+    /// SQL connections that have logged in.
+    Sql,
+    /// SQL connections that have not logged in yet.
+    SqlLogins,
+    /// Connections for metrics, health checks and the dashboard.
+    Http,
+    /// Connections to the peer port that are in their handshake.
+    Handshakes,
+}
+
+impl Share {
+    /// Returns how many connections of this kind there are descriptors for.
+    #[must_use]
+    pub fn places(self) -> usize {
+        let parts = match self {
+            Self::Service => 3,
+            Self::Sql => 4,
+            Self::SqlLogins => 16,
+            Self::Http | Self::Handshakes => 32,
+        };
+        LIMIT.load(Relaxed).div_ceil(parts)
+    }
+
+    /// Returns whether a port with `open` connections must close or refuse one when another arrives. `max` is its own
+    /// limit. If only the share is the reason, that is counted.
+    #[must_use]
+    pub fn must_shed(self, open: usize, max: usize) -> bool {
+        open >= max || count_if(open >= self.places())
+    }
+}
+
+/// Returns whether a new socket has one of the last descriptors, of which one in `parts` must stay free.
+pub(crate) fn is_reserved(descriptor: usize, parts: usize) -> bool {
+    let limit = LIMIT.load(Relaxed);
+    count_if(descriptor >= limit - limit / parts)
+}
+
+fn count_if(is_shed: bool) -> bool {
+    SHED.fetch_add(is_shed.into(), Relaxed);
+    is_shed
+}
