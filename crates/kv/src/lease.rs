@@ -9,7 +9,7 @@
 //!
 //! The leader proposes a command to end the leases that are due. A renewal that comes before this command in the log is
 //! still in time. A new leader waits for [`LEADER_GRACE`] first, because nobody could renew a lease while there was no
-//! leader.
+//! leader. It does the same after a stall. The stored end does not move, so graces do not add up.
 //!
 //! # Invariants
 //! - Each lease has an `L` row, an `X` row with the same end, and an `A` row for each key that is attached to it.
@@ -27,7 +27,7 @@ use crate::request::{LEASE_SECONDS_MAX, LEASE_SECONDS_MIN};
 use crate::rows::{self, LEASE_END, Meta, scan};
 use crate::write::Write;
 
-/// How long a new leader waits before it ends any lease.
+/// How long a leader waits after its election, or after a stall, before it ends any lease.
 pub const LEADER_GRACE: Duration = Duration(2_000);
 /// How many leases one command ends at most. The next such command follows after a short pause.
 const ENDED_LEASES_MAX: usize = 32;

@@ -127,8 +127,8 @@ pub trait StateMachine: Send {
     /// now.
     fn follow(&mut self);
 
-    /// Tells a leader that [`StateMachine::entry`] is called more than a second after its deadline, because the process
-    /// or its disk has stood still. Its clients could not reach it meanwhile.
+    /// Tells a leader, before [`StateMachine::entry`], that its shard has stood still for more than a second, or still
+    /// does. Its clients could not renew their leases meanwhile. See `driver/stalls.rs`.
     fn stalled(&mut self) {}
 
     /// Tells the machine that a test has moved the clock forward. That is no outage.

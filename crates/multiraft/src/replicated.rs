@@ -50,7 +50,8 @@ pub use batch::{pack, unpack};
 pub use entry::{Commands, Logged};
 pub(crate) use executor::{Executed, Executor};
 pub use feed::{Feed, FeedCursor, News};
-pub use questions::{Answers, Unasked};
+pub(crate) use questions::Asked;
+pub use questions::{Answers, StreamSink, Unasked};
 pub use rows::{MachineRows, machine_key};
 
 /// The pause after an alarm, a command that the state machine asks for itself, has changed nothing. Without it, a
@@ -166,8 +167,10 @@ pub struct Replicated {
     packed: Proposed,
     inflight: VecDeque<Proposed>,
     leading: bool,
-    /// The elapsed time at which this replica could propose its first entry as the leader.
+    /// The elapsed time at which this replica could propose its first entry as the leader, or after a stall.
     led_since: Option<Millis>,
+    /// Whether the shard has stalled since the leader was last asked for an entry.
+    has_stalled: bool,
     /// Whether the command of an alarm is proposed and not applied yet. There is at most one.
     ringing: bool,
     /// The elapsed time before which no alarm is proposed.
@@ -212,6 +215,7 @@ impl Replicated {
             inflight: VecDeque::new(),
             leading: false,
             led_since: None,
+            has_stalled: false,
             ringing: false,
             rest_until: Millis(0),
         })
@@ -239,7 +243,7 @@ impl Replicated {
     /// Asks the machine, wherever it runs. All answers show the same state, which is that of `store` or a later one.
     pub fn ask(&mut self, store: &ShardStore, now: Time, questions: Vec<Bytes>, reply: Answers) {
         if !self.is_inline() {
-            return self.questions.push(questions, reply);
+            return self.questions.push(Asked::Questions(questions), reply);
         }
         let answers: Result<_, _> = questions.iter().map(|each| self.query(store, now, each)).collect();
         reply(
@@ -247,6 +251,14 @@ impl Replicated {
                 .map(|answers| (store.meta().applied, answers))
                 .map_err(|fault| Unasked::Failed(fault.what)),
         );
+    }
+
+    /// Asks for a stream, whose items go to `sink`. `reply` only gets the index of the state that they show.
+    pub fn ask_for_stream(&mut self, question: Bytes, sink: Arc<dyn StreamSink>, reply: Answers) {
+        if self.is_inline() {
+            return reply(Err(Unasked::Failed("a machine on the driver's thread has no streams".into())));
+        }
+        self.questions.push(Asked::Stream(question, sink), reply);
     }
 
     /// Asks a machine that runs on the driver's thread.
@@ -408,6 +420,14 @@ impl StateMachine for Replicated {
             "the driver says the index of an entry before it asks for the next one"
         );
         self.now = now.elapsed;
+
+        // For clients, a stall is like a time without a leader. The rest lets the commands that have waited go first,
+        // even if the machine ignores `Lead::since`.
+        if std::mem::take(&mut self.has_stalled) {
+            self.led_since = Some(now.elapsed);
+            self.rest_until = now.elapsed + ALARM_REST;
+        }
+
         let since = *self.led_since.get_or_insert(now.elapsed);
         let alarm = self.next_alarm(store, now, since)?.filter(|alarm| alarm.at <= now.elapsed);
         if alarm.is_none() && self.waiting.is_empty() {
@@ -477,6 +497,10 @@ impl StateMachine for Replicated {
         for proposal in self.waiting.drain(..) {
             (proposal.reply)(Err(Unanswered::Refused(Refused::NotLeader)));
         }
+    }
+
+    fn stalled(&mut self) {
+        self.has_stalled = true;
     }
 
     fn stop(&mut self) {

@@ -280,6 +280,22 @@ fn an_alarm_comes_once_and_in_time_and_a_new_leader_knows_of_it() {
     assert_eq!(shard.half.deadline(&shard.store, shard.now), Ok(None));
 }
 
+#[test]
+fn after_a_stall_waiting_commands_come_before_the_alarm_and_clients_get_their_time() {
+    let mut shard = Shard::new();
+    shard.run();
+    shard.propose("1", None);
+    shard.pass(DUE.0);
+    shard.half.stalled();
+    shard.run();
+    shard.pass(999);
+    shard.run();
+    assert_eq!(shard.sum(), "1");
+    shard.pass(1);
+    shard.run();
+    assert_eq!(shard.sum(), "1001");
+}
+
 /// A state machine that always asks for the same command, which changes nothing.
 struct Nag;
 
