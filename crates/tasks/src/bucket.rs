@@ -21,6 +21,7 @@ use std::sync::Arc;
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
 
+use crate::absence::Absence;
 use crate::chunks::Chunks;
 use crate::events::Streams;
 use crate::fair::Gate;
@@ -139,6 +140,8 @@ pub(crate) struct Bucket {
     pub(crate) news: Vec<News>,
     /// The open tasks whose end is news. Only the leader has any.
     pub(crate) watched: BTreeSet<TaskId>,
+    /// The leases that were spared, and have not changed since.
+    pub(crate) absences: BTreeMap<Token, Absence>,
     /// Where to find the lease that ends first.
     pub(crate) leases: Cell<Head>,
     /// Where to find the TTL that ends first.
@@ -207,6 +210,7 @@ impl Bucket {
             touched: Vec::new(),
             tallies: Vec::new(),
             news: Vec::new(),
+            absences: BTreeMap::new(),
             watched: BTreeSet::new(),
             leases: Cell::new(Head::UNKNOWN),
             ttls: Cell::new(Head::UNKNOWN),

@@ -95,6 +95,7 @@
 //! - Putting commands into entries, waking consumers and answering callers: `z4-task-shard`.
 //! - Storing rows on disk: `z4-store`. This crate only declares what it needs, as the trait [`Store`].
 
+mod absence;
 mod after;
 mod apply;
 mod breaker;

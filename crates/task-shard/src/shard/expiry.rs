@@ -10,6 +10,9 @@
 //! | is older than an outage that ended less than ten seconds ago | until these ten seconds are over |
 //! | belongs to a managed consumer that is connected, or may just be reconnecting | by its lease duration (`owners.rs`) |
 //!
+//! A holder that stays away gets these ten seconds once, however many outages there are. They are given in steps, so
+//! that the next leader knows how many of them the holder has really had (`absence.rs` in `z4-tasks`).
+//!
 //! This costs nothing as long as consumers extend their leases themselves.
 //!
 //! # Caveats
@@ -32,6 +35,9 @@ const ADVANCE_LIMIT: u32 = 2_000;
 /// How long leases last at least after an outage that has ended during the grace of another one. With a full grace each
 /// time, no lease would ever expire on a host that stalls every few seconds.
 const FURTHER_GRACE: Duration = Duration(3_000);
+
+/// For how long a lease is spared at a time. Each step costs a write, and an outage within one step goes unnoticed.
+const SPARE_STEP: Duration = Duration(2_000);
 
 /// The times during which consumers could not reach this leader.
 #[derive(Debug, Default)]
@@ -117,11 +123,12 @@ impl TaskShard {
         }
         let overdue = self.machine.overdue_leases(rows, now, ADVANCE_LIMIT as usize)?;
         let word = |lease: &Lease, verdict| Settlement { id: lease.id, token: lease.token, verdict };
-        let spare = |lease: &Lease| {
-            let grace = self.outages.grace(lease, now.elapsed).map(|ttl| Verdict::Spare { ttl });
-            grace.or_else(|| self.owners.overdue(lease.owner)).map(|verdict| word(lease, verdict))
-        };
-        let spared: Vec<_> = overdue.iter().filter_map(spare).collect();
+        let mut spared = Vec::new();
+        for lease in &overdue {
+            spared.extend(
+                self.judge_overdue(lease, now).into_iter().flatten().map(|verdict| word(lease, verdict)),
+            );
+        }
         if !spared.is_empty() {
             entry.push(&Command::Settle(spared));
             self.packed.push(Waiter::Nobody);
@@ -135,5 +142,21 @@ impl TaskShard {
         self.packed.push(Waiter::Advance);
         self.advancing = true;
         Ok(())
+    }
+
+    /// Returns what to do with a lease whose time is over, in this order. Without a verdict, it expires.
+    fn judge_overdue(&self, lease: &Lease, now: Time) -> [Option<Verdict>; 2] {
+        let unused = Duration(OUTAGE_GRACE_MS.saturating_sub(self.machine.absence(lease, now).0));
+        let has_had_its_grace = unused == Duration(0);
+        let grace = self.outages.grace(lease, now.elapsed).filter(|_| !has_had_its_grace);
+        let step = grace.map(|left| Verdict::Spare { ttl: left.min(unused).min(SPARE_STEP) });
+
+        match self.owners.overdue(lease.owner) {
+            // The renewal tells all replicas that the holder is back. Only the step can move a time limit.
+            renewal @ Some(Verdict::Renew { .. }) => [renewal, step],
+            // Each stall gives a lost connection more time, which must not go on for ever either.
+            Some(Verdict::Spare { .. }) if has_had_its_grace => [Some(Verdict::Silent), None],
+            otherwise => [step.or(otherwise), None],
+        }
     }
 }

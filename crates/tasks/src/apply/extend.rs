@@ -7,6 +7,7 @@
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
 use z4_types::{Duration, Millis, TaskId};
 
+use crate::absence::Absence;
 use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::outcome::Settled;
@@ -73,7 +74,16 @@ impl Bucket {
         ttl: Duration,
     ) -> Result<Settled, Fault> {
         let at = self.lease_end(state, ttl)?.max(state.at);
-        self.change_lease(store, id, state, &State { at, deadline: state.deadline.max(at), ..*state }, None)
+        let now = self.time().elapsed;
+        let earlier = self.absences.get(&state.token).map_or(Duration(0), |absence| absence.total(now));
+        let spared = State { at, deadline: state.deadline.max(at), ..*state };
+        let settled = self.change_lease(store, id, state, &spared, None)?;
+
+        // If the lease was long enough already, it has just been renewed, and its holder is not absent.
+        if at > state.at {
+            self.absences.insert(state.token, Absence { earlier, from: now, until: at });
+        }
+        Ok(settled)
     }
 
     fn lease_end(&self, state: &State, ttl: Duration) -> Result<Millis, Fault> {

@@ -1,6 +1,6 @@
 //! Goes through the leases of a shard: all of them in portions, those of a bucket, or those whose time is over.
 
-use z4_types::{BucketId, Millis, TaskId, Time, Token};
+use z4_types::{BucketId, Duration, Millis, TaskId, Time, Token};
 
 use crate::codec::Malformed;
 use crate::rows::{LeaseRow, key};
@@ -89,6 +89,14 @@ impl Machine {
             })?;
         }
         Ok(overdue)
+    }
+
+    /// Returns for how long `lease` has been spared while its holder could have extended it. See `absence.rs`.
+    #[must_use]
+    pub fn absence(&self, lease: &Lease, now: Time) -> Duration {
+        let Some(bucket) = self.bucket(lease.id.bucket()) else { return Duration(0) };
+        let elapsed = bucket.meta.time_at(now).elapsed;
+        bucket.absences.get(&lease.token).map_or(Duration(0), |absence| absence.total(elapsed))
     }
 
     /// Returns each bucket that is in use, with a token that is larger than those of all its leases.

@@ -17,10 +17,26 @@ impl Rig {
         self.shard.machine().totals().leased
     }
 
+    /// Lets time pass, with a turn for the leader in each second.
+    fn serve_for(&mut self, ms: u64) {
+        for _ in 0..ms / 1_000 {
+            self.pass(Duration(1_000));
+        }
+        self.pass(Duration(ms % 1_000));
+    }
+
+    /// A replica that has followed the log becomes the leader, after a time without one.
+    fn fail_over(&mut self, outage: Duration) {
+        self.shard.follow();
+        self.now = self.now + outage;
+        self.shard.lead();
+        self.rest();
+    }
+
     /// Checks that the leases last for exactly this much longer.
     fn leases_end_after(&mut self, span: Duration) {
         let before = self.leased();
-        self.pass(Duration(span.0 - 1));
+        self.serve_for(span.0 - 1);
         assert_eq!(self.leased(), before);
         self.pass(MOMENT);
         assert!(self.leased() < before);
@@ -83,6 +99,36 @@ fn after_an_outage_all_leases_last_for_ten_more_seconds() {
         rig.leases_end_after(GRACE);
         assert_eq!(rig.leased(), 0);
     }
+}
+
+#[test]
+fn a_holder_that_stays_away_gets_ten_seconds_of_service_from_all_leaders_together() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    let _gone = rig.get(managed(1), 1);
+
+    // These leaders do not live long enough to be found.
+    for _ in 0..20 {
+        rig.fail_over(LEASE);
+        rig.serve_for(100);
+    }
+    rig.fail_over(LEASE);
+    rig.serve_for(6_000);
+    rig.fail_over(LEASE);
+    rig.leases_end_after(Duration(4_000));
+}
+
+#[test]
+fn a_holder_that_has_come_back_gets_the_whole_grace_again() {
+    let mut rig = Rig::new(48 << 20);
+    rig.create("mail", 1, &task(10));
+    let _first = rig.get(managed(1), 1);
+    rig.fail_over(LEASE);
+    rig.serve_for(6_000);
+    let _again = rig.get(managed(1), 0);
+    rig.serve_for(2_000);
+    rig.fail_over(LEASE);
+    rig.leases_end_after(GRACE);
 }
 
 #[test]

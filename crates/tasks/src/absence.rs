@@ -1,0 +1,43 @@
+//! Measures for how long the holder of a spared lease has stayed away, although the shard was serving.
+//!
+//! After an outage, the leader spares leases so that their holders can come back. If each new leader began anew, the
+//! lease of a dead worker would last as long as leaders keep changing. A flag "was spared" would be too harsh: that
+//! leader may have lived only for a moment, and then a living holder has had no chance.
+//!
+//! So leaders spare a lease in short steps. If the next step follows on time, the shard had a working leader at both
+//! ends of this one, and it counts. Every replica sees the steps in the log, so a new leader knows the sum. Any other
+//! change of the lease, such as an extension by its holder, clears it.
+//!
+//! # Invariants
+//! - The sums are only in memory, so no row may depend on them. They only guide what a leader proposes.
+//!
+//! # Caveats
+//! - A restart, a snapshot or a move of the bucket forgets them. That can only make a lease last longer.
+//!
+//! Sources: ADR-0046.
+
+use z4_types::{Duration, Millis};
+
+/// A step counts if a leader looks at the lease at most this long after its end.
+const ON_TIME: Duration = Duration(500);
+
+/// What is known about a lease whose last change was that it was spared.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Absence {
+    /// The sum of the earlier steps that count.
+    pub(crate) earlier: Duration,
+    /// When the present step began, in the elapsed time of the bucket.
+    pub(crate) from: Millis,
+    /// When it ends.
+    pub(crate) until: Millis,
+}
+
+impl Absence {
+    /// Returns the sum for a leader that looks at the lease `now`.
+    pub(crate) fn total(&self, now: Millis) -> Duration {
+        if now > self.until + ON_TIME {
+            return self.earlier;
+        }
+        Duration(self.earlier.0 + now.since(self.from).0)
+    }
+}
