@@ -14,8 +14,10 @@ mod backups;
 pub(crate) mod dev;
 mod doors;
 mod limits;
+mod log_queue;
 mod logs;
 mod run;
+mod shortages;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,7 +92,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     if arguments.exit_with_stdin {
         exit_with_stdin()?;
     }
-    logs::start(settings.debug);
+    logs::start(settings.debug)?;
     limits::raise_open_files();
     run::serve(settings, run::Purpose::Server, arguments.print_ports)
 }

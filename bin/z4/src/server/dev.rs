@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     if arguments.exit_with_stdin {
         exit_with_stdin()?;
     }
-    logs::start_quietly();
+    logs::start_quietly()?;
     limits::raise_open_files();
     serve(settings, Purpose::Dev, arguments.print_ports)
 }

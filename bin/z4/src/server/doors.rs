@@ -31,7 +31,7 @@ pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retentio
     let measured = sql.clone();
     let more: MoreMetrics = Arc::new(move || {
         let (store, sql) = (store.clone(), measured.metrics());
-        Box::pin(async move { [store.metrics().await, sql].concat() })
+        Box::pin(async move { [store.metrics().await, sql, super::shortages::metrics()].concat() })
     });
     port.add_routes(z4_ops::metrics_route(service.clone(), Arc::clone(&more)));
     let dashboard = Dashboard::new(service.clone(), port.local());

@@ -22,6 +22,7 @@ use z4_testkit::say;
 use z4_types::Kind;
 
 use super::doors::{self, Doors};
+use super::{logs, shortages};
 use crate::config::Settings;
 
 /// Exit code when the host stopped because of an error.
@@ -48,7 +49,7 @@ pub(crate) enum Purpose {
 /// Runs the server until a signal or an error.
 ///
 /// # Errors
-/// If it cannot start; the message says what to do.
+/// If it cannot start its threads. Later errors are written to stderr.
 pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(settings.worker_threads)
@@ -58,7 +59,15 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
     let code = runtime.block_on(live(settings, purpose, print_ports));
     // Only closed connections and reads are left, and nobody waits for them.
     runtime.shutdown_background();
-    code
+
+    // If `main` printed the error, a full stderr would keep the process from ending.
+    let code = code.unwrap_or_else(|error| {
+        let verb = if purpose == Purpose::Dev { "dev" } else { "server" };
+        logs::say(&format!("z4 {verb}: {error:#}"));
+        ExitCode::FAILURE
+    });
+    logs::flush();
+    Ok(code)
 }
 
 async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
@@ -96,6 +105,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
     calls.task_metrics().always_count(&settings.metrics_queues);
+    tokio::spawn(shortages::warn(host.handle().clone()));
     if let Some(backups) = backups {
         backups.start(&calls);
     }
@@ -151,6 +161,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     tokio::spawn(async move {
         let name = signals.next().await;
         tracing::warn!(signal = name, "stopping at once; the next start replays the log");
+        logs::flush();
         std::process::exit(CUT);
     });
     tokio::time::sleep(settings.stop_delay).await;
@@ -211,6 +222,7 @@ async fn rejoin(host: Arc<Host>, settings: &Settings) -> Result<ExitCode> {
     let stopping = Arc::clone(&host);
     tokio::task::spawn_blocking(move || stopping.stop()).await??;
     z4_host::erase(&settings.host)?;
+    logs::flush();
     Err(std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec())
         .context("cannot start again")
 }

@@ -7,6 +7,7 @@ mod etcd;
 mod metrics;
 mod secured;
 mod server;
+mod shortages;
 mod sql_port;
 mod strangers;
 

@@ -1,0 +1,70 @@
+//! Tells operators what the host gives up in order to go on serving: log lines, and connections.
+//!
+//! The log cannot report that nobody reads it. So both appear in `z4t status` and in the metrics.
+//!
+//! Sources: ADR-0046.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use z4_host::Handle;
+use z4_service::{Metric, Reading};
+
+use super::logs;
+
+/// The log counts as stuck if no line was written between two looks, although some were waiting.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// How long a warning stays after the last loss, so that somebody who was called can still see it.
+const SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// Keeps the warnings up to date, until the host stops.
+pub(super) async fn warn(handle: Handle) {
+    let host = &handle.identity().host;
+    let mut before = logs::counts();
+    let mut dropped = Losses::default();
+    let mut shed = Losses::default();
+    while !handle.is_stopping() {
+        sleep(POLL_INTERVAL).await;
+
+        let log = logs::counts();
+        let is_stuck = before.waiting_bytes > 0 && log.written == before.written;
+        let warning = format!(
+            "host {host} cannot write its log, and has dropped {} lines so far; check what reads its stderr",
+            log.dropped
+        );
+        handle.set_warning("log", (dropped.are_recent(log.dropped) || is_stuck).then_some(warning));
+        before = log;
+
+        let warning = format!(
+            "host {host} closes connections because it may not open enough files; raise its limit to 65536 \
+             (`ulimit -n`, or LimitNOFILE)"
+        );
+        handle.set_warning("descriptors", shed.are_recent(z4_net::connections_shed()).then_some(warning));
+    }
+}
+
+pub(super) fn metrics() -> Vec<Reading> {
+    let dropped =
+        Metric::counter("z4_stderr_dropped_lines_total", "Log lines that could not be written to stderr.");
+    let shed = Metric::counter(
+        "z4_connections_shed_total",
+        "Connections that were closed or refused because of the limit for open files.",
+    );
+    vec![dropped.reads(logs::counts().dropped), shed.reads(z4_net::connections_shed())]
+}
+
+/// Remembers when a counter last grew.
+#[derive(Default)]
+struct Losses {
+    count: u64,
+    last: Option<Instant>,
+}
+
+impl Losses {
+    fn are_recent(&mut self, count: u64) -> bool {
+        if std::mem::replace(&mut self.count, count) < count {
+            self.last = Some(Instant::now());
+        }
+        self.last.is_some_and(|at| at.elapsed() < SHOWN_FOR)
+    }
+}

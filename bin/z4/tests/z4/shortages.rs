@@ -1,0 +1,48 @@
+//! A server goes on serving, and says what is wrong, if nobody reads its log or clients want all its descriptors.
+
+use std::process::Command;
+
+use z4_client::NewTask;
+use z4_testkit::{Servers, TIMEOUT, until};
+
+/// Starts a server from a shell that has run `preparation`.
+async fn start_after(preparation: &str) -> Servers {
+    let program = || {
+        let mut command = Command::new("sh");
+        command.args(["-ec", &format!("{preparation}; exec \"$0\" \"$@\""), crate::Z4]);
+        command
+    };
+    let mut servers = Servers::new(&std::env::temp_dir(), 1, program).expect("a folder");
+    servers.start().await.expect("starts");
+    servers
+}
+
+/// The stop needs a log line, and new files for its checkpoint.
+async fn serves_warns_and_stops(mut servers: Servers, words: &str) {
+    let client = servers[0].admin();
+    until("a task is accepted", async || client.create("mail", NewTask::new("hello")).await.is_ok()).await;
+    until("the host warns", async || format!("{:?}", client.info().await).contains(words)).await;
+    drop(client);
+    servers[0].stop().expect("stops properly");
+}
+
+#[tokio::test]
+async fn a_server_works_although_its_stderr_is_a_full_pipe() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let pipe = folder.path().join("pipe").display().to_string();
+    let fill = format!("dd if=/dev/zero of={pipe} bs=4096 oflag=nonblock 2>/dev/null || true");
+    let servers = start_after(&format!("mkfifo {pipe}; exec 2<>{pipe}; {fill}")).await;
+    serves_warns_and_stops(servers, "cannot write its log").await;
+}
+
+#[tokio::test]
+async fn idle_connections_on_all_ports_leave_descriptors_for_files_and_other_clients() {
+    let servers = start_after("ulimit -n 192").await;
+    let mut idle = Vec::new();
+    for port in [&servers[0].service, &servers[0].metrics, &servers[0].peer, &servers[0].sql] {
+        for _ in 0..200 {
+            idle.push(z4_net::dial(&port.address(), TIMEOUT).await.expect("connects"));
+        }
+    }
+    serves_warns_and_stops(servers, "may not open enough files").await;
+}
