@@ -8,13 +8,16 @@
 //!
 //! # Invariants
 //! - A place or a key that cannot be used never keeps a host from starting. Both are opened anew for each backup.
+//! - A host makes one attempt at a time, even across leaderships. A folder that hangs blocks a thread of tokio's pool
+//!   for each attempt, and reads of the base need that pool too (ADR-0046).
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use z4_backup::{Backup, Key, Place, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
 use z4_host::Handle;
@@ -29,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A backup that is so late counts as overdue. At the default rate, that is enough for 100 GiB.
 const OVERDUE_AFTER: z4_types::Duration = z4_types::Duration(3_600_000);
+/// An attempt without progress for so long hangs. A single request to S3 gives up sooner.
+const HANGS_AFTER: Duration = Duration::from_secs(60);
 /// How much of an error or a list goes into the audit trail.
 const NOTE_BYTES_MAX: usize = 1_000;
 const PREDECESSOR_TOPIC: &str = "predecessor";
@@ -48,6 +53,10 @@ pub(super) struct Scheduler {
     keep: NonZeroUsize,
     /// Why the last attempt of this host has failed, and when.
     failure: Mutex<Option<(String, Millis)>>,
+    /// Held during an attempt.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// When the present or last attempt has last made progress.
+    progress_at: Mutex<Instant>,
 }
 
 impl Backups {
@@ -57,6 +66,8 @@ impl Backups {
             schedule: Schedule::new(Expression::parse(&self.schedule)?, Zone::utc(), Millis(0)),
             keep: self.keep.try_into()?,
             failure: Mutex::default(),
+            turn: Arc::default(),
+            progress_at: Mutex::new(Instant::now()),
         })
     }
 }
@@ -82,7 +93,7 @@ impl Scheduler {
                 continue;
             }
 
-            let made = self.back_up(&session).await;
+            let made = Arc::clone(&self).attempt(session.clone()).await;
             pause = if matches!(made, Ok(true)) { POLL_INTERVAL } else { (pause * 2).min(RETRY_PAUSE_MAX) };
             let Err(error) = made else {
                 *self.failure.lock() = None;
@@ -107,8 +118,22 @@ impl Scheduler {
         self.schedule.next_after(registry.recovery.backed_up_at)
     }
 
+    /// Runs [`Scheduler::back_up`] in a task of its own. If this future is dropped, the task ends at its next step, and
+    /// keeps the turn until then.
+    async fn attempt(self: Arc<Self>, session: Session) -> Result<bool> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        *self.progress_at.lock() = Instant::now();
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        let attempt = tokio::spawn(async move {
+            let _turn = turn;
+            self.back_up(&session, &caller).await
+        });
+        attempt.await?
+    }
+
     /// Returns false if the cluster is only the empty successor of another one.
-    async fn back_up(&self, session: &Session) -> Result<bool> {
+    async fn back_up(&self, session: &Session, caller: &Weak<()>) -> Result<bool> {
         let handle = session.service().handle();
         let (place, key) = self.open_place().await?;
 
@@ -121,8 +146,17 @@ impl Scheduler {
         }
 
         let frozen = z4_api::begin_backup(call(session), BeginBackupRequest {}).await?;
-        let read = |request| z4_api::read_backup(call(session), request);
+        let go_on = || {
+            *self.progress_at.lock() = Instant::now();
+            anyhow::ensure!(caller.strong_count() > 0, "another host makes the backups now");
+            Ok(())
+        };
+        let read = |request| async move {
+            go_on()?;
+            anyhow::Ok(z4_api::read_backup(call(session), request).await?)
+        };
         let made = Backup::create(&place, key.as_ref(), RATE_DEFAULT, &frozen, read, drop).await;
+        let made = go_on().and(made);
         call(session)
             .recovery()
             .end_backup(frozen.backup, made.is_ok().then_some(Millis(frozen.at_ms)))
@@ -163,7 +197,11 @@ impl Scheduler {
             let failure = self.failure.lock().clone().filter(|(_, failed_at)| leads || *failed_at > last);
 
             let state = if last == Millis(0) { "have never worked" } else { "no longer work" };
+            let hangs = self.turn.try_lock().is_err() && self.progress_at.lock().elapsed() > HANGS_AFTER;
             let why = match failure {
+                _ if hangs && leads => {
+                    Some(format!("on host {host}, {} has not answered for over a minute", self.settings.to))
+                }
                 Some((error, _)) => Some(format!("on host {host}, {error}")),
                 None => is_overdue
                     .then(|| "one is more than an hour late; see the log of the leader of shard 0".into()),
