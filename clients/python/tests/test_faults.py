@@ -13,6 +13,7 @@ import pytest
 from servers import WITHIN, Server, until
 
 from z4 import AsyncClient, Client, DistributedDict, FixRequest, Task, TryAgain
+from z4.errors import CheckFirst, _without_reason
 from z4.v1 import tasks_pb2 as pb
 
 
@@ -137,3 +138,8 @@ def test_a_stock_client_can_push_small_requests_without_waiting(server: Server) 
         finally:
             server.process.send_signal(signal.SIGCONT)
     assert len(set(ids)) == 3_000
+
+
+@pytest.mark.parametrize("code", [grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN])
+def test_a_stream_that_was_reset_counts_as_a_broken_connection(code: grpc.StatusCode) -> None:
+    assert isinstance(_without_reason(code, "Received RST_STREAM with error code 2", "a:1"), CheckFirst)

@@ -125,7 +125,10 @@ impl Service {
         if let Err(closed) = self.require_open() {
             return closed;
         }
-        if !self.0.accounts.has_caught_up.load(Relaxed) {
+
+        // The user may have been created while this host was down or hanging.
+        let is_outlier = self.handle().impairment().is_some_and(|own| own.is_outlier);
+        if !self.0.accounts.has_caught_up.load(Relaxed) || is_outlier {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
             return Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT);
         }

@@ -257,6 +257,9 @@ def _without_reason(code: grpc.StatusCode, said: str, address: str) -> Error:
             return untrusted(address, words) if words else unreachable(address, said.rpartition(": ")[2])
         # The connection broke during the call, or this is the error of another API, which may mean anything.
         return CheckFirst(f"{address} did not complete the call: {said}", "OUTCOME_UNKNOWN")
+    if code in (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN):
+        # This is how gRPC reports a stream that a proxy or a dying host has reset.
+        return CheckFirst(f"{address} did not complete the call: {said}", "OUTCOME_UNKNOWN")
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return CheckFirst(f"{address} did not answer in time", "DEADLINE_EXCEEDED")
     # etcd has only two errors with this code. Any other one of the store is z4's own: the answer is too large.

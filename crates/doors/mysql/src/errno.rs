@@ -7,12 +7,16 @@ use z4_proto::reason;
 use z4_sql::{Error, STATEMENT_BYTES_MAX};
 use z4_types::{Failure, Kind};
 
+const TOO_MANY: u16 = 1040;
 const LIMIT: u16 = 1041;
 const NO_LOGIN: u16 = 1045;
 const SHUTDOWN: u16 = 1053;
 const INTERNAL: u16 = 1105;
 const DENIED: u16 = 1142;
 const TRY_AGAIN: u16 = 1205;
+
+/// MySQL has one number for a statement that needs too much, and for a host that is busy. This ending marks the second.
+const BUSY: &str = "; try again later";
 
 /// Converts the failure of a read.
 pub(crate) fn of_failure(failure: Failure) -> Error {
@@ -24,7 +28,7 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
         Kind::Conflict => (1213, "40001"),
         // A read whose answer was lost can simply be repeated.
         Kind::Unavailable | Kind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
-        Kind::Overloaded => (LIMIT, "HY000"),
+        Kind::Overloaded => return busy(&failure.message),
         // What does not exist gives no rows, so a read has no reason for the first two.
         _ => (INTERNAL, "HY000"),
     };
@@ -36,6 +40,8 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
 pub(crate) fn to_failure(error: Error) -> Failure {
     let kind = match error.code {
         TRY_AGAIN | SHUTDOWN => Kind::Unavailable,
+        TOO_MANY => Kind::Overloaded,
+        LIMIT if error.message.ends_with(BUSY) => Kind::Overloaded,
         NO_LOGIN => Kind::Unauthenticated,
         DENIED => Kind::Denied,
         INTERNAL => Kind::Internal,
@@ -66,11 +72,15 @@ pub(crate) fn killed(what: &str) -> Error {
 }
 
 pub(crate) fn too_many(what: &str) -> Error {
-    Error::new(1040, "08004", format!("Too many connections: {what}"))
+    Error::new(TOO_MANY, "08004", format!("Too many connections: {what}"))
 }
 
 pub(crate) fn limit(what: impl Into<String>) -> Error {
     Error::new(LIMIT, "HY000", what)
+}
+
+pub(crate) fn busy(what: &str) -> Error {
+    limit(format!("{}{BUSY}", what.trim_end_matches(BUSY)))
 }
 
 pub(crate) fn internal(what: impl std::fmt::Display) -> Error {
@@ -97,4 +107,17 @@ pub(crate) fn disconnected() -> Error {
 
 pub(crate) fn too_slow() -> Error {
     Error::new(1159, "08S01", "the client has been silent for too long; connect again")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_host_is_not_the_mistake_of_a_statement() {
+        let overloaded = of_failure(Failure::new(Kind::Overloaded, reason::OVERLOADED, "too many requests"));
+        let kinds =
+            [overloaded, too_many("close some"), limit("too many rows")].map(|error| to_failure(error).kind);
+        assert_eq!(kinds, [Kind::Overloaded, Kind::Overloaded, Kind::Invalid]);
+    }
 }

@@ -79,7 +79,7 @@ impl<S: Default + 'static> Threads<S> {
             let mut state = S::default();
             jobs.into_iter().for_each(|job| job(&mut state));
         });
-        started.map_err(|error| errno::limit(format!("cannot start a thread ({error}); try again later")))?;
+        started.map_err(|error| errno::busy(&format!("cannot start a thread ({error})")))?;
         Ok(sender)
     }
 }

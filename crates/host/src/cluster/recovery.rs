@@ -231,7 +231,7 @@ impl Cluster {
         unresolved.retain(|address| self.speaks.resolver.fails(address));
         if !unresolved.is_empty() {
             warnings.push(format!(
-                "host {} cannot resolve {}, and uses the last known IP addresses; if those hosts are running, repair \
+                "host {} cannot resolve {} in time, and uses the last known IP addresses; if those hosts are running, repair \
                  DNS before you restart any host",
                 self.config.host,
                 unresolved.join(", ")

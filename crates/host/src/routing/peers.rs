@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use z4_registry::Registry;
+use z4_registry::{Refusal, Registry};
 use z4_transport::{Boxed, Transport};
 use z4_types::{HostId, Kind, ShardId};
 
@@ -85,7 +85,7 @@ impl Router {
                 Kind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
                 kind => Error::Peer(kind, error.to_string()),
             })?;
-            let answer = PeerAnswer::read(answer)?;
+            let answer = PeerAnswer::read(answer).map_err(|error| for_client(error, &this.own, shard))?;
             this.first_calls.made(name, &host, &answer);
             match answer {
                 PeerAnswer::Elsewhere(leader) => {
@@ -127,5 +127,36 @@ impl Router {
     pub(crate) fn close(&self) {
         drop(self.transport.write().take());
         drop(std::mem::take(&mut *self.offered.write()));
+    }
+}
+
+/// Converts another host's refusal of this host. It says nothing about the call that we have passed on, so the client
+/// must not hear that its request is invalid: a worker would end.
+fn for_client(error: Error, own: &HostId, shard: ShardId) -> Error {
+    match error {
+        // In the registry, this can also be the answer to a command about this host.
+        Error::Registry(Refusal::Removed(host)) if host == *own && shard != ShardId(0) => Error::Removed,
+        // Release 0.1.0 says this when it has come back with an empty disk.
+        Error::Peer(Kind::Invalid, text) if text == format!("host {own} belongs to another cluster") => {
+            Error::Peer(Kind::Unavailable, text)
+        }
+        error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_of_the_forwarding_host_is_not_the_mistake_of_its_client() {
+        let own = HostId("a".into());
+        let kind = |error| for_client(error, &own, ShardId(1)).kind();
+        assert_eq!(kind(Refusal::Removed(own.clone()).into()), Kind::Unavailable);
+        assert_eq!(
+            kind(Error::Peer(Kind::Invalid, "host a belongs to another cluster".into())),
+            Kind::Unavailable
+        );
+        assert_eq!(kind(Error::BadCall("too large".into())), Kind::Invalid);
     }
 }
