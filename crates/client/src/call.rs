@@ -163,7 +163,7 @@ pub(crate) fn learn(endpoints: &Endpoints, route_key: RouteKey<'_>, address: &st
         endpoints.forget(route_key);
         return leader != address && endpoints.leads(route_key, leader);
     }
-    if [reason::NO_LEADER, reason::OUTCOME_UNKNOWN].contains(&error.reason()) {
+    if error.is_failover() {
         // The host may be cut off, or it may be the next leader.
         endpoints.pass_over(address);
     } else if error.blames_host() {

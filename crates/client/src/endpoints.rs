@@ -230,10 +230,12 @@ impl Endpoints {
     }
 
     /// Returns how long the server asks us to wait after `error`. If only that host has a problem, for example
-    /// because it is stopping, and we know other hosts, we do not have to wait.
+    /// because it is stopping, and we know other hosts, we do not have to wait. Nor do we wait for an election: the
+    /// next host does that for us, and knows when it is over.
     pub(crate) fn asked_to_wait(&self, error: &Error) -> Option<Duration> {
         let of_itself = error.blames_host() && error.kind() == Kind::Unavailable;
-        error.retry_after().filter(|_| !of_itself || self.len() == 1)
+        let others_can_help = of_itself || error.is_failover();
+        error.retry_after().filter(|_| !others_can_help || self.len() == 1)
     }
 
     /// Returns the address of the host to which a call should go, and a gRPC channel to it.

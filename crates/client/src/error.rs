@@ -112,6 +112,11 @@ impl Error {
         ];
         self.kind() == Kind::OutcomeUnknown || host.contains(&self.reason())
     }
+
+    /// Returns whether the host has lost its leader, or its way there.
+    pub(crate) fn is_failover(&self) -> bool {
+        [reason::NO_LEADER, reason::OUTCOME_UNKNOWN].contains(&self.reason())
+    }
 }
 
 impl From<Failure> for Error {

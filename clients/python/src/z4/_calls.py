@@ -163,7 +163,8 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
             hops += 1
             continue
         # If a host only speaks of itself, and there is another one, we need not wait as long as it says.
-        wait_as_told = endpoints.count() == 1 or not blames_host(error)
+        # Nor do we wait for an election: the next host does that for us, and knows when it is over.
+        wait_as_told = endpoints.count() == 1 or not (blames_host(error) or error.reason == "NO_LEADER")
         wait = backoff.next(error.retry_after if wait_as_told else None)
         if time.monotonic() + wait + ATTEMPT_MIN >= until:
             raise _last(call, doubt, distrust.clearest(error))

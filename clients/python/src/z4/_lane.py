@@ -330,7 +330,9 @@ class Lane:
             error = from_failure(settled.failure)
             if isinstance(error, (TryAgain, CheckFirst)):
                 self._back(words, in_doubt=isinstance(error, CheckFirst))
-                self._paused_until = now + self._backoff.next(error.retry_after)
+                # This pause would also delay the stream to the next leader.
+                is_failover = error.reason in ("NO_LEADER", "NOT_LEADER", "OUTCOME_UNKNOWN")
+                self._paused_until = now + self._backoff.next(None if is_failover else error.retry_after)
                 return
             errors = {index: error for index in range(len(words))}
         else:

@@ -339,7 +339,10 @@ impl Lane {
             Kind::OutcomeUnknown => self.outbox.lost(seq),
             _ => self.outbox.unsent(seq),
         }
-        self.paused_until = Instant::now() + self.backoff.next(self.client.endpoints().asked_to_wait(error));
+
+        // If another host leads, the stream is about to end, and this pause would delay the next one.
+        let asked = self.client.endpoints().asked_to_wait(error).filter(|_| error.leader().is_none());
+        self.paused_until = Instant::now() + self.backoff.next(asked);
     }
 
     /// Handles the end of the stream. We keep the tasks that we hold. Returns an error if the consumer has to end.
@@ -380,8 +383,10 @@ impl Lane {
             self.backoff.reset();
         }
         let longest = if self.is_settled() { Duration::MAX } else { AWAY_MAX };
-        self.paused_until =
-            now + self.backoff.next_within(longest, error.as_ref().and_then(Error::retry_after));
+        self.paused_until = now
+            + self
+                .backoff
+                .next_within(longest, error.as_ref().and_then(|error| endpoints.asked_to_wait(error)));
         self.connection = Connection::Broken(error.unwrap_or_else(over));
         Ok(())
     }

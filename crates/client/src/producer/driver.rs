@@ -307,6 +307,17 @@ impl Driver {
         {
             return;
         }
+
+        // The host may hang or be cut off. All frames in flight fail together, which counts as one failure.
+        let endpoints = self.rules.client.endpoints();
+        if let Some(link) = self.link.as_mut().filter(|_| error.is_failover() && endpoints.len() > 1) {
+            if link.leaving {
+                return;
+            }
+            endpoints.pass_over(&link.address);
+            link.leaving = true;
+        }
+
         self.pause(&error);
         if error.blames_host() && error.kind() == Kind::Unavailable {
             self.link_failed(error);

@@ -306,3 +306,24 @@ async fn a_leader_that_the_client_cannot_reach_is_asked_through_another_host() {
     session.reply(done(&request)).await;
     third.await.expect("no panic").expect("and stays");
 }
+
+#[tokio::test]
+async fn p17_a_producer_leaves_a_host_that_has_lost_its_leader_without_waiting() {
+    for (kind, reason) in
+        [(Kind::Unavailable, reason::NO_LEADER), (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)]
+    {
+        let (mut cut_off, mut other) = (Fake::start().await, Fake::start().await);
+        let producer = producer(&[&cut_off.address, &other.address]);
+        let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
+
+        let mut session = cut_off.push().await;
+        let first = next(&mut session).await;
+        let failure = Failure::new(kind, reason, "cut off").with_retry_after(Duration::from_secs(3_600));
+        session.reply(failed(&first, failure)).await;
+
+        let mut session = other.push().await;
+        let second = next(&mut session).await;
+        session.reply(done(&second)).await;
+        assert_eq!(push.await.expect("no panic"), Ok(TaskId(1)));
+    }
+}
