@@ -66,9 +66,8 @@ use unknown_peers::UnknownPeers;
 
 /// The time between two passes of the controller.
 const PASS: Duration = Duration::from_millis(100);
-/// Once in this many passes of the controller, other hosts are asked for the leaders of shards that have no replica
-/// here.
-const LEADERS_PASSES: u32 = 5;
+/// How often other hosts are asked for the leaders of shards that have no working replica here.
+const LEADERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Once in this many passes of the controller, clocks are compared. That is every five seconds, so that a clock that
 /// was set is noticed soon. It costs a short connection to each host.
 const CLOCKS_PASSES: u32 = 50;
@@ -136,8 +135,6 @@ pub(crate) struct Cluster {
     fenced: RwLock<crate::Fenced>,
     /// For each host of the standby: it has everything that was confirmed before this wall time.
     watermarks: Mutex<BTreeMap<HostId, z4_types::Millis>>,
-    /// Whether other hosts are being asked for leaders now.
-    asking: AtomicBool,
     /// The wall clocks of the other hosts.
     clocks: Mutex<Clocks>,
     /// Whether clocks are being compared now.
@@ -201,8 +198,6 @@ impl Cluster {
             peers: Mutex::default(),
             peers_of: Mutex::default(),
 
-            asking: AtomicBool::new(false),
-
             clocks,
             comparing: AtomicBool::new(false),
             disks: Mutex::default(),
@@ -230,6 +225,10 @@ impl Cluster {
         helpers.spawn(recovery::report_incidents(Weak::clone(&this)));
         helpers.spawn(upgrade::follow(Weak::clone(&this)));
         helpers.spawn(standby::follow(Weak::clone(&this)));
+        helpers.spawn(Self::follow_leaders(Weak::clone(&this)));
+        if let Some(cluster) = this.upgrade() {
+            helpers.spawn(Arc::clone(&cluster.router).watch_awaited());
+        }
 
         let mut refreshing = None;
         for pass in 0_u32.. {
@@ -264,7 +263,11 @@ impl Cluster {
                     cluster.comparing.store(false, Relaxed);
                 });
             }
-            if pass.is_multiple_of(DISKS_PASSES) && !cluster.asking_disks.swap(true, Relaxed) {
+            // The first question often comes before the others listen. Without answers, a full leader keeps its shards.
+            let lacks_disks =
+                pass < DISKS_PASSES && cluster.all_disks().len() < cluster.registry().members().count();
+            if (lacks_disks || pass.is_multiple_of(DISKS_PASSES)) && !cluster.asking_disks.swap(true, Relaxed)
+            {
                 let cluster = Arc::clone(&cluster);
                 tokio::spawn(async move {
                     cluster.ask_disks().await;
@@ -285,13 +288,8 @@ impl Cluster {
                     cluster.greeting_missing.store(false, Relaxed);
                 });
             }
-            if pass.is_multiple_of(LEADERS_PASSES) && !cluster.asking.swap(true, Relaxed) {
-                tokio::spawn(async move {
-                    cluster.ask_leaders().await;
-                    cluster.asking.store(false, Relaxed);
-                });
-            }
 
+            drop(cluster);
             tokio::time::sleep(PASS).await;
         }
     }
@@ -483,11 +481,22 @@ impl Cluster {
         *peers_of = Some((registry, shown));
     }
 
-    /// Asks other hosts for the leaders of shards that have no replica here.
+    /// Keeps asking for leaders. This is no part of a pass, because passes stand still while the driver's thread hangs.
+    async fn follow_leaders(this: Weak<Self>) {
+        while let Some(cluster) = this.upgrade() {
+            cluster.ask_leaders().await;
+            drop(cluster);
+            tokio::time::sleep(LEADERS_INTERVAL).await;
+        }
+    }
+
+    /// Asks other hosts for the leaders of shards that have no working replica here.
     async fn ask_leaders(self: &Arc<Self>) {
         let registry = self.registry();
         let records = self.records();
-        let lives = |shard: &ShardId| records.get(shard).is_some_and(|record| record.replica > 0);
+        let is_outlier = self.router.local.is_outlier();
+        let lives =
+            |shard: &ShardId| !is_outlier && records.get(shard).is_some_and(|record| record.replica > 0);
         let mut hosts = BTreeSet::new();
         for shard in registry.shards.iter().filter(|shard| !lives(&shard.id)) {
             let known =

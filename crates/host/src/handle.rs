@@ -9,6 +9,7 @@ mod changes;
 mod clock;
 mod cluster;
 mod draining;
+mod health;
 mod leading;
 mod machines;
 mod operating;

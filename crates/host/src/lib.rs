@@ -64,14 +64,15 @@ pub use registry_shard::{Published, change_registry};
 pub use request::Request;
 pub use rescue::{Fate, Sighting, Survivor};
 pub use routing::{
-    Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, Waiting, WaitingRoom,
+    AnswerStream, Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, Waiting,
+    WaitingRoom,
 };
 pub use running::{Host, Network};
 pub use z4_consensus::Takeover;
 pub use z4_multiraft::wake_afterwards;
 pub use z4_multiraft::{
-    Answer, Fault, Fullness, MachineRows, Mode, News, ReplicaStatus, SalvageOrder, SalvageStatus,
-    SalvagedRows,
+    Answer, Cause, Fault, Fullness, Impairment, MachineRows, Mode, News, ReplicaStatus, SalvageOrder,
+    SalvageStatus, SalvagedRows,
 };
 pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,

@@ -10,6 +10,7 @@
 //! - Finding the leader, and trying again: `routing.rs`.
 
 mod serving;
+mod streams;
 mod views;
 
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use z4_env::Clock;
 use z4_machine::LongQuery;
 use z4_multiraft::{
-    Answer, Applied, Driver, Fault, Input, MachineRows, Mode, Proposal, Replicated, Runner, Unasked, unpack,
+    Answer, Applied, Cause, Driver, Fault, Impairment, Input, MachineRows, Mode, Proposal, Replicated,
+    Runner, unpack,
 };
 use z4_registry::Registry;
 use z4_store::{ShardStore, View};
@@ -51,6 +53,7 @@ pub struct LocalReplicas {
     registry: Published,
     /// The memory for requests that are not answered yet.
     budget: Arc<Budget>,
+    pub(crate) streams: Arc<streams::Streams>,
     views: Arc<Semaphore>,
     /// A random number in front of each request id, so that no two processes use the same ids.
     process: u64,
@@ -85,6 +88,7 @@ impl LocalReplicas {
             machines: config.machines.clone(),
             registry,
             budget: Budget::new(config.sizes.inbox_bytes),
+            streams: streams::Streams::new(process),
             views: Arc::new(Semaphore::new(VIEWS_MAX)),
             process,
             next_request: AtomicU64::new(0),
@@ -96,12 +100,33 @@ impl LocalReplicas {
     }
 
     pub(crate) fn leads(&self, shard: ShardId) -> bool {
-        self.runner.leaders().of(shard).is_some_and(|leader| leader.here)
+        self.runner.leaders().of(shard).is_some_and(|leader| leader.here) && !self.has_outdated_leaders()
     }
 
     /// Returns the id of the replica that leads `shard`, if this host has a replica that knows it.
     pub(crate) fn elected(&self, shard: ShardId) -> Option<u64> {
-        self.runner.leaders().of(shard).map(|leader| leader.replica).filter(|id| *id > 0)
+        self.runner
+            .leaders()
+            .of(shard)
+            .map(|leader| leader.replica)
+            .filter(|id| *id > 0 && !self.has_outdated_leaders())
+    }
+
+    pub(crate) fn impairment(&self) -> Option<Impairment> {
+        self.runner.health().own()
+    }
+
+    pub(crate) fn is_outlier(&self) -> bool {
+        self.impairment().is_some_and(|own| own.is_outlier)
+    }
+
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.impairment().is_some_and(|own| own.is_outlier && own.cause == Cause::Network)
+    }
+
+    /// While the driver's thread hangs, the other hosts elect new leaders, and our replicas do not hear of them.
+    pub(crate) fn has_outdated_leaders(&self) -> bool {
+        self.impairment().is_some_and(|own| own.is_outlier && own.cause == Cause::Driver)
     }
 
     /// Returns the memory for requests that are not answered yet.
@@ -300,8 +325,7 @@ impl Asking {
         let answer = move |answers| {
             drop(reply.send(match answers {
                 Ok((index, answers)) => Ok(Looked::Answers(index, answers)),
-                Err(Unasked::Refused(why)) => Err(Error::from_refused(why, shard)),
-                Err(Unasked::Failed(why)) => Err(Error::Machine(shard, why)),
+                Err(why) => Err(Error::from_unasked(why, shard)),
             }));
         };
         machine.ask(store, now, questions, Box::new(answer));

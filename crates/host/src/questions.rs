@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
+use z4_multiraft::{Cause, Impairment};
 use z4_registry::Registry;
 use z4_types::{BucketId, Failure, Kind, ShardId, TaskId, reason};
 
@@ -56,7 +57,7 @@ pub(crate) enum Question {
 pub(crate) struct MachineCall {
     #[prost(uint32, tag = "1")]
     pub(crate) shard: u32,
-    #[prost(oneof = "Wanted", tags = "2, 3, 4")]
+    #[prost(oneof = "Wanted", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub(crate) wanted: Option<Wanted>,
 }
 
@@ -70,6 +71,25 @@ pub(crate) enum Wanted {
     /// Asks for the events that follow this entry.
     #[prost(uint64, tag = "4")]
     Events(u64),
+    /// Begins a stream for one question. This and the following need cluster version 2.
+    #[prost(message, tag = "5")]
+    OpenStream(Query),
+    #[prost(message, tag = "6")]
+    ReadStream(StreamPlace),
+    /// Says that the reader of this stream is still there.
+    #[prost(fixed64, tag = "7")]
+    KeepStream(u64),
+    #[prost(fixed64, tag = "8")]
+    CloseStream(u64),
+}
+
+/// A stream, and how many of its items the reader has.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct StreamPlace {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) stream: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) received: u64,
 }
 
 /// Proposes a command, or a packed batch of them. See [`crate::Request`] and [`z4_multiraft::Mode`].
@@ -181,6 +201,32 @@ pub(crate) struct DiskReport {
     pub(crate) left_bytes: u64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) hanging: Vec<OfShard>,
+    /// Missing if the host is well, and from 0.1.0.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) impairment: Option<ImpairmentReport>,
+}
+
+/// The fields of an [`Impairment`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ImpairmentReport {
+    #[prost(string, tag = "1")]
+    cause: String,
+    #[prost(uint32, tag = "2")]
+    delay_ms: u32,
+    #[prost(bool, tag = "3")]
+    is_outlier: bool,
+}
+
+impl ImpairmentReport {
+    pub(crate) fn of(Impairment { cause, delay_ms, is_outlier }: Impairment) -> Self {
+        Self { cause: cause.name().into(), delay_ms, is_outlier }
+    }
+
+    /// Returns None for a cause that only a newer version knows.
+    pub(crate) fn read(self) -> Option<Impairment> {
+        let cause = Cause::ALL.into_iter().find(|cause| cause.name() == self.cause)?;
+        Some(Impairment { cause, delay_ms: self.delay_ms, is_outlier: self.is_outlier })
+    }
 }
 
 /// The id of the leading replica of each shard.
@@ -211,6 +257,12 @@ pub(crate) struct MachineAnswer {
     pub(crate) answers: Vec<Bytes>,
     #[prost(message, repeated, tag = "4")]
     pub(crate) entries: Vec<EntryEvents>,
+    /// The id of a stream that was opened.
+    #[prost(fixed64, tag = "5")]
+    pub(crate) stream: u64,
+    /// Whether a stream is complete with these answers.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_last: bool,
 }
 
 /// The events of one log entry. An empty list means that all events up to this entry were discarded.
@@ -274,6 +326,10 @@ impl Question {
                 Some(Wanted::Propose(_)) => "machine.propose",
                 Some(Wanted::Query(_)) => "machine.query",
                 Some(Wanted::Events(_)) => "machine.events",
+                Some(Wanted::OpenStream(_)) => "machine.open_stream",
+                Some(Wanted::ReadStream(_)) => "machine.read_stream",
+                Some(Wanted::KeepStream(_)) => "machine.keep_stream",
+                Some(Wanted::CloseStream(_)) => "machine.close_stream",
                 None => "machine",
             },
             Self::Service(call) => &call.name,

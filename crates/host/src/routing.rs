@@ -4,7 +4,8 @@
 //! reads and watchers can use any replica, so they take the nearest healthy one (`routes.rs`).
 //!
 //! If an attempt fails, `retries.rs` says whether to make another one. When no host is left to try, there is a pause
-//! and another round. That is how a caller waits for an election, for a new shard, or for a bucket that moves.
+//! and another round. That is how a caller waits for an election, for a new shard, or for a bucket that moves. If a
+//! host hangs, `failover.rs` says when to stop waiting for it.
 //!
 //! # Invariants
 //! - A call is passed on only once. The other host answers it or refuses it, so it cannot go in circles.
@@ -13,32 +14,37 @@
 //!
 //! Sources: ADR-0030.
 
+mod failover;
 mod machines;
 mod peers;
 mod retries;
 mod routes;
+mod streams;
 mod waiting;
 
 use std::collections::BTreeMap;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 use z4_registry::{Host, Liveness, Registry, Replica, Role};
 use z4_transport::Transport;
 use z4_types::{BucketId, Failure, HostId, Kind, ShardId, reason};
 
+use crate::disks::{HostDisk, will_hand_over};
 use crate::error::Error;
 use crate::failures::{ELECTION_WAIT, not_leader};
 use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
+use failover::Failover;
 pub use machines::Answered;
 use peers::Offered;
 pub use retries::{Repeat, Retries};
 use routes::Routes;
+pub use streams::AnswerStream;
 pub use waiting::{Pauses, Waiting, WaitingRoom};
 
 /// How long a replica has for a stale read while there are others to ask.
@@ -48,8 +54,8 @@ const STALE_ANSWER: Duration = Duration::from_secs(2);
 /// because its own replica may be cut off or stopped.
 const TRUST_OWN_REPLICA: Duration = Duration::from_secs(2);
 
-/// How often a call that waits for the leader's answer checks whether another one was elected.
-const LEADER_CHECK: Duration = Duration::from_millis(100);
+/// For how long a call waits for a leader with a full disk to hand over. That usually takes a tenth of a second.
+const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
 /// What a call is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,10 +105,13 @@ pub struct Router {
     /// The connections to other hosts. None if the host has no port for them, or was stopped.
     transport: RwLock<Option<Arc<Transport>>>,
     routes: Mutex<Routes>,
+    failover: Failover,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// The new addresses of members that have moved, until the registry has them too.
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
+    /// How full the disks of the hosts were at the last pass of the controller.
+    pub(crate) disks: RwLock<BTreeMap<HostId, HostDisk>>,
     /// The functions that other hosts can call, by name.
     offered: RwLock<BTreeMap<String, Offered>>,
     pub(crate) first_calls: FirstCalls,
@@ -163,10 +172,12 @@ impl Router {
             own,
             transport: RwLock::new(transport.map(Arc::new)),
             routes: Mutex::default(),
+            failover: Failover::default(),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),
             first_calls: FirstCalls::default(),
             found: RwLock::default(),
+            disks: RwLock::default(),
             stopping: AtomicBool::new(false),
             removed: AtomicBool::new(false),
         }
@@ -199,25 +210,34 @@ impl Router {
                 let attempted = {
                     // Every future around the attempt would copy it, unless it is pinned.
                     let attempt = pin!(attempt(at.clone()));
-                    timeout_at(until, self.unless_replaced(route, &at, attempt)).await
+                    self.await_attempt(route, &at, until, attempt).await
                 };
                 let error = match attempted {
-                    Ok(Ok(answer)) => return Ok((answer, at)),
-                    Ok(Err(error)) => error,
+                    Some(Ok(answer)) => return Ok((answer, at)),
+                    Some(Err(error)) => error,
                     // The earlier failure says more than that the time is over.
-                    Err(_) if route.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
-                    Err(_) => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
+                    None if route.repeat == Repeat::Reads => last.take().unwrap_or(Error::Expired),
+                    None => at.host.clone().map_or(Error::Unknown, Error::Unanswered),
                 };
 
                 // Another replica may be less busy. But if the caller has chosen the shard, only it can follow a moved
                 // bucket.
                 let is_busy = route.who != Who::Leader && error.kind() == Kind::Overloaded;
                 let has_left = matches!((route.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
-                if !(retries.failed(&error, began.elapsed()) || is_busy) || has_left {
+                let next_leader_has_room =
+                    error == Error::DiskFull && began.elapsed() < HAND_OVER_MAX && self.will_hand_over(&at);
+                let may_succeed = retries.failed(&error, began.elapsed()) || is_busy || next_leader_has_room;
+                if !may_succeed || has_left {
                     break error;
                 }
 
-                tried.push(self.note_failure(route, at, &error));
+                // If our network is at fault, the client is served sooner by another host than by our next attempt.
+                let host = self.note_failure(route, at, &error);
+                if route.room.is_some() && route.who == Who::Leader && self.cannot_forward_to(&host) {
+                    break error;
+                }
+
+                tried.push(host);
                 last = Some(error);
                 if Instant::now() < route.deadline {
                     continue;
@@ -285,37 +305,19 @@ impl Router {
             }
         };
 
-        let fit = fit.map(|replica| (&replica.host, is_healthy(&registry, replica)));
+        let fit = fit.map(|replica| {
+            (&replica.host, is_healthy(&registry, replica) && !self.is_bad_for_reads(&replica.host))
+        });
         let nearest = self.routes().nearest(&self.own, shard, fit, self.local.clock.monotonic_ns());
         Ok((shard, nearest.map(|host| (at(host), until))))
     }
 
-    /// Waits for an attempt. If the call can be repeated, gives up when another host has taken over: one that has lost
-    /// its power does not close its connections, and the election is over before they time out.
-    async fn unless_replaced<T>(
-        &self,
-        route: Route<'_>,
-        at: &Attempt,
-        attempt: Pin<&mut impl Future<Output = Result<T, Error>>>,
-    ) -> Result<T, Error> {
-        let asked = at.host.as_ref().filter(|_| route.who == Who::Leader && route.repeat != Repeat::Unsafe);
-        // `select!` may yield before it polls anything. Calls to this host rely on their first poll for their order.
-        let Some(asked) = asked else { return attempt.await };
-        let replaced = Box::pin(async {
-            let replica = self.local.registry().replica_on(at.shard, asked).map(|replica| replica.id);
-            let expected = [None, self.local.elected(at.shard), replica];
-            while expected.contains(&self.local.elected(at.shard)) {
-                sleep(LEADER_CHECK).await;
-            }
-            // A host that has just handed over still answers earlier calls.
-            sleep(LEADER_CHECK).await;
-            Error::Unanswered(asked.clone())
-        });
-        tokio::select! {
-            biased;
-            answer = attempt => answer,
-            error = replaced => Err(error),
-        }
+    /// Returns whether the leader that was asked `at`, and whose disk is full, is about to be replaced.
+    fn will_hand_over(&self, at: &Attempt) -> bool {
+        let registry = self.local.registry();
+        let Some(shard) = registry.shard(at.shard) else { return false };
+        let voters: Vec<_> = shard.voters().map(|voter| &voter.host).collect();
+        will_hand_over(at.host.as_ref().unwrap_or(&self.own), &voters, &self.disks.read())
     }
 
     /// Remembers that a host has failed, for later calls. Returns its name.
@@ -342,8 +344,15 @@ impl Router {
         if registry.shard(shard).is_some_and(|shard| shard.failed_at().is_some()) {
             return Ok(false);
         }
+
+        // We may never hear of the next leader, and the client can ask a host that does.
+        if route.room.is_some() && self.local.is_cut_off() {
+            return Ok(false);
+        }
+
         let has_replica = registry.replica_on(shard, &self.own).is_some_and(|own| is_healthy(&registry, own));
-        if route.who == Who::Leader && (!has_replica || pauses.total >= TRUST_OWN_REPLICA) {
+        let trusts_replica = has_replica && !self.local.is_outlier() && pauses.total < TRUST_OWN_REPLICA;
+        if route.who == Who::Leader && !trusts_replica {
             self.search_leader(&registry, shard);
         }
         Ok(pauses.wait(route.deadline, route.room).await?)

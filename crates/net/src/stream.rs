@@ -102,6 +102,17 @@ impl Stream {
         &self.remote
     }
 
+    /// Makes dropping this reset the connection. An ordinary close would wait behind data that does not get through.
+    pub fn reset_on_drop(&self) {
+        let socket: &TcpStream = match &self.wire {
+            Wire::Plain(socket) => socket,
+            Wire::Encrypted(tls) => tls.get_ref().0.writer().as_ref(),
+        };
+        if let Err(error) = socket.set_zero_linger() {
+            tracing::debug!(%error, "cannot set SO_LINGER");
+        }
+    }
+
     /// Returns two halves that can be used at the same time. Dropping both closes the connection.
     #[must_use]
     pub fn split(self) -> (Reader, Writer) {

@@ -55,6 +55,11 @@ impl<S: AsyncWrite + Unpin> Gather<S> {
         Self { stream, small: BytesMut::new(), waited: false }
     }
 
+    /// Returns the socket itself.
+    pub fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
     fn poll_write_small(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.small.is_empty() {
             let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.small))?;

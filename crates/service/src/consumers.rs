@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
@@ -166,9 +167,23 @@ impl Tasks<'_> {
         let arguments = || {
             (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
         };
+
+        // If the leader hangs, the poll goes on at the next one. Tasks that the old one has leased stay leased for a
+        // while, but an error would not change that.
+        let leasing = async {
+            let has_outlier = || call.handle().impaired_hosts().values().any(|host| host.is_outlier);
+            match call.run(way, &LEASE, arguments).await {
+                Err(doubt)
+                    if doubt.reason == reason::OUTCOME_UNKNOWN && began.elapsed() < wait && has_outlier() =>
+                {
+                    call.run(way, &LEASE, arguments).await.or(Err(doubt))
+                }
+                leased => leased,
+            }
+        };
         let tasks = tokio::select! {
             biased;
-            leased = call.run(way, &LEASE, arguments) => leased?,
+            leased = leasing => leased?,
             () = call.service().stopping() => Vec::new(),
         };
         checked.iter().for_each(|queue| call.service().0.task_queues.delivered(queue, &tasks));
@@ -229,6 +244,8 @@ impl Tasks<'_> {
         // A consumer without credit changes nothing, so it can be opened again like a read.
         let opened = call.handle().router().route(call.route(bucket, Repeat::Reads), open).await;
         let ((seat, unused, mut arrivals), at) = opened.map_err(|error| service.failure(error))?;
+        let lost = call.handle().router().leader_lost(at.clone());
+        arrivals.leader_lost = Some(lost.map(move |()| Error::NotLeader(at.shard)).boxed());
         call.note(at.host);
         arrivals.checked = call.checked_queue(&opening.queue);
         Ok((Consumer { name, id, lease, unused, seat }, arrivals))

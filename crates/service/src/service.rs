@@ -138,6 +138,18 @@ impl Service {
     /// Returns the failure for an error of the host. If another host leads the shard, the failure names it.
     #[must_use]
     pub fn failure(&self, error: Error) -> Failure {
+        let mut failure = self.with_leader(error);
+
+        // "No answer" alone would leave the caller guessing.
+        let is_unanswered =
+            failure.kind == z4_types::Kind::OutcomeUnknown || failure.reason == z4_types::reason::NO_LEADER;
+        if is_unanswered && let Some((host, impairment)) = self.handle().impaired_hosts().pop_first() {
+            failure.message += &format!(" (host {host} is impaired: {impairment})");
+        }
+        failure
+    }
+
+    fn with_leader(&self, error: Error) -> Failure {
         let Error::NotLeader(shard) = error else { return error.into() };
         let Some(host) = self.handle().leader(shard).filter(|_| !self.handle().leads(shard)) else {
             return error.into();

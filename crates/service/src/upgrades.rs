@@ -29,7 +29,15 @@ pub(crate) struct Working {
 }
 
 pub(crate) static WORKING: Step<(), Vec<Working>> = Step::new("upgrades.working", |here, ()| {
-    Box::pin(here.local().look(|driver| driver.status().into_iter().filter_map(Working::of).collect()))
+    Box::pin(async move {
+        // The replicas of an impaired host may be up to date, but no majority can rely on them.
+        let handle = here.service.handle();
+        if handle.impairment().is_some() {
+            return Ok(Vec::new());
+        }
+        let replicas = handle.unless_driver_hangs(handle.replicas()).await?;
+        Ok(replicas.into_iter().filter_map(Working::of).collect())
+    })
 });
 
 impl Working {

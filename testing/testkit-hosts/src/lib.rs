@@ -131,6 +131,25 @@ impl<D> TestHost<D> {
         self.runtime.take().expect("was alive").shutdown_background();
     }
 
+    /// Blocks the driver's thread, as a read from a disk that hangs does, until the returned value is dropped. Returns
+    /// when the host is an outlier.
+    pub async fn hang(&self) -> std::sync::mpsc::Sender<()> {
+        // A host of a new cluster may not have heard yet that the others are well. Then we let it go on, and try again.
+        let attempt = async || {
+            let (release, released) = std::sync::mpsc::channel();
+            let handle = self.handle();
+            tokio::spawn(async move { handle.router().local.look(move |_| released.recv()).await });
+            let hang = || self.handle().impairment().filter(|own| own.cause == z4_host::Cause::Driver);
+            if until("the driver hangs", async || hang()).await.is_outlier {
+                return Some(release);
+            }
+            drop(release);
+            until("the driver goes on", async || hang().is_none()).await;
+            None
+        };
+        until("the host is an outlier", attempt).await
+    }
+
     fn end_runtime(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

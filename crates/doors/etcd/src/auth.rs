@@ -132,7 +132,7 @@ fn may_manage(store: &Store) -> Result<(), Failure> {
 
 /// Returns the header for an answer that changes nothing.
 async fn header(store: &Store) -> Result<Header, Failure> {
-    let revision = store.ask_here(&Question::Status).await?.revision;
+    let revision = store.ask_stale(&Question::Status).await?.revision;
     Ok(store.headers().at(revision))
 }
 

@@ -12,7 +12,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
-use z4_host::HostStatus;
+use z4_host::{HostStatus, Impairment};
 use z4_kv::Question;
 use z4_port::{Needs, Port};
 
@@ -48,15 +48,19 @@ pub(crate) fn open(port: &mut Port, store: &Store) {
     port.add_routes(router);
 }
 
-/// Answers whether the key-value store has a leader. With `?serializable=true` it is enough that this host answers.
-/// Liveness probes ask that way, so that they do not restart hosts that only lack a majority.
+/// Answers whether the key-value store has a leader, and this host is well. With `?serializable=true` it need only be
+/// alive. Liveness probes ask that way, so that they do not restart hosts that only lack a majority.
 fn health(store: &Store, uri: &Uri) -> Response {
-    let (status, health, reason) =
-        if store.is_led() || options(uri).any(|option| option == "serializable=true") {
-            (StatusCode::OK, "true", "")
-        } else {
-            (StatusCode::SERVICE_UNAVAILABLE, "false", "RAFT NO LEADER")
-        };
+    let handle = store.service().handle();
+    let problem = if options(uri).any(|option| option == "serializable=true") {
+        handle.reason_to_restart().map(describe)
+    } else {
+        handle.reason_to_avoid().map(describe).or_else(|| (!store.is_led()).then(|| "RAFT NO LEADER".into()))
+    };
+    let (status, health, reason) = match problem {
+        None => (StatusCode::OK, "true", String::new()),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, "false", reason),
+    };
     (status, text(json!({"health": health, "reason": reason}).to_string())).into_response()
 }
 
@@ -80,9 +84,16 @@ async fn probe(store: Store, checks: &'static [&'static str], uri: Uri) -> Respo
 
 async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), String> {
     let (store, handle) = (store.clone().within(TIMEOUT), store.service().handle());
+
+    // The reads themselves would succeed, because an impaired host passes them on.
+    let problem = if is_liveness { handle.reason_to_restart() } else { handle.reason_to_avoid() };
+    if let Some(impairment) = problem.filter(|_| name.ends_with("_read")) {
+        return Err(describe(impairment));
+    }
+
     let checked = match name {
         // A host that waits for its cluster, or has no copy of the store, must not be restarted for that.
-        "serializable_read" if is_liveness => store.call().read(handle.replicas()).await.map(drop),
+        "serializable_read" if is_liveness => Ok(()),
         "serializable_read" => store.ask_here(&Question::Status).await.map(drop),
         "linearizable_read" if store.service().is_stopping() => Err(z4_host::Error::Stopping.into()),
         "linearizable_read" => store.status().await.map(drop),
@@ -97,6 +108,10 @@ async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), Strin
         _ => Ok(()),
     };
     checked.map_err(|failure| failure.message)
+}
+
+pub(crate) fn describe(impairment: Impairment) -> String {
+    format!("this host is impaired: {impairment}")
 }
 
 fn options(uri: &Uri) -> impl Iterator<Item = &str> {

@@ -80,10 +80,10 @@ impl Maintenance for MaintenanceService {
 
 pub(crate) async fn status(store: Store, _: pb::StatusRequest) -> Result<pb::StatusResponse, Failure> {
     let (handle, shard) = (store.inspect()?, store.service().key_store()?);
-    let revision = store.ask_here(&Question::Status).await?.revision;
-    let replicas = store.call().read(handle.replicas()).await?;
+    let revision = store.ask_stale(&Question::Status).await?.revision;
+    let replicas = store.call().read(handle.unless_driver_hangs(handle.replicas())).await?;
     let replica = replicas.into_iter().find(|status| status.shard == shard);
-    // A host without a replica has just asked the leader.
+    // A host without a replica has just asked another one.
     let (_, seen) = store.service().key_store_seen();
     let (commit, applied) = replica.map_or((seen, seen), |own| (own.commit, own.applied));
     let leader = handle.leader(shard).map(|host| members::member_id(&host));
@@ -100,7 +100,11 @@ pub(crate) async fn status(store: Store, _: pb::StatusRequest) -> Result<pb::Sta
         raft_index: commit.0,
         raft_term: store.headers().term,
         raft_applied_index: applied.0,
-        errors: no_leader.into_iter().chain(alarms).collect(),
+        errors: no_leader
+            .into_iter()
+            .chain(alarms)
+            .chain(handle.impairment().map(crate::health::describe))
+            .collect(),
         db_size_in_use: metrics.base_live_bytes.load(Relaxed).clamp(1, size).cast_signed(),
         is_learner: members::all(handle)
             .iter()

@@ -79,8 +79,8 @@ struct Open {
     unread: usize,
     /// When the client last read a piece of an answer, or had none to read.
     moved: Instant,
-    /// Dropped to close the connection.
-    _end: oneshot::Sender<()>,
+    /// Dropping this closes the connection, and sending resets it.
+    end: oneshot::Sender<()>,
 }
 
 /// The open calls of a connection.
@@ -136,7 +136,7 @@ impl Connections {
         let (sender, end) = oneshot::channel();
         let (id, calls) = (table.next, Arc::<Calls>::default());
         table.next += 1;
-        let open = Open { calls: Arc::clone(&calls), unread: 0, moved: Instant::now(), _end: sender };
+        let open = Open { calls: Arc::clone(&calls), unread: 0, moved: Instant::now(), end: sender };
         table.open.insert(id, open);
         let (remote, counted, strangers) =
             (OnceLock::new(), Mutex::default(), Arc::new(Semaphore::new(STRANGER_CALLS_MAX)));
@@ -152,6 +152,16 @@ impl Connections {
             })),
             end,
         ))
+    }
+
+    /// Resets all connections.
+    pub(crate) fn reset_all(&self) {
+        let mut table = self.table.lock();
+        for open in std::mem::take(&mut table.open).into_values() {
+            self.unread.fetch_sub(open.unread, Relaxed);
+            // It may have just ended by itself.
+            let _ = open.end.send(());
+        }
     }
 
     /// Returns whether there is no memory for an answer of `bytes`. First closes connections whose clients do not

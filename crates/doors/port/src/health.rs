@@ -7,12 +7,13 @@ use tonic_health::server::HealthReporter;
 use z4_proto::status::FailureExt as _;
 use z4_service::Service;
 
+use crate::connections::Connections;
 use crate::door::DoorConfig;
 use crate::login::Needs;
 use crate::port::Port;
 
-/// How often we check whether all shards have leaders.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often we check whether the host is ready.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The largest request for health checks or reflection, bytes. Such requests are short.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 
@@ -55,14 +56,23 @@ impl Health {
         Self { reporter, services }
     }
 
-    /// Keeps the answers to health checks up to date until the host stops.
-    pub(crate) async fn run(self, service: Service) {
+    /// Keeps the answers to health checks up to date until the host stops, and sends clients away if it is cut off.
+    pub(crate) async fn run(self, service: Service, connections: Connections) {
         let handle = service.handle();
         self.set(false).await;
         let mut was = false;
+        let mut was_cut_off = false;
         loop {
+            // One lost packet blocks all that follows on its connection, also our advice to leave. A reset gets
+            // through.
+            let is_cut_off = handle.is_cut_off();
+            if is_cut_off && !was_cut_off {
+                connections.reset_all();
+            }
+            was_cut_off = is_cut_off;
+
             let stops = service.is_stopping();
-            let is = !stops && handle.is_joined() && handle.shards_awaited().is_empty();
+            let is = !stops && handle.is_ready();
             if is != was {
                 self.set(is).await;
                 was = is;

@@ -157,7 +157,7 @@ impl Port {
         }
         let (service, connections) = (self.service.clone(), Connections::new(self.connections_max));
         let calls = Arc::new(self.into_calls());
-        let watching = tokio::spawn(health.run(service.clone()));
+        let watching = tokio::spawn(health.run(service.clone(), connections.clone()));
         // Each connection has a sender. So the receiver ends when all connections are closed.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let mut stop = pin!(service.stopping());

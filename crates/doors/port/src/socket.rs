@@ -91,10 +91,13 @@ impl Socket {
 
     /// Returns `poll`. But if that is pending and the connection has to be closed, returns an error.
     fn unless_closed<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_pending() && (self.end.is_terminated() || Pin::new(&mut self.end).poll(cx).is_ready()) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        if poll.is_ready() {
+            return poll;
         }
-        poll
+        if !self.end.is_terminated() && std::task::ready!(Pin::new(&mut self.end).poll(cx)).is_ok() {
+            self.stream.get_ref().reset_on_drop();
+        }
+        Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()))
     }
 }
 

@@ -72,6 +72,7 @@ impl Cluster {
         disks.retain(|host, _| !registry.is_standby(host));
 
         driver.admit_for_others(for_most(&registry, &disks, || self.silent_hosts()));
+        self.router.disks.write().clone_from(&disks);
         too_full(&disks)
     }
 
@@ -89,6 +90,7 @@ impl Cluster {
                     this.ask(&address, Some(&host), Question::Disk(()), QUESTION_TIMEOUT).await
                     && let Some(fullness) = Fullness::from_number(report.fullness as u8)
                 {
+                    this.router.note_health(&host, report.impairment);
                     let now = this.clock.monotonic_ns();
                     let mut disks = this.disks.lock();
                     disks.hanging.insert(host.clone(), report.hanging.into_iter().map(Into::into).collect());

@@ -184,6 +184,7 @@ impl Handle {
         if let Some(cluster) = &self.shared.cluster {
             warnings.extend(cluster.clock_warnings().into_iter().chain(cluster.leaving_warnings()));
         }
+        warnings.extend(self.health_warnings());
         warnings.extend(self.registry().warnings());
         let (registry, host) = (self.registry(), &self.identity().host);
         let slow = self.runner_metrics().slow_machines.lock().clone();

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use z4_multiraft::Impairment;
 use z4_registry::{BucketProgress, Host, Liveness, Registry, Replica, Role, Shard};
 use z4_types::{HostId, ShardId, ShardKind};
 
@@ -30,7 +31,7 @@ pub enum ShardState {
     Failed,
     /// This host knows no leader.
     Leaderless,
-    /// A replica has stopped, hangs, or is on a host that is missing or has a full disk.
+    /// A replica has stopped, hangs, or is on a host that is missing, is impaired or has a full disk.
     Degraded,
     /// Replicas or buckets are on their way.
     Moving,
@@ -45,6 +46,8 @@ pub enum ShardState {
 pub enum ReplicaState {
     /// Its state machine has panicked, or has computed another state than the others.
     Stopped,
+    /// Its host hangs, or is very slow.
+    Impaired,
     /// Its host is missing.
     Missing,
     /// A call of its state machine does not return.
@@ -82,6 +85,7 @@ pub struct Overview<'a> {
     pub registry: Arc<Registry>,
     handle: &'a Handle,
     hanging: BTreeMap<HostId, Hanging>,
+    impaired: BTreeMap<HostId, Impairment>,
     silent: BTreeSet<HostId>,
     full: BTreeSet<HostId>,
 }
@@ -92,7 +96,14 @@ impl Handle {
     pub fn overview(&self) -> Overview<'_> {
         let hanging = self.shared.cluster.as_ref().map(|cluster| cluster.all_hanging()).unwrap_or_default();
         let full = crate::disks::full(&self.disks());
-        Overview { registry: self.registry(), handle: self, hanging, silent: self.silent_hosts(), full }
+        Overview {
+            registry: self.registry(),
+            handle: self,
+            hanging,
+            impaired: self.impaired_hosts(),
+            silent: self.silent_hosts(),
+            full,
+        }
     }
 
     /// Returns the shards that keep this host from being ready: the built-in ones that have a working replica here, and
@@ -186,6 +197,10 @@ impl Overview<'_> {
                 Some(format!("stopped at entry {}: {}", stop.index.0, stop.text)),
             );
         }
+        // A host whose driver hangs soon counts as missing too, but this says more.
+        if let Some(impairment) = self.impaired.get(&replica.host) {
+            return (ReplicaState::Impaired, Some(impairment.to_string()));
+        }
         if self.registry.host(&replica.host).is_some_and(|host| self.liveness(host) != Liveness::Up) {
             return (ReplicaState::Missing, None);
         }
@@ -241,8 +256,13 @@ impl Overview<'_> {
     fn failures(&self, shard: &Shard) -> Vec<String> {
         let failure = |replica: &Replica| match self.replica(shard.id, replica) {
             // Every member has a copy of the registry, however long it is away. The shard does not need it.
-            (ReplicaState::Missing, _) if shard.id == ShardId(0) && replica.role == Role::Learner => None,
+            (ReplicaState::Missing | ReplicaState::Impaired, _)
+                if shard.id == ShardId(0) && replica.role == Role::Learner =>
+            {
+                None
+            }
             (ReplicaState::Missing, _) => Some(format!("host {} is missing", replica.host)),
+            (ReplicaState::Impaired, _) => Some(format!("host {} is impaired", replica.host)),
             (ReplicaState::Hanging, details) => Some(format!("on host {}, {}", replica.host, details?)),
             (ReplicaState::Full, _) => Some(format!("the disk of host {} is full", replica.host)),
             _ => None,
@@ -278,9 +298,10 @@ impl ShardState {
 
 impl ReplicaState {
     /// All states, the worst first.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Stopped,
         Self::Missing,
+        Self::Impaired,
         Self::Hanging,
         Self::Full,
         Self::Leaving,
@@ -295,6 +316,7 @@ impl ReplicaState {
         match self {
             Self::Stopped => "stopped",
             Self::Missing => "missing",
+            Self::Impaired => "impaired",
             Self::Hanging => "hanging",
             Self::Full => "full",
             Self::Leaving => "leaving",

@@ -35,10 +35,12 @@ impl LocalReplicas {
         match wanted {
             Wanted::Propose(_) if shard == ShardId(0) => Ok(None),
             Wanted::Propose(propose) => self.reserve(propose.command.len(), !propose.grows).map(Some),
-            Wanted::Query(query) => {
+            Wanted::Query(query) | Wanted::OpenStream(query) => {
                 self.reserve(query.questions.iter().map(Bytes::len).sum(), false).map(Some)
             }
             Wanted::Events(_) => self.reserve(0, false).map(Some),
+            // Open streams have limits of their own.
+            Wanted::ReadStream(_) | Wanted::KeepStream(_) | Wanted::CloseStream(_) => Ok(None),
         }
     }
 
@@ -65,9 +67,16 @@ impl LocalReplicas {
                 let (index, entries) = Box::pin(self.serve_events(shard, Index(after))).await?;
                 (index, Vec::new(), entries)
             }
+            Wanted::OpenStream(query) => return Box::pin(self.open_stream(shard, query)).await,
+            Wanted::ReadStream(place) => return Box::pin(self.streams.read(shard, place)).await,
+            Wanted::KeepStream(id) => return self.streams.keep(id).map(|_| MachineAnswer::default()),
+            Wanted::CloseStream(id) => {
+                self.streams.close(id);
+                return Ok(MachineAnswer::default());
+            }
         };
         let term = self.runner.leaders().of(shard).map_or(0, |leader| leader.term.0);
-        Ok(MachineAnswer { index: index.0, term, answers, entries })
+        Ok(MachineAnswer { index: index.0, term, answers, entries, ..MachineAnswer::default() })
     }
 
     async fn serve_query(
@@ -107,7 +116,7 @@ impl LocalReplicas {
             }
             Ok(None) => return Err(Error::NoReplica(shard)),
             // This replica may be cut off, and the others may have news.
-            Err(_) if self.elected(shard).is_none() => {
+            Err(_) if self.elected(shard).is_none() || self.is_cut_off() => {
                 return Err(Error::NotLeader(shard));
             }
             Err(_) => (Vec::new(), after),

@@ -61,13 +61,27 @@ fn answers_have_the_released_bytes() {
     add("elsewhere", PeerAnswer::Elsewhere(Elsewhere { host: "a".into(), address: "b".into() }));
     add("registry", PeerAnswer::Registry("a".into()));
     add("clock", PeerAnswer::Clock(1));
-    add("disk", PeerAnswer::Disk(DiskReport { fullness: 1, left_bytes: 2, hanging: vec![OF_SHARD] }));
+    add(
+        "disk",
+        PeerAnswer::Disk(DiskReport {
+            fullness: 1,
+            left_bytes: 2,
+            hanging: vec![OF_SHARD],
+            impairment: None,
+        }),
+    );
     add("leaders", PeerAnswer::Leaders(Leaders { leaders: vec![OF_SHARD] }));
     add("service", PeerAnswer::Service("a".into()));
     let entries = vec![EntryEvents { index: 3, events: vec!["b".into()] }];
     add(
         "machine",
-        PeerAnswer::Machine(MachineAnswer { index: 1, term: 2, answers: vec!["a".into()], entries }),
+        PeerAnswer::Machine(MachineAnswer {
+            index: 1,
+            term: 2,
+            answers: vec!["a".into()],
+            entries,
+            ..MachineAnswer::default()
+        }),
     );
     for flag in 0..3 {
         let [member, led, runs_tasks] = [0, 1, 2].map(|each| each == flag);

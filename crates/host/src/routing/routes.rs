@@ -16,7 +16,7 @@ use z4_types::{HostId, ShardId};
 const AVOIDED_NS: u64 = 10_000_000_000;
 
 /// The shortest time between two searches for the leader of a shard, nanoseconds.
-const SEARCH_GAP_NS: u64 = 100_000_000;
+const SEARCH_GAP_NS: u64 = 35_000_000;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]

@@ -17,7 +17,7 @@ const WAITING_MAX: usize = 6_144;
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
 
 /// The pauses double up to this. It is short compared with an election, and cheap even for thousands of calls.
-const PAUSE_MAX: Duration = Duration::from_millis(80);
+const PAUSE_MAX: Duration = Duration::from_millis(40);
 
 /// If less time than this is left until the deadline, no further attempt begins. It might not be answered in time,
 /// and then we would not know whether it was done.

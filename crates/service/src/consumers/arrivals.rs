@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 use z4_host::Error;
@@ -88,6 +89,8 @@ pub struct Arrivals {
     rest: VecDeque<Delivery>,
     /// The queue, if acks for these tasks will be checked. See `task_queues.rs`.
     pub(super) checked: Option<QueueName>,
+    /// Ends when the leader was replaced. One that hangs cannot tell its consumers that.
+    pub(super) leader_lost: Option<BoxFuture<'static, Error>>,
 }
 
 /// Returns the two ends of a channel for leased tasks.
@@ -95,7 +98,14 @@ pub(crate) fn arrivals(service: Service, unused: Arc<Unused>) -> (Sink, Arrivals
     let (sender, receiver) = unbounded_channel();
     (
         Sink { events: sender, unused: Arc::clone(&unused) },
-        Arrivals { service, events: receiver, unused, rest: VecDeque::new(), checked: None },
+        Arrivals {
+            service,
+            events: receiver,
+            unused,
+            rest: VecDeque::new(),
+            checked: None,
+            leader_lost: None,
+        },
     )
 }
 
@@ -189,6 +199,13 @@ impl Arrivals {
             let event = self.events.poll_recv(cx);
             if event.is_pending() && !self.unused.is_waiting.swap(true, Relaxed) {
                 self.unused.waits.notify_one();
+            }
+            if event.is_pending()
+                && let Some(lost) = &mut self.leader_lost
+            {
+                let why = ready!(lost.as_mut().poll(cx));
+                self.leader_lost = None;
+                return Poll::Ready(Some(Err(why)));
             }
             match ready!(event) {
                 Some(Event::Tasks(tasks, _)) => self.rest = tasks.into(),

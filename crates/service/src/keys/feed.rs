@@ -2,7 +2,7 @@
 //!
 //! If the host has a replica, the feed listens to it, which costs nothing. Otherwise it asks the nearest replica for
 //! the events after the last ones, again and again. That brings all changes over the network, so drop such a feed when
-//! nobody watches.
+//! nobody watches. A feed also turns to other replicas if its host becomes an outlier.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,6 +28,12 @@ enum Source {
     Elsewhere(Index, VecDeque<News>),
 }
 
+impl Source {
+    fn elsewhere() -> Self {
+        Self::Elsewhere(Index(0), [News::Missed(Index(0))].into())
+    }
+}
+
 /// What has happened in the key-value store.
 #[derive(Debug, Clone)]
 pub enum KeyNews {
@@ -44,8 +50,9 @@ impl KeyFeed {
     /// If this host does not belong to a cluster, is stopping, or has too many watchers.
     pub async fn open(service: &Service) -> Result<Self, Failure> {
         let shard = service.key_store()?;
-        let source = match service.handle().watch(shard, None).await {
-            Err(Error::NoReplica(_)) => Source::Elsewhere(Index(0), [News::Missed(Index(0))].into()),
+        let handle = service.handle();
+        let source = match handle.router().unless_outlier(shard, handle.watch(shard, None)).await {
+            Err(Error::NoReplica(_)) => Source::elsewhere(),
             watch => Source::Here(watch?),
         };
         Ok(Self { service: service.clone(), shard, source })
@@ -60,8 +67,19 @@ impl KeyFeed {
     /// Waits for the next news.
     ///
     /// # Errors
-    /// If the replica has left this host, or no other one answers. Open another feed then.
+    /// If no replica answers. Open another feed then.
     pub async fn next(&mut self) -> Result<KeyNews, Failure> {
+        if self.is_here() {
+            let router = Arc::clone(self.service.handle().router());
+            match router.unless_outlier(self.shard, self.read()).await {
+                Err(Error::NoReplica(_)) => self.source = Source::elsewhere(),
+                news => return Ok(news?),
+            }
+        }
+        Ok(self.read().await?)
+    }
+
+    async fn read(&mut self) -> Result<KeyNews, Error> {
         let (handle, status) = (self.service.handle(), || Question::Status.encode());
         let news = match &mut self.source {
             Source::Here(watch) => watch.next().await?,

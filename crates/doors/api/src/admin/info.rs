@@ -16,7 +16,11 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
         return addresses(call);
     }
     let handle = call.cluster().inspect()?;
-    let replicas = if request.without_shards { Vec::new() } else { call.read(handle.replicas()).await? };
+    let replicas = if request.without_shards {
+        Vec::new()
+    } else {
+        call.read(handle.unless_driver_hangs(handle.replicas())).await?
+    };
     let registry = handle.registry();
     let identity = handle.identity();
     let leader = handle.leader(REGISTRY);

@@ -4,6 +4,7 @@ mod consumers;
 mod draining;
 mod embedded;
 mod events;
+mod hanging;
 mod links;
 mod machines;
 mod operating;

@@ -107,3 +107,27 @@ async fn a_watch_ends_instead_of_falling_silent_when_the_store_leaves_its_host()
     ended.await.expect("a stream also ends if its client keeps sending requests");
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn p17_watches_and_keep_alives_go_on_through_a_host_that_hangs() {
+    let cluster = Cluster::start(3).await;
+    let sick = &cluster.members[cluster.leader().await];
+    let client = Client::new(&sick.address());
+    let grant = pb::LeaseGrantRequest { id: 7, ttl: 10_000 };
+    client.ask::<pb::LeaseGrantResponse>("Lease/LeaseGrant", &grant).await.expect("granted");
+    let mut keeper = client.talk("Lease/LeaseKeepAlive").await;
+    let mut watcher = watch_from_the_start(&client).await;
+    events(&mut watcher, put(&client, "key", 0).await).await;
+
+    let release = sick.hang().await;
+    keeper.requests.send(pb::LeaseKeepAliveRequest { id: 7 }.encode_to_vec().into()).expect("is open");
+    for value in 1..4 {
+        let revision = put(&client, "key", value).await;
+        assert_eq!(events(&mut watcher, revision).await.pop(), Some((revision, value.to_string().into())));
+    }
+    let kept = pb::LeaseKeepAliveResponse::decode(keeper.next().await.expect("is answered"));
+    assert_eq!(kept.expect("a response").ttl, grant.ttl);
+
+    drop(release);
+    cluster.stop();
+}

@@ -262,7 +262,7 @@ impl Stream {
     /// from the hub.
     async fn history(&self, question: &Question) -> Result<History, End> {
         loop {
-            match self.store.ask_here(question).await {
+            match self.store.ask_stale(question).await {
                 Ok(answer) if answer.revision < self.revision => {}
                 Ok(answer) => match answer.body {
                     Body::History(history) => return Ok(history),
@@ -329,6 +329,11 @@ impl Stream {
                 "the store has moved away from this host; watch again, from the next revision that you need";
             return Err(failures::failure(Kind::Unavailable, what).into());
         }
+        if self.store.service().handle().is_cut_off() {
+            let what = "the network of this host loses large messages; watch again on another host";
+            return Err(failures::failure(Kind::Unavailable, what).into());
+        }
+
         let now = Instant::now();
         self.looked = now;
         if self.needs_leader {

@@ -19,7 +19,7 @@ use super::split::{moving_queues, settled};
 
 type Stream = (mpsc::Sender<v1::PullRequest>, Streaming<v1::PullReply>);
 
-async fn connect(cluster: &Cluster, at: usize) -> Channel {
+pub(super) async fn connect(cluster: &Cluster, at: usize) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{}", cluster.machines[at].address())).expect("valid");
     endpoint.initial_stream_window_size(64 << 10).connect().await.expect("connects")
 }
@@ -37,7 +37,7 @@ async fn pull(cluster: &Cluster, queue: &str, messages: Vec<Message>) -> Stream 
 }
 
 /// Returns a stream of which the server knows that it wants no more tasks.
-async fn draining(cluster: &Cluster, queue: &str) -> Stream {
+pub(super) async fn draining(cluster: &Cluster, queue: &str) -> Stream {
     until("the stream is draining", || async {
         let messages = vec![Message::Drain(Drain {}), Message::Settle(Settle::default())];
         let (sender, mut replies) = pull(cluster, queue, messages).await;
@@ -49,7 +49,7 @@ async fn draining(cluster: &Cluster, queue: &str) -> Stream {
     .await
 }
 
-async fn end_of(stream: &mut Stream) -> Failure {
+pub(super) async fn end_of(stream: &mut Stream) -> Failure {
     let end = timeout(TIMEOUT, stream.1.message()).await.expect("the stream ends");
     Failure::from_status(&end.expect_err("says why"))
 }
