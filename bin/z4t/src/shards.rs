@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use z4_client::{Error, Placement, ReplicaPlacement, ReplicaRole, ShardPlacement};
+use z4_client::{Error, Moves, Placement, ReplicaPlacement, ReplicaRole, ShardPlacement};
 
 use crate::args::Wait;
 use crate::failure::Failure;
@@ -44,6 +44,25 @@ pub(crate) async fn settle(z4: &Session, shard: &ShardPlacement) -> Result<Shard
     z4.client.wait_for_shard(&shard.id.to_string(), show).await
 }
 
+/// Ends a command that changes what the cluster tolerates: shows the progress until the replicas of all shards are in
+/// place. `host` is one that should get some.
+pub(crate) async fn settle_all(z4: &Session, host: Option<&str>, wait: Wait) -> Result<(), Error> {
+    if wait.no_wait {
+        return Ok(());
+    }
+    let mut progress = Progress::new("moving");
+    let mut most = 0;
+    let show = |now: &Moves| {
+        most = most.max(now.shards_left);
+        let Some(shard) = now.shards.first() else {
+            return progress.step(&format!("waiting for {}", host.unwrap_or("the hosts")), None);
+        };
+        let step = format!("{} left: {}", things(now.shards_left.into(), "shard"), current_step(shard));
+        progress.step(&step, Some(1.0 - f64::from(now.shards_left) / f64::from(most)));
+    };
+    z4.client.wait_for_replicas(host, show).await
+}
+
 /// Returns what a shard that is not settled is waiting for.
 fn current_step(shard: &ShardPlacement) -> String {
     let hosts = |state: &str| {
@@ -73,7 +92,7 @@ fn current_step(shard: &ShardPlacement) -> String {
 pub(crate) fn state(word: &str) -> Text {
     match word {
         "ok" => Text::good(word),
-        "failed" | "leaderless" | "stopped" | "missing" | "hanging" | "full" => Text::bad(word),
+        "failed" | "leaderless" | "stopped" | "missing" | "impaired" | "hanging" | "full" => Text::bad(word),
         _ => Text::warn(word),
     }
 }

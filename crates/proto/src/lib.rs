@@ -18,7 +18,7 @@ mod state;
 pub mod status;
 
 pub use prost_types::{Duration, FieldMask, Timestamp};
-pub use shards::failures_tolerated;
+pub use shards::{failures_tolerated, impairment};
 
 /// The generated code of the package `z4.v1`: messages, clients and server traits. The .proto files are easier to read.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::disallowed_methods, clippy::disallowed_types)]

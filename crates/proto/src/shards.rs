@@ -14,3 +14,12 @@ pub fn failures_tolerated(shards: &[ShardPlacement]) -> usize {
     };
     shards.iter().map(spare).min().unwrap_or(0)
 }
+
+/// Returns why `host` makes no progress, if it is impaired. Every member has a replica of the registry, which tells.
+#[must_use]
+pub fn impairment<'a>(shards: &'a [ShardPlacement], host: &str) -> Option<&'a str> {
+    let mut replicas = shards.iter().flat_map(|shard| &shard.replicas);
+    replicas
+        .find(|replica| replica.host == host && replica.state == "impaired")
+        .map(|replica| &*replica.problem)
+}

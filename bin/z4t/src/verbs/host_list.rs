@@ -31,12 +31,13 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
             |shard: &&z4_client::ShardPlacement| shard.replicas.iter().any(|each| each.host == host.id);
         let copies = shards.iter().filter(holds).count() as u64;
         let report = reports.iter().find(|report| report.host == host.id && report.disk_bytes > 0);
+        let impairment = z4_proto::impairment(&shards, &host.id);
         if z4.is_json() {
             output::json(&json!({
                 "id": host.id, "service_address": host.service_address, "address": host.address,
                 "role": role(host.role()), "leader": host.leader, "draining": host.draining, "silent": host.silent,
                 "shards_led": leads, "replicas": copies, "liveness": host.liveness, "learner": host.learner,
-                "standby": host.standby, "standby_lag_ms": host.standby_lag_ms,
+                "standby": host.standby, "standby_lag_ms": host.standby_lag_ms, "impairment": impairment,
                 "tags": host.tags, "kinds": host.kinds, "disk_bytes": report.map(|it| it.disk_bytes),
                 "disk_free_bytes": report.map(|it| it.disk_free_bytes), "data_bytes": report.map(|it| it.data_bytes),
             }))?;
@@ -44,6 +45,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         }
         let status = match host {
             _ if host.silent && host.draining && copies <= 1 => Text::warn("drained, silent"),
+            _ if impairment.is_some() => Text::bad("impaired"),
             _ if host.liveness != "up" => Text::bad(&host.liveness),
             _ if host.silent => Text::bad("silent"),
             _ if host.standby => Text::good("standby"),

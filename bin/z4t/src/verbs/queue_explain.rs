@@ -3,12 +3,13 @@
 use serde_json::json;
 use z4_client::ExplainQueueResponse;
 
-use super::task_explain::{fields, fix};
+use super::task_explain::{fields, fix, warn_of_impaired_hosts};
 use crate::failure::Failure;
 use crate::output::{self, Text};
 use crate::session::Session;
 
 pub(super) async fn run(z4: &Session, name: &str) -> Result<(), Failure> {
+    warn_of_impaired_hosts(z4).await;
     let said = z4.client.explain_queue(name).await?;
     if z4.is_json() {
         let obstacles: Vec<_> = said.obstacles.iter().map(fields).collect();

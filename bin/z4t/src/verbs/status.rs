@@ -6,10 +6,11 @@
 //! A user who may see only the hosts, or only some queues, gets that part.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use z4_client::{Error, Kind, Member, ScheduleStatus, ShardPlacement};
-use z4_proto::failures_tolerated;
+use z4_proto::{failures_tolerated, impairment};
 
 use super::queue_list::{Queues, lateness, why_late};
 use super::schedule_list;
@@ -27,6 +28,13 @@ const STANDBY_LAG_MS_MAX: u64 = 15_000;
 
 /// A shard can have this many voters.
 const VOTERS_MAX: usize = 7;
+
+/// How long to wait for the queues if a host is impaired. They may not come at all, and the cause is known already.
+const IMPAIRED_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A host is named if it has missed so many requests for its report, which have taken at least this long together.
+const REPORT_ATTEMPTS: usize = 5;
+const UNHEARD_MIN: Duration = Duration::from_secs(1);
 
 /// A problem that `z4t status` reports.
 #[derive(Debug)]
@@ -55,15 +63,33 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let (info, shards) = cluster.unwrap_or_default();
 
     // Some problems, such as a failed backup, are known only to the host that has them.
-    let reports = if sees_hosts { client.host_reports().await.unwrap_or_default() } else { Vec::new() };
-    for warning in reports.into_iter().flat_map(|report| report.warnings) {
+    let reported = if sees_hosts { host_warnings(z4, &info.members).await } else { Vec::new() };
+    for warning in reported {
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
     }
 
+    // An impaired host may have warned about itself, with another delay in each answer.
+    let mut has_impaired = false;
+    for host in &info.members {
+        let start = format!("host {} is impaired: ", host.id);
+        let own = warnings.extract_if(.., |warning| warning.starts_with(&start)).last();
+        if let Some(warning) = own.or_else(|| impairment(&shards, &host.id).map(|cause| start + cause)) {
+            warnings.insert(0, warning);
+            has_impaired = true;
+        }
+    }
+
     let backed_up_at = crate::settings::millis(info.backed_up_at);
-    let (queues, sees_queues) = match Queues::all(z4).await {
+    let listed = tokio::select! {
+        listed = Queues::all(z4) => listed,
+        () = tokio::time::sleep(IMPAIRED_TIMEOUT), if has_impaired => {
+            warnings.push("these numbers leave out all queues, because their shards do not answer".into());
+            Ok(Queues::default())
+        }
+    };
+    let (queues, sees_queues) = match listed {
         Ok(queues) => (queues, true),
         // Either there is nothing to show, or this host belongs to no cluster yet, and the error says how to add it.
         Err(error) if info.members.is_empty() => return Err(error.into()),
@@ -140,6 +166,31 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     // Whole sentences, which no column could hold.
     warnings.into_iter().try_for_each(|warning| output::text(&Text::warn(warning)))?;
     print(z4, problems)
+}
+
+/// Returns the warnings of all hosts, and one for each host that does not answer although it counts as up. A process
+/// that stands still keeps its connections, so the cluster needs ten seconds to miss it.
+async fn host_warnings(z4: &Session, hosts: &[Member]) -> Vec<String> {
+    let is_expected = |host: &&Member| host.liveness == "up" && !host.silent && !host.standby;
+    let mut unheard = Vec::from_iter(hosts.iter().filter(is_expected).map(|host| &host.id));
+    let mut reports = BTreeMap::new();
+    let began = Instant::now();
+    for _ in 0..REPORT_ATTEMPTS {
+        let Ok(answered) = z4.client.host_reports().await else { return Vec::new() };
+        reports.extend(answered.into_iter().map(|report| (report.host, report.warnings)));
+        unheard.retain(|host| !reports.contains_key(*host));
+        if unheard.is_empty() {
+            break;
+        }
+    }
+
+    // A host that refuses at once does not hang. It may run a program that has no reports.
+    if began.elapsed() < UNHEARD_MIN {
+        unheard.clear();
+    }
+    let unheard =
+        unheard.into_iter().map(|host| format!("host {host} does not answer: it hangs, or is cut off"));
+    unheard.chain(reports.into_values().flatten()).collect()
 }
 
 fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
@@ -249,8 +300,10 @@ fn trouble_of(shard: &ShardPlacement) -> Text {
         "failed" => Text::bad("all replicas have stopped"),
         _ if any("stopped") => Text::bad("a replica has stopped"),
         _ if any("hanging") => Text::bad("the state machine hangs"),
+        "leaderless" if any("impaired") && !any("missing") => Text::bad("no leader: a host is impaired"),
         "leaderless" => Text::bad("no leader: start the hosts that are down"),
         _ if any("full") => Text::bad("a replica is on a full disk: free some space, or purge tasks"),
+        _ if any("impaired") => Text::warn("a replica is on an impaired host"),
         "degraded" => Text::warn("a replica is on a missing host"),
         "misplaced" => Text::warn("the placement cannot be met"),
         other => Text::warn(other),

@@ -1,5 +1,8 @@
 //! `task explain`: why a task is not running, and what to do about it.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use serde_json::{Map, Value, json};
 use z4_client::{Explanation, Obstacle};
 
@@ -10,7 +13,11 @@ use crate::session::Session;
 use crate::settings::millis;
 use crate::time::format_time;
 
+/// How long the state of the hosts may delay the explanation. A host tells it from memory.
+const HOSTS_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) async fn run(z4: &Session, one: NamedTask) -> Result<(), Failure> {
+    warn_of_impaired_hosts(z4).await;
     let said = match one {
         NamedTask::Id(id) => z4.client.explain(id).await?,
         NamedTask::Key { queue, key } => z4.client.explain_by_key(&queue, &key).await?,
@@ -28,6 +35,19 @@ pub(super) async fn run(z4: &Session, one: NamedTask) -> Result<(), Failure> {
         ("why", said.because.as_str().into()),
         ("fix", fix(&said).into()),
     ])
+}
+
+/// Names the hosts that hang, if the user may see them. A shard knows only its own obstacles, and may not answer at
+/// all.
+pub(super) async fn warn_of_impaired_hosts(z4: &Session) {
+    let Ok(Ok(shards)) = tokio::time::timeout(HOSTS_TIMEOUT, z4.client.list_shards()).await else { return };
+    let hosts =
+        BTreeSet::from_iter(shards.iter().flat_map(|shard| &shard.replicas).map(|replica| &replica.host));
+    for host in hosts {
+        if let Some(cause) = z4_proto::impairment(&shards, host) {
+            output::talk_of("warning", output::Mark::Warn, &format!("host {host} is impaired: {cause}"));
+        }
+    }
 }
 
 /// Returns what to do so that the task can run, with the command for it.

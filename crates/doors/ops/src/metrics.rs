@@ -41,9 +41,11 @@ pub(crate) async fn metrics(
     let (service, handle) = (session.service(), session.call().cluster().inspect()?);
     let read =
         async { Ok::<_, Failure>((session.call().cluster().surveys().await?, handle.replicas().await?)) };
+    // The page matters most when the host hangs, so it then has all that is known without the replicas.
+    let read = handle.unless_driver_hangs(read);
     let silent = |_| Failure::new(Kind::Unavailable, reason::DEADLINE_EXCEEDED, "the replicas do not answer");
     let (surveys, replicas) = tokio::time::timeout(timeout, read).await.map_err(silent)??;
-    let more = more.await;
+    let more = handle.unless_driver_hangs(async { Ok::<_, Failure>(more.await) }).await?;
 
     // A queue that is really called `_other` would repeat a sample, and Prometheus would drop one of the two.
     let may_name = |queue: &QueueName| {
@@ -56,6 +58,7 @@ pub(crate) async fn metrics(
     cluster::health(&mut page, handle);
     cluster::raft(&mut page, &replicas);
     host::process(&mut page, service);
+    host::progress(&mut page, handle);
     host::storage(&mut page, handle);
     host::disk(&mut page, handle);
     host::clocks(&mut page, handle);

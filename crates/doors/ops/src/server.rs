@@ -1,7 +1,7 @@
 //! The HTTP server and its routes.
 //!
-//! `/healthz` says that the process is running: restart it if there is no answer. `/readyz` says that the host can
-//! serve requests: it belongs to a cluster, every shard on it has a leader, and it is not stopping. Send it no traffic
+//! `/healthz` fails if a restart could help. `/readyz` says that the host can serve requests: it belongs to a cluster,
+//! makes progress, every shard on it has a leader, and it is not stopping. Send it no traffic
 //! otherwise. Both need no login and no TLS. On a secured host, `/metrics` needs TLS and a user with the verb
 //! `monitor`. All other paths are the dashboard's.
 
@@ -17,7 +17,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::sync::watch;
-use tokio::time::timeout;
 use z4_dashboard::Dashboard;
 use z4_net::Listener;
 use z4_port::HostNames;
@@ -58,7 +57,7 @@ pub async fn serve(
     let (mut ended, tls) = (stopping.clone(), service.handle().tls().cloned());
     let router = Router::new()
         .route("/metrics", get(show_metrics))
-        .route("/healthz", get(async || "ok\n"))
+        .route("/healthz", get(alive))
         .route("/readyz", get(ready))
         .fallback(async move |ConnectInfo(client): ConnectInfo<Client>, request: Request| {
             let _answering = client.answering();
@@ -131,25 +130,29 @@ async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response
     }
 }
 
+async fn alive(State(door): State<Door>) -> Response {
+    match door.service.handle().reason_to_restart() {
+        None => "ok\n".into_response(),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("this host hangs: {why}\n")).into_response(),
+    }
+}
+
 async fn ready(State(door): State<Door>) -> Response {
     let handle = door.service.handle();
     let stopping = *door.stopping.borrow() || handle.is_stopping();
-    let leaderless: Option<Vec<u32>> = timeout(LOOK_MAX, handle.replicas())
-        .await
-        .ok()
-        .and_then(Result::ok)
-        .map(|_| handle.shards_awaited().iter().map(|shard| shard.0).collect());
     let joined = handle.is_joined();
-    let ready = !stopping && joined && leaderless.as_ref().is_some_and(Vec::is_empty);
+    let ready = !stopping && handle.is_ready();
     let code = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    let answers = leaderless.is_some();
-    let shards = leaderless.unwrap_or_default();
+    let answers = !handle.driver_hangs();
+    let shards = Vec::from_iter(handle.shards_awaited().iter().map(|shard| shard.0));
+    let impaired = handle.impairment().map(|why| format!(",\"impaired\":\"{why}\"")).unwrap_or_default();
+
     // A full disk does not make the host unready: the acks and purges that free space have to get through.
     let disk = handle.disk().fullness;
     let advice = disk.warning().map(|text| format!(",\"disk_advice\":\"{text}\"")).unwrap_or_default();
     let disk = disk.word();
     let body = format!(
-        "{{\"ready\":{ready},\"stopping\":{stopping},\"joined\":{joined},\"answers\":{answers},\"shards_without_leader\":{shards:?},\"disk\":\"{disk}\"{advice}}}\n"
+        "{{\"ready\":{ready},\"stopping\":{stopping},\"joined\":{joined},\"answers\":{answers},\"shards_without_leader\":{shards:?},\"disk\":\"{disk}\"{advice}{impaired}}}\n"
     );
     (code, [(CONTENT_TYPE, JSON)], body).into_response()
 }

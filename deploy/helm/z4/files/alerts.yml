@@ -114,6 +114,16 @@ groups:
 
   - name: z4-hosts
     rules:
+      # The range bridges the moments in which a host that is slow again and again looks well.
+      - alert: Z4HostImpaired
+        expr: max_over_time(z4_host_impaired[1m]) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} hangs or is very slow. The cause is its {{ $labels.cause }}."
+          guide: docs/guide/monitoring.md#z4hostimpaired
+
       - alert: Z4DiskNearlyFull
         expr: z4_disk_nearly_full == 1 unless z4_disk_full == 1
         for: 5m

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_proto::failures_tolerated;
 use z4_proto::v1::{self, HostReport, Member, ReplicaPlacement, ReplicaRole, ShardPlacement};
+use z4_proto::{failures_tolerated, impairment};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
@@ -70,7 +70,7 @@ impl State {
         }
         let mut warnings: BTreeSet<_> = self.reports.iter().flat_map(|report| &report.warnings).collect();
         for host in &self.hosts {
-            let (id, (tone, word)) = (&host.id, state(host));
+            let (id, (tone, word)) = (&host.id, state(host, &self.shards));
             problems.extend(match word {
                 "up" => None,
                 "drained" => Some((tone, format!("Host {id} is drained: it gets no data."))),
@@ -80,7 +80,8 @@ impl State {
                     let start = format!("host {id} is {word}");
                     let warning = warnings.iter().copied().find(|warning| warning.starts_with(&start));
                     warnings.retain(|warning| !warning.starts_with(&start));
-                    Some((tone, sentence(warning.unwrap_or(&format!("{start}: it is down or cut off")))))
+                    let cause = impairment(&self.shards, id).unwrap_or("it is down or cut off");
+                    Some((tone, sentence(warning.unwrap_or(&format!("{start}: {cause}")))))
                 }
             });
         }
@@ -92,7 +93,7 @@ impl State {
         problems.extend(alike.into_iter().map(|((tone, state), shards)| {
             let advice = match state {
                 "leaderless" => ", so nothing in there can be read or changed. Start the hosts that are down",
-                "degraded" => ": a replica is missing or has stopped",
+                "degraded" => ": a replica is missing or does not work",
                 _ => "",
             };
             (
@@ -139,9 +140,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
 }
 
 /// Returns the state of a host in a word.
-fn state(host: &Member) -> (Tone, &'static str) {
+fn state(host: &Member, shards: &[ShardPlacement]) -> (Tone, &'static str) {
     match host.liveness.as_str() {
         "lost" if !host.draining => (Tone::Bad, "lost"),
+        _ if impairment(shards, &host.id).is_some() => (Tone::Bad, "impaired"),
         "missing" if !host.draining => (Tone::Bad, "missing"),
         _ if host.draining => (Tone::Warn, "drained"),
         _ if host.silent => (Tone::Bad, "silent"),
@@ -164,7 +166,11 @@ fn shard_tone(shard: &ShardPlacement) -> Tone {
 }
 
 fn tiles(State { hosts, shards, backup_age, .. }: &State) -> Tiles {
-    let up = hosts.iter().filter(|host| !host.silent && host.liveness == "up").count();
+    let up = hosts
+        .iter()
+        .filter(|host| !host.silent && host.liveness == "up")
+        .filter(|host| impairment(shards, &host.id).is_none())
+        .count();
     let zones: BTreeSet<_> = hosts.iter().filter_map(|host| host.tags.get("zone")).collect();
     let zones = if zones.is_empty() {
         "no zones are set".to_owned()
@@ -205,7 +211,11 @@ fn hosts(visit: &Visit, cluster: &State) -> Table {
             .filter(|shard| shard.replicas.iter().any(|it| it.host == host.id && is_needed(shard, it)))
             .count();
         let leads = cluster.shards.iter().filter(|shard| shard.leader == host.id).count();
-        let (tone, word) = if host.draining && replicas > 0 { (Tone::Busy, "draining") } else { state(host) };
+        let (tone, word) = if host.draining && replicas > 0 {
+            (Tone::Busy, "draining")
+        } else {
+            state(host, &cluster.shards)
+        };
         let disk = report.filter(|report| report.disk_bytes > 0).map_or_else(Span::nothing, |report| {
             let (size, free) = (report.disk_bytes, report.disk_free_bytes);
             let tone = if free < size / 10 { Tone::Bad } else { Tone::Quiet };

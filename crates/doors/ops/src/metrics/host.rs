@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{Fullness, Handle};
+use z4_host::{Cause, Fullness, Handle};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
@@ -39,6 +39,16 @@ pub(super) fn process(page: &mut Page, service: &Service) {
             bytes,
         );
     }
+}
+
+/// Adds what keeps the host from making progress.
+pub(super) fn progress(page: &mut Page, handle: &Handle) {
+    let found = handle.impairment().map(|own| own.cause);
+    page.by(
+        Metric::gauge("z4_host_impaired", Sum, "1 if this host hangs or is very slow, by cause."),
+        "cause",
+        Cause::ALL.map(|cause| (cause.name(), u8::from(found == Some(cause)))),
+    );
 }
 
 /// Adds damage, scrubs and backups.
