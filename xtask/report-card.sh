@@ -16,6 +16,12 @@ faults() {
   cargo xtask e2e report --minutes "${MINUTES:-60}" --programs "$programs"
 }
 
+stalls() {
+  cargo xtask e2e stalls --long --programs "$programs"
+  echo
+  cargo xtask e2e steady --minutes "${MINUTES:-30}" --programs "$programs"
+}
+
 simulation() {
   printf '| simulation | seeds | simulated hours | violations |\n|---|--:|--:|--:|\n'
   for scenario in run cluster moves workers disasters; do
@@ -47,7 +53,7 @@ overload() {
 }
 
 shift
-for part in ${*:-faults simulation bugs fuzz overload}; do
+for part in ${*:-faults stalls simulation bugs fuzz overload}; do
   $part
   echo
 done

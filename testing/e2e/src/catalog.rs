@@ -28,6 +28,8 @@ pub(crate) enum Test {
     Rescue,
     /// The report card: check tasks and keys under all kinds of faults. Needs root.
     Report,
+    /// The report card: how long hosts that hang interrupt service. Needs root and a C compiler.
+    Stalls,
     /// Lose sectors, and all copies of some rows, beside a running application. Needs a C compiler.
     Salvage,
     /// Damage the files of one, two or three hosts, again and again.
@@ -86,6 +88,8 @@ pub(crate) enum Test {
     Compose,
     /// Measure what the scrub costs pushes. Use it with a release build.
     Scrub,
+    /// The report card: count changes of leader at full load, beside a busy core and with slow disks.
+    Steady,
     /// Record the data and a backup of this release.
     Record,
 }
@@ -109,11 +113,11 @@ impl Test {
         use Test::*;
         match self {
             Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives | Report
-            | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured | Upgrade
-            | Django | Coredns | Crash | Releases | Sql => Some(Suite::Quick),
+            | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
+            | Upgrade | Django | Coredns | Crash | Releases | Sql => Some(Suite::Quick),
             Mixed | Json | Million | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
             | EtcdClients | CeleryFaults | Walk | Starts => Some(Suite::Slow),
-            Helm | Compose | Scrub | Record => None,
+            Helm | Compose | Scrub | Steady | Record => None,
         }
     }
 

@@ -32,6 +32,7 @@ mod report;
 mod runner;
 mod scripts;
 mod secured;
+mod slow_calls;
 mod store;
 mod tools;
 mod upgrade;

@@ -23,6 +23,7 @@ use z4_env::{Clock as _, RealClock};
 use z4_testkit::say;
 
 use super::store::WAIT;
+use crate::slow_calls::{FOR_EVER, SlowCall};
 use crate::workspace;
 use hosts::{Disk, Hosts};
 use prometheus::Prometheus;
@@ -146,7 +147,11 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     hosts.fill_disk(Disk::Empty)?;
     prometheus.expect("there is room again", &[]).await?;
 
+    SlowCall::Fsync.set(&hosts.servers, 0, FOR_EVER)?;
+    prometheus.expect("a disk hangs", &["Z4HostImpaired peer1", "Z4ShardsDegraded"]).await?;
+
     hosts.kill(0)?;
+    SlowCall::Fsync.set(&hosts.servers, 0, Duration::ZERO)?;
     prometheus.expect("a host is killed", &["Z4HostDown peer1", "Z4ShardsDegraded"]).await?;
     hosts.kill(1)?;
     prometheus

@@ -27,7 +27,8 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "etcd")]
     pub(crate) secured: bool,
     /// Run the long form. For json: ten times as many requests, also forbidden ones. For damage: 200 rounds. For
-    /// backup: five million tasks. For upgrade: from the previous release to one with new formats.
+    /// backup: five million tasks. For upgrade: from the previous release to one with new formats. For stalls: all
+    /// faults, and limits for the times.
     #[arg(long)]
     pub(crate) long: bool,
     /// For crash: how often a host is killed. For starts: how many clusters are formed.
@@ -39,7 +40,7 @@ pub struct Arguments {
     /// For crash and starts: the seed of their random choices. Default: a new one.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// For report: how long to make faults.
+    /// For report: how long to make faults. For steady: the length of each phase.
     #[arg(long, default_value_t = 1)]
     pub(crate) minutes: u64,
     /// For report: plant a bug, to see the report fail. The hosts skip fsync.
@@ -50,7 +51,8 @@ pub struct Arguments {
     pub(crate) is_isolated: bool,
     #[command(flatten)]
     pub(crate) programs: Programs,
-    /// For python, django and browser: arguments of pytest. For sql-clients and etcd-clients: names of clients.
+    /// For python, django and browser: arguments of pytest. For sql-clients and etcd-clients: names of clients. For
+    /// stalls: faults, such as `kill` or `frozen-disk:leader`. For steady: `busy` or `slow-disks`.
     #[arg(last = true)]
     pub(crate) more: Vec<String>,
 }

@@ -4,10 +4,12 @@
 //! without help.
 //!
 //! # Not here
-//! - Faults that overlap: the simulator, and the test `damage`.
+//! - Hosts that hang, and two faults at a time: `stalls.rs`. Needless elections: `steady.rs`.
 
 mod faults;
 mod keys;
+pub(crate) mod stalls;
+pub(crate) mod steady;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +20,7 @@ use tokio::task::JoinSet;
 use z4_client::{Client, NewTask};
 use z4_env::{Rng as _, SeededRng};
 use z4_testkit::crash::{CrashTest, Load, Report, Violation};
-use z4_testkit::{TIMEOUT, say};
+use z4_testkit::{Servers, TIMEOUT, say};
 
 use super::store::WAIT;
 use super::tools;
@@ -28,6 +30,8 @@ use faults::Fault;
 pub(super) const TOOLS: &[&str] = &["faketime", "eatmydata", "network"];
 /// A push to this queue measures how long a fault of its leader holds up a client.
 const PROBE: &str = "probe";
+/// If that push takes longer than this, the logs are kept. A client needs 2.5 s to leave a silent host.
+const SLOW: Duration = Duration::from_secs(3);
 
 /// What the faults were, and what they have caused besides the answers to clients.
 #[derive(Default)]
@@ -54,8 +58,9 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Res
             break;
         }
         healed = round(&mut test, &client, fault, &mut rng, &mut tally).await;
-        healed =
-            healed.and(settle(&mut test, programs, fault).await).with_context(|| format!("after {fault:?}"));
+        healed = healed
+            .and(settle(&mut test, programs, fault == Fault::FlippedBits).await)
+            .with_context(|| format!("after {fault:?}"));
         eprintln!(
             "{:>5} s  {fault:?}: {} tasks acked, {} kinds of violations",
             began.elapsed().as_secs(),
@@ -118,25 +123,36 @@ async fn round(
         tally.exits += 1;
     }
     let pause = probe.await??;
+    if pause > SLOW {
+        keep_logs(test.servers, &format!("{fault:?}-{}", tally.counts.values().sum::<usize>()))?;
+    }
     tally.pauses.entry(fault).or_default().extend((victim == leader).then_some(pause));
     *tally.counts.entry(fault).or_default() += 1;
     Ok(())
 }
 
+/// Copies the logs of all hosts to where they outlast the test.
+fn keep_logs(servers: &Servers, round: &str) -> Result<()> {
+    let folder = workspace::target_dir()?.join("report-card").join(round);
+    std::fs::create_dir_all(&folder)?;
+    for server in servers.iter() {
+        std::fs::write(folder.join(format!("{}.log", server.id)), server.log())?;
+    }
+    eprintln!("the logs of this round are in {}", folder.display());
+    Ok(())
+}
+
 /// Waits until the cluster could take another fault.
-async fn settle(test: &mut CrashTest<'_>, programs: &Path, fault: Fault) -> Result<()> {
+async fn settle(test: &mut CrashTest<'_>, programs: &Path, is_damaged: bool) -> Result<()> {
     test.servers.check()?;
     let z4t = tools::z4t(programs, ("Z4_TARGET", test.servers.addresses().join(",")));
     let is_well = async || {
-        for host in 1..=3 {
+        for host in 1..=test.servers.len() {
             tools::with_words(z4t(), &format!("host can-stop peer{host}")).await?;
         }
-        tools::with_words(
-            z4t(),
-            if fault == Fault::FlippedBits { "shard verify --deep" } else { "shard verify" },
-        )
-        .await
-        .map(|_| true)
+        tools::with_words(z4t(), if is_damaged { "shard verify --deep" } else { "shard verify" })
+            .await
+            .map(|_| true)
     };
     WAIT.until("all replicas work and agree", is_well).await?;
     test.outage_ends();

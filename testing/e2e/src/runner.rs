@@ -71,6 +71,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Rescue => block_on(recovery::rescue(programs)),
         Test::Standby => block_on(recovery::standby(programs, long)),
         Test::Scrub => block_on(recovery::scrub(programs)),
+        Test::Steady => block_on(report::steady::run(programs, arguments.minutes, more)),
         Test::Upgrade => block_on(upgrade::run(programs, long)),
         Test::Mixed => block_on(mixed::run(programs)),
         Test::Releases => block_on(recovery::releases(programs)),
@@ -79,6 +80,10 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         // These change mounts and the network.
         Test::Helm if !arguments.is_isolated => in_namespaces(test, helm::TOOLS, programs, arguments),
         Test::Report if !arguments.is_isolated => in_namespaces(test, report::TOOLS, programs, arguments),
+        Test::Stalls if !arguments.is_isolated => {
+            in_namespaces(test, report::stalls::TOOLS, programs, arguments)
+        }
+        Test::Stalls => block_on(report::stalls::run(programs, long, more)),
         Test::Helm => block_on(helm::run(programs)),
         Test::Report => block_on(report::run(programs, arguments.minutes, arguments.skip_fsync)),
 
@@ -122,8 +127,12 @@ fn in_namespaces(test: Test, needed: &[&str], programs: &Path, arguments: &Argum
     }
 
     let folder = tempfile::tempdir()?;
-    let mut command = tokio::process::Command::new("unshare");
+    let mut command = tokio::process::Command::new("env");
+    if test == Test::Stalls {
+        command.args(["sh", "-ec", report::stalls::WITH_WATCHDOG, "sh"]);
+    }
     command
+        .arg("unshare")
         .args("--net --mount --uts --pid --fork --kill-child --mount-proc sh -ec".split(' '))
         .args([r#"ip link set lo up; mount -t tmpfs z4 /dev/shm; "$@"; exit"#, "sh"])
         .arg(std::env::current_exe()?)

@@ -1,7 +1,8 @@
 //! Three hosts whose certificates, disks and clocks a test can spoil.
 //!
 //! z4 does not know that it is being tested. All hosts have certificates from `openssl`. `peer2` reads its clock
-//! through libfaketime. `peer3` has its data on a small file system that only it can see.
+//! through libfaketime. `peer3` has its data on a small file system that only it can see. The fsync of `peer1` can
+//! hang.
 //!
 //! # Caveats
 //! - That file system needs a user namespace, and is gone when `peer3` ends. So `peer3` must not be restarted.
@@ -75,6 +76,7 @@ impl Hosts {
             server.set("Z4_TLS_KEY", folder.join("host.key"));
             server.set("Z4_TLS_CA", folder.join("ca.pem"));
         }
+        crate::slow_calls::preload(&mut servers).await?;
         let faked = &mut servers[WITH_CLOCK];
         faked.set("LD_PRELOAD", tools::install("faketime")?.join("libfaketimeMT.so.1"));
         faked.set("FAKETIME_TIMESTAMP_FILE", folder.join("clock"));

@@ -19,7 +19,7 @@ use z4_testkit::Servers;
 use crate::recovery::{files, flip};
 use crate::tools::{self, shell};
 
-const FIRST_GROUP: usize = 64_000;
+pub(super) const FIRST_GROUP: usize = 64_000;
 /// `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`: the file system writes nothing more.
 const SHUT_DOWN: &str = "python3 -Sc 'import fcntl, os, struct, sys; fcntl.ioctl(os.open(sys.argv[1], 0), 0x8004587D, struct.pack(\"I\", 2))'";
 
