@@ -9,6 +9,7 @@ from servers import Server
 from z4 import DistributedDict, FixRequest
 from z4._calls import INFO
 from z4._values import dump, load
+from z4.client import DistributedDict as Imported
 
 VALUES: List[Any] = [
     0,
@@ -156,3 +157,7 @@ def test_each_way_to_refresh_makes_as_many_requests_as_it_says(d: DistributedDic
 def test_unknown_ways_to_refresh_are_refused() -> None:
     with pytest.raises(FixRequest, match="always, on_request, reads or seconds"):
         DistributedDict(refresh="sometimes")  # type: ignore[arg-type]
+
+
+def test_it_can_be_imported_from_the_client_module() -> None:
+    assert Imported is DistributedDict

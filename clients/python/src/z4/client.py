@@ -14,8 +14,12 @@ from z4._convert import Seconds
 from z4._rules import Queues, Rules
 from z4._target import Addresses, File, resolve
 from z4.consumers import Counts, Function, Running
+from z4.dictionary import DistributedDict
 from z4.errors import FixRequest
 from z4.tasks import Task
+
+# Programs that come from Zatt import the dictionary from this module.
+__all__ = ["Client", "DistributedDict"]
 
 
 class Client(TaskCalls, QueueCalls, ScheduleCalls):
