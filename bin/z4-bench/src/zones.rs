@@ -63,6 +63,7 @@ pub(crate) async fn run(plan: &Plan, source: &Source, program: &Path) -> Result<
         .iter_mut()
         .zip(ZONES)
         .for_each(|(server, zone)| server.set("Z4_HOST_TAGS", format!("zone={zone}")));
+    cluster.iter_mut().for_each(|server| server.set("Z4_REPLICATION", "3"));
     cluster.start().await?;
     let client = Client::connect(cluster.addresses())?;
     client.set_grace(GRACE).await?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use z4_env::{Clock, Disk, RealClock, RealDisk};
 use z4_multiraft::{LogMode, Reserve, Settings};
 use z4_net::Tls;
-use z4_registry::{Layout, REPLICATION_DEFAULT, Registry, Tags};
+use z4_registry::{Layout, Registry, Tags, voters_for};
 use z4_types::HostId;
 use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX};
 
@@ -50,7 +50,7 @@ pub struct Config {
     /// machine of `z4-task-shard`.
     pub task_shards: u32,
     /// How many voters each shard of a new cluster gets. If there are fewer hosts, each shard gets one voter on
-    /// each host.
+    /// each host. With 0, the default, the number follows the hosts: 3, or 5 from five hosts on, or 7 from seven on.
     pub replication: u32,
     /// The state machines that this program can run.
     pub machines: Machines,
@@ -166,7 +166,7 @@ impl Config {
             data_dir: dir.join("data"),
             peer_dir: dir.join("peer"),
             task_shards: 0,
-            replication: REPLICATION_DEFAULT,
+            replication: 0,
             machines: Machines::new(),
             log_mode: LogMode::Thread,
             sizes: Sizes::default(),
@@ -204,7 +204,15 @@ impl Config {
     /// Returns which shards a new cluster gets.
     pub(crate) fn layout(&self) -> Layout {
         let further = self.machines.first_shards().map(|kind| (kind, kind.to_string())).collect();
-        Layout { task_shards: self.task_shards, replication: self.replication, further }
+        let replication =
+            if self.replication == 0 { voters_for(self.initial_peers.len()) } else { self.replication };
+        Layout { task_shards: self.task_shards, replication, further }
+    }
+
+    /// Returns whether this host would form a cluster whose number of voters follows its hosts.
+    pub(crate) fn founds_automatic_replication(&self) -> bool {
+        let is_founder = self.bootstrap || self.initial_peers.iter().any(|(host, _)| *host == self.host);
+        is_founder && self.replication == 0
     }
 }
 

@@ -40,7 +40,9 @@ const VERSION: u8 = 7;
 messages! {
     Registry {
         1 cluster, 2 first_instance, 3 name, 4 replication, 5 hosts, 6 shards, 7 next_shard, 8 grace_ms, 9 backlog,
-        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery, 18 upgrade }
+        10 sequence, 11 buckets, 12 next_replica, 13 policies, 14 invited, 15 access, 16 note, 17 recovery, 18 upgrade,
+        19 is_replication_automatic
+    }
     Host {
         1 id, 2 address, 3 doors, 4 tags, 5 tagged_by_operator, 6 kinds, 7 announced, 8 liveness, 9 instance, 10 status,
         11 former, 12 secured, 13 program
@@ -115,6 +117,7 @@ one_of! {
         35 Recovery(1 command)
         36 Upgrade(1 command)
         37 AddStandby { 1 host, 2 address, 3 instance }
+        38 AutomateReplication { 1 founded_with }
     }
     UpgradeCommand, "this command about upgrades is unknown" {
         1 Report { 1 host, 2 program }

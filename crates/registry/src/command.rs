@@ -89,6 +89,12 @@ pub enum Command {
         /// The number of voters, from 1 to [`crate::REPLICATION_MAX`].
         replication: u32,
     },
+    /// Lets the number of voters follow the number of hosts. Needs cluster version 2.
+    AutomateReplication {
+        /// None for an operator. A founder gives the number of voters that the cluster began with. Then nothing
+        /// changes unless the cluster is still new, and still has that number.
+        founded_with: Option<u32>,
+    },
     /// Moves all replicas away from a host. The host stays a member.
     DrainHost {
         /// The host to drain.
@@ -295,6 +301,10 @@ impl Command {
             Self::RemoveHost { host } => registry.remove_host(host),
             Self::ReplaceHost { host, instance, address } => registry.replace_host(host, *instance, address),
             Self::SetReplication { replication } => registry.set_replication(*replication),
+            Self::AutomateReplication { founded_with } => {
+                registry.automate_replication(*founded_with);
+                Ok(())
+            }
             Self::DrainHost { host } => registry.drain_host(host),
             Self::UndrainHost { host } => registry.undrain_host(host),
 

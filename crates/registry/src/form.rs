@@ -113,6 +113,7 @@ impl Registry {
             first_instance: 0,
             name: String::new(),
             replication: REPLICATION_DEFAULT,
+            is_replication_automatic: false,
             hosts: Vec::new(),
             shards: Shards::default(),
             next_shard: 0,

@@ -83,7 +83,7 @@ pub use limits::{
     REPLICATION_DEFAULT, REPLICATION_MAX, SHARDS_MAX, STOP_TEXT_BYTES_MAX, TAGS_MAX, TEXT_BYTES_MAX,
 };
 pub use placement::{Learners, Placement, Tags, parse_tags};
-pub use plan::VoterMove;
+pub use plan::{VoterMove, voters_for};
 pub use refusal::Refusal;
 pub use registry::{Invitation, Note, Policies, Registry};
 pub use role::Role;

@@ -25,6 +25,7 @@
 //! - Every replica of shard 0 runs the plan by itself. Hosts with different plans would place replicas differently
 //!   for the same command. So a new version of the plan needs new commands that use it.
 
+mod automatic;
 pub(crate) mod choice;
 mod level;
 mod problems;
@@ -37,6 +38,7 @@ use crate::registry::Registry;
 use crate::role::Role;
 use crate::shard::{Replica, Shard};
 
+pub use automatic::voters_for;
 use choice::{Choice, Target};
 pub use level::VoterMove;
 
@@ -69,7 +71,9 @@ impl Registry {
     pub(crate) fn plan(&mut self, before: &Self) {
         let changed = self.shards.changed_since(&before.shards);
         let start = changed.last().copied().unwrap_or(ShardId(0));
-        let concerns_all = (&self.hosts, self.replication) != (&before.hosts, before.replication);
+        let concerns_all = self.hosts != before.hosts
+            || self.replication != before.replication
+            || self.is_replication_automatic != before.is_replication_automatic;
         let mut moves = self.moves();
         // A shard that is restored has a replica already, which waits for its rows.
         let new: Vec<_> = changed

@@ -26,6 +26,8 @@ pub struct Registry {
     /// How many voters a shard has by default. If there are fewer active hosts than that, each shard has one voter
     /// per active host. Invariant: 1 to [`crate::REPLICATION_MAX`].
     pub replication: u32,
+    /// Whether the number of voters follows the number of hosts instead (ADR-0047). Needs cluster version 2.
+    pub is_replication_automatic: bool,
     /// All hosts in the order of their ids, including removed ones. Invariant: at least one is active.
     pub hosts: Vec<Host>,
     /// All shards in the order of their ids. Invariant: only shard 0 is of kind registry, and at least one other

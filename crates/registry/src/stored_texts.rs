@@ -60,7 +60,13 @@ impl Registry {
 
     fn of_cluster(&self, old: &Self) -> Descriptions<'_> {
         let mut found = Descriptions::new();
-        if self.replication != old.replication {
+        let has_switched = self.is_replication_automatic != old.is_replication_automatic;
+        if self.is_replication_automatic {
+            // The default of a new cluster is nobody's change.
+            if has_switched && !old.is_new() {
+                found.push(("replication-set", "the number of voters follows the number of hosts".into()));
+            }
+        } else if has_switched || self.replication != old.replication {
             found.push(("replication-set", format!("shards have {} voters by default", self.replication)));
         }
         if self.grace_ms != old.grace_ms {

@@ -1,5 +1,6 @@
 //! Tests of the registry: golden scripts, properties of the plan, a model of Raft groups, and the encoding.
 
+mod automatic;
 mod buckets;
 mod bytes;
 mod cluster;
@@ -99,6 +100,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         6 => command(),
         6 => of_replica,
         2 => others,
+        1 => proptest::option::of(3..6u32).prop_map(|founded_with| Command::AutomateReplication { founded_with }),
         4 => (shard(), placement()).prop_map(|(shard, placement)| Command::UpdateShard { shard, placement }),
         1 => placement().prop_map(|placement| Command::CreateShard { kind: LOCKS, name: "new".into(), placement }),
         2 => (id(), 0..3u8).prop_map(|(host, zone)| {

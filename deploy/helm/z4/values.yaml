@@ -1,6 +1,7 @@
 # docs/guide/kubernetes.md explains the chart.
 
 # At least 3. Change it only with `helm upgrade`, which moves the data away before it stops pods.
+# Five tolerate two failures, and seven three. To add pods for capacity instead, run `z4t shard voters 3` first.
 replicas: 3
 
 image:

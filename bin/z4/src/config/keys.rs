@@ -272,8 +272,8 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "replication",
-        default: || Some(model().replication.to_string()),
-        help: "How many hosts store each shard (part of the data) of a new cluster, 1 to 7. With 3, one host may fail",
+        help: "How many hosts store each shard (part of the data) of a new cluster, 1 to 7. If not set: 3, or 5 from five hosts \
+               on, or 7 from seven on. Set it to 3 if you add hosts for capacity. To change it later, use `z4t shard voters`",
         value_name: "COUNT",
         ..required(Kind::Count { least: 1, most: 7 })
     },

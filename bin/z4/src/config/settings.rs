@@ -99,7 +99,9 @@ impl Settings {
         host.data_dir = PathBuf::from(read.text("db_data_dir")?);
         host.peer_dir = PathBuf::from(read.text("peer_data_dir")?);
         host = with_keys(with_tasks(host, u32::try_from(read.number("task_shards")?).unwrap_or(u32::MAX)));
-        host.replication = u32::try_from(read.number("replication")?).unwrap_or(u32::MAX);
+        if resolved.0.contains_key("replication") {
+            host.replication = u32::try_from(read.number("replication")?).unwrap_or(u32::MAX);
+        }
         host.log_mode = match read.text("log_mode")? {
             mode if mode == log_mode_name(LogMode::Inline) => LogMode::Inline,
             _ => LogMode::Thread,

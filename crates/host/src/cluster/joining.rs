@@ -156,7 +156,7 @@ impl Cluster {
                 Ok((from, _)) if from.cluster != registry.cluster => {
                     return Decision::Wait(format!(
                         "host {host} at {address} belongs to another cluster, or forms another one, {} ({}): give all hosts the same \
-                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME, Z4_TASK_SHARDS and Z4_AWAIT_RESTORE; or to join that cluster, use \
+                         Z4_INITIAL_PEERS, Z4_CLUSTER_NAME, Z4_TASK_SHARDS, Z4_REPLICATION and Z4_AWAIT_RESTORE; or to join that cluster, use \
                          Z4_JOIN instead",
                         from.cluster_name, from.cluster
                     ));

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Weak};
 
-use z4_registry::{Command, Program, UpgradeCommand, Versions};
-use z4_types::Kind;
+use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
+use z4_types::{ClusterVersion, Kind};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS};
@@ -47,6 +47,7 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
     let program =
         Program { release: env!("CARGO_PKG_VERSION").into(), newest, since, required: required.clone() };
     if known.program != program {
+        automate_replication(&cluster, &registry).await?;
         cluster
             .router
             .change(&Command::Upgrade(UpgradeCommand::Report { host: known.id.clone(), program }))
@@ -56,6 +57,17 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
         let now =
             cluster.router.local.look(|driver| driver.applied(SHARD).map(|shown| shown.now.wall)).await?;
         cluster.change_here(&Command::Upgrade(UpgradeCommand::Tick { now: now.unwrap_or_default() })).await?;
+    }
+    Ok(())
+}
+
+/// Gives a new cluster its default replication, as soon as all founders are known to understand that (ADR-0047). The
+/// cluster stays new until our next report, so a crash cannot skip this.
+async fn automate_replication(cluster: &Cluster, registry: &Registry) -> Result<(), Error> {
+    let is_time = registry.is_new() && registry.upgrade.wanted.cluster() >= ClusterVersion::SECOND;
+    if is_time && cluster.config.founds_automatic_replication() {
+        let founded_with = Some(cluster.config.layout().replication);
+        cluster.router.change(&Command::AutomateReplication { founded_with }).await?;
     }
     Ok(())
 }

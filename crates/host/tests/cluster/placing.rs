@@ -28,6 +28,7 @@ async fn with_note(zones: &[u8]) -> (Machines, ShardId) {
     let mut zone = zones.iter();
     let hosts = Hosts::new(zones.len()).configure(|config| {
         config.tags = parse_tags(&format!("zone={}", zone.next().expect("one each"))).expect("a tag");
+        config.replication = 3;
         config.machines = z4_host::Machines::new().with("note", |_| Note);
     });
     let machines = Machines { all: hosts.form() };

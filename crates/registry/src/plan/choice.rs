@@ -113,7 +113,8 @@ impl<'a> Choice<'a> {
     /// Returns the hosts that should have a voter.
     pub(crate) fn voters(&self) -> Vec<&'a Host> {
         let mut chosen: Vec<&Host> = Vec::new();
-        while chosen.len() < self.voters_wanted() {
+        let wanted = self.voters_wanted();
+        while chosen.len() < wanted {
             let free =
                 self.registry.active_hosts().filter(|host| chosen.iter().all(|other| other.id != host.id));
             let ranked = free.filter_map(|host| Some((self.rank(host, &chosen)?, host)));
@@ -124,7 +125,7 @@ impl<'a> Choice<'a> {
     }
 
     pub(super) fn voters_wanted(&self) -> usize {
-        let default = || self.shard.placement.pinned_voters().max(self.registry.replication as usize);
+        let default = || self.shard.placement.pinned_voters().max(self.default_voters());
         self.rules.voters.map_or_else(default, |voters| voters as usize)
     }
 

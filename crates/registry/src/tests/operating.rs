@@ -65,7 +65,8 @@ fn check_step(before: &Registry, after: &Registry, command: &Command) {
     assert_eq!(after.shards, after.shards.iter().cloned().collect(), "the sums are up to date");
     let changes = after.changes_since(before, Millis(0));
     assert!(changes.iter().map(|change| change.sequence).eq(before.sequence + 1..=after.sequence));
-    if !matches!(command, Command::SetLoads { .. } | Command::Claim { .. }) {
+    let is_default = before.is_new() && matches!(command, Command::AutomateReplication { .. });
+    if !is_default && !matches!(command, Command::SetLoads { .. } | Command::Claim { .. }) {
         assert_eq!(changes.is_empty(), after == before, "every change is in the feed");
     }
     for shard in after.shards.iter().skip(1) {

@@ -179,6 +179,7 @@ fn registry() -> Registry {
         first_instance: 11,
         name: "z4".into(),
         replication: 3,
+        is_replication_automatic: false,
         hosts: vec![
             first,
             with(1, HostStatus::Draining, Liveness::Missing),

@@ -66,6 +66,7 @@ impl Tour {
         tour.users();
         tour.upgrade();
         tour.recovery();
+        tour.apply(Command::AutomateReplication { founded_with: None });
         Log { name: TOUR.into(), entries: tour.entries }
     }
 

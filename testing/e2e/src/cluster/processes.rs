@@ -34,8 +34,11 @@ impl Processes {
 
     fn new(programs: &Path, mut servers: Servers) -> Self {
         // A replica on every host, so that the cluster survives the loss of any minority.
-        let count = servers.len().to_string();
-        servers.iter_mut().for_each(|server| server.set("Z4_REPLICATION", &count));
+        // For an odd number of hosts, that is the default.
+        let count = servers.len();
+        if count.is_multiple_of(2) {
+            servers.iter_mut().for_each(|server| server.set("Z4_REPLICATION", count.to_string()));
+        }
         Self { servers, tool: Tool::new(programs) }
     }
 }
