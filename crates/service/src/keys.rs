@@ -1,8 +1,8 @@
 //! Calls to the key-value store.
 //!
 //! Commands and normal questions go to the leader of the store. Each command has a request id, so if the leader is
-//! lost, it is sent to the next one, and is done once all the same. Only stale reads and the feed use the replica on
-//! this host.
+//! lost, it is sent to the next one, and is done once all the same. Only stale reads and the feed use the nearest
+//! replica.
 //!
 //! What the store itself refuses is an answer, and not a failure of the call. Each door has its own words for that.
 
@@ -60,7 +60,7 @@ impl Service {
         Ok(self.handle().registry().shard_named(KEY_STORE).ok_or(Error::NotJoined)?.id)
     }
 
-    /// Returns the highest term and index that the leader of the key-value store has named in an answer to this host.
+    /// Returns the highest term and index that a replica of the key-value store has named in an answer to this host.
     #[must_use]
     pub fn key_store_seen(&self) -> (Term, Index) {
         (Term(self.0.keys.term.load(Relaxed)), Index(self.0.keys.index.load(Relaxed)))
@@ -126,29 +126,57 @@ impl Keys<'_> {
         self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
     }
 
-    /// Asks the replica on this host. This works without a leader, but the answer can be old. It usually includes the
-    /// changes that were made through this host. If there is no replica here, the leader is asked.
+    /// Asks the nearest healthy replica. This works without a leader, but the answer can be old. It usually includes
+    /// the changes that were made through this host.
     pub async fn ask_stale(self, question: &Question) -> Result<Reply, Failure> {
-        self.may_ask(question)?;
-        let (service, until) = (self.0.service(), self.0.deadline.within(OWN_CHANGES_WAIT));
-        let changed = service.0.keys.changed.load(Relaxed);
-        loop {
-            let reply = match self
-                .0
-                .read(service.handle().query_stale(service.key_store()?, question.encode(), Index(0)))
-                .await
-            {
-                Err(failure) if failure.reason == reason::NO_REPLICA => return self.ask(question).await,
-                answer => decode(&answer?.bytes)?,
-            };
-            if !reply.as_ref().is_ok_and(|answer| answer.revision.0 < changed) || Instant::now() >= until {
-                return self.may_see(reply);
-            }
-            sleep(OWN_CHANGES_PAUSE).await;
+        self.ask_replica(question, false).await
+    }
+
+    /// Does the same as [`Keys::ask_stale`], but if this host has a replica, only that may answer. This is for
+    /// questions about the replica itself, such as its hash.
+    pub async fn ask_own(self, question: &Question) -> Result<Reply, Failure> {
+        match self.ask_replica(question, true).await {
+            Err(failure) if failure.reason == reason::NO_REPLICA => self.ask_stale(question).await,
+            reply => reply,
         }
     }
 
-    /// Decodes an answer of the leader, and notes its term and its index.
+    async fn ask_replica(self, question: &Question, only_own: bool) -> Result<Reply, Failure> {
+        self.may_ask(question)?;
+        let handle = self.0.handle();
+        let shard = self.0.service().key_store()?;
+        let seen = &self.0.service().0.keys;
+        let changed = seen.changed.load(Relaxed);
+        let until = self.0.deadline.within(OWN_CHANGES_WAIT);
+        let reply = loop {
+            let reply = if only_own {
+                decode(&self.0.read(handle.query_stale(shard, question.encode(), Index(0))).await?.bytes)?
+            } else {
+                let way = self.0.route(shard, Repeat::Reads);
+                self.read(
+                    Box::pin(handle.router().query(way, vec![question.encode()], Some(Index(0)))).await,
+                )?
+            };
+            if !reply.as_ref().is_ok_and(|answer| answer.revision.0 < changed) || Instant::now() >= until {
+                break reply;
+            }
+            sleep(OWN_CHANGES_PAUSE).await;
+        };
+
+        // The pages of a range name the revision of the first one, which may have come from a replica that is ahead of
+        // this one. That is not the caller's mistake.
+        if let Ok(answer) = &reply {
+            seen.shown.fetch_max(answer.revision.0, Relaxed);
+        } else if let Question::Range(range) | Question::Part { range, .. } = question
+            && matches!(reply, Err(z4_kv::Error::FutureRevision))
+            && range.revision <= seen.shown.load(Relaxed).cast_signed()
+        {
+            return self.ask(question).await;
+        }
+        self.may_see(reply)
+    }
+
+    /// Decodes an answer, and notes its term and its index.
     fn read(self, answered: Result<Answered, Error>) -> Result<Reply, Failure> {
         let (answered, seen) =
             (answered.map_err(|error| self.0.service().failure(error))?, &self.0.service().0.keys);

@@ -100,7 +100,7 @@ pub(crate) struct KvSet {
 /// Options of the commands that read keys.
 #[derive(Debug, Args)]
 pub(crate) struct KvRead {
-    /// Read the copy of the host that is asked. This works without a leader, but may miss the latest changes
+    /// Read the nearest copy. This works without a leader, but may miss the latest changes
     #[arg(long)]
     pub(crate) stale: bool,
 

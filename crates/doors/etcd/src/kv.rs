@@ -108,7 +108,7 @@ pub(crate) async fn range(
 async fn read(store: &Store, range: Range, is_stale: bool) -> Result<pb::RangeResponse, Failure> {
     let question = Question::Range(range);
     let answer =
-        if is_stale { Box::pin(store.ask_here(&question)).await } else { store.ask(&question).await };
+        if is_stale { Box::pin(store.ask_stale(&question)).await } else { store.ask(&question).await };
     match respond(store, answer?)? {
         Body::ResponseRange(response) => Ok(response),
         _ => Err(mismatch()),
@@ -142,7 +142,7 @@ pub(crate) async fn txn(
     let is_stale = is_serializable(&request);
     let txn = requests::txn(request).map_err(failures::refused)?;
     let answer = if is_stale {
-        store.ask_here(&Question::Txn(txn)).await?
+        store.ask_stale(&Question::Txn(txn)).await?
     } else if txn.only_reads() {
         store.ask(&Question::Txn(txn)).await?
     } else {

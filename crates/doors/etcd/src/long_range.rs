@@ -73,7 +73,7 @@ impl LongRange {
             Question::Part { range: Range { keys_only, ..self.range.clone() }, after: self.after.take() };
 
         let answer = match self.is_stale {
-            true => self.store.ask_here(&question).await?,
+            true => self.store.ask_stale(&question).await?,
             false => self.store.ask(&question).await?,
         };
         let Body::Range { mut pairs, more, .. } = answer.body else { return Err(unexpected(&answer.body)) };

@@ -145,9 +145,14 @@ impl Store {
         }
     }
 
-    /// Asks the replica on this host, if there is one. This works without a leader, but the answer can be old.
-    pub(crate) async fn ask_here(&self, question: &Question) -> Result<KvAnswer, Failure> {
+    /// Asks the nearest healthy replica. This works without a leader, but the answer can be old.
+    pub(crate) async fn ask_stale(&self, question: &Question) -> Result<KvAnswer, Failure> {
         self.call().keys().ask_stale(question).await?.map_err(failures::refused)
+    }
+
+    /// Asks the replica on this host, or the nearest one if there is none.
+    pub(crate) async fn ask_here(&self, question: &Question) -> Result<KvAnswer, Failure> {
+        self.call().keys().ask_own(question).await?.map_err(failures::refused)
     }
 
     /// Returns the current revision of the store, and the oldest revision that can still be read.

@@ -118,3 +118,27 @@ async fn a_repeated_transaction_whose_answer_was_not_kept_says_that_it_was_done(
     }
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_host_without_a_replica_takes_serializable_reads_to_the_last_one() {
+    let mut cluster = Cluster::start(4).await;
+    let registry = cluster.members[0].host().registry();
+    let store = registry.shard_named(z4_service::KEY_STORE).expect("exists");
+    let (with, without): (Vec<_>, Vec<_>) =
+        (0..4).partition(|at| store.on(&cluster.members[*at].id()).is_some());
+    let leader = cluster.leader().await;
+    let last = *with.iter().find(|at| **at != leader).expect("a follower");
+    let [near, far] = [last, without[0]].map(|at| Client::new(&cluster.members[at].address()));
+
+    far.ask::<pb::PutResponse>("KV/Put", &put("a")).await.expect("is set");
+    let read = pb::RangeRequest { key: "a".into(), serializable: true, ..Default::default() };
+    let count = async |client: &Client| {
+        client.ask::<pb::RangeResponse>("KV/Range", &read).await.expect("is read").count
+    };
+    until("the follower has the key", async || count(&near).await == 1).await;
+
+    with.into_iter().filter(|at| *at != last).for_each(|at| cluster.kill(at));
+    assert_eq!(count(&far).await, 1);
+    far.ask::<pb::TxnResponse>("KV/Txn", &txn(Operation::RequestRange(read.clone()))).await.expect("is read");
+    cluster.stop();
+}
