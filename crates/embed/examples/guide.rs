@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use z4_embed::{At, Bytes, Files, InMemory, Index, Outcome, Time, Value};
 use z4_embed::{Config, Host, Json, Machines, Placement, RequestId, TypedShard};
-use z4_embed::{Context, Duration, Fault, Lead, Millis, Table, Typed};
+use z4_embed::{Context, Duration, Fault, Lead, Millis, Table, Typed, TypedStream};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -65,6 +65,14 @@ impl Typed for Seats {
         Ok(rows.into_iter().map(|(key, hold)| (seat(&key), hold)).collect())
     }
 
+    fn stream_query(&self, first: String) -> Option<TypedStream<Self::Reply>> {
+        Some(Box::new(move |table, send| {
+            table.for_each(format!("seat/{first}").as_bytes(), Some(b"seat0"), |key, hold| {
+                send(vec![(String::from_utf8_lossy(&key["seat/".len()..]).into_owned(), hold)])
+            })
+        }))
+    }
+
     fn alarm(&self, table: &Table<'_>, _: &Lead) -> Result<Option<(Millis, Command)>, Fault> {
         let first = table.range::<(u64, String)>(b"until/", Some(b"until0"), 1)?.pop();
         Ok(first.map(|(_, (until, _))| (Millis(until), Command::FreeExpired)))
@@ -98,6 +106,14 @@ async fn call(seats: &TypedShard<Seats>) -> Result<(), AnyError> {
     seats.wait_for(index).await?; // from now on, stale queries include A5
     let near = seats.query_stale(&"A".into()).await?.value; // from the nearest healthy replica
     println!("{answer:?}; {} and {} seats; host {} leads", exact.len(), near.len(), seats.leader().await?);
+    export(seats).await
+}
+
+async fn export(seats: &TypedShard<Seats>) -> Result<(), AnyError> {
+    let mut stream = seats.stream(&String::new()).await?; // or `stream_stale`, from the nearest replica
+    while let Some(reply) = stream.next().await? {
+        println!("as of entry {}: {reply:?}", stream.index());
+    }
     Ok(())
 }
 

@@ -94,6 +94,7 @@
 mod host;
 mod operating;
 mod shard;
+mod stream;
 mod typed;
 mod typed_shard;
 mod watch;
@@ -101,9 +102,12 @@ mod watch;
 pub use bytes::Bytes;
 pub use host::{Handle, Host};
 pub use shard::{Answers, Batch, Shard};
-pub use typed::{Context, Json, Table, Typed};
+pub use stream::ShardStream;
+pub use typed::{Context, Json, Table, Typed, TypedStream};
 pub use typed_shard::{Indexed, TypedShard};
 pub use watch::{Events, ShardWatch};
 pub use z4_host::{Answer, BootError, Config, Error, Machines, Placement, Registry, Request};
-pub use z4_machine::{Alarm, Apply, At, Files, InMemory, Lead, MemoryStore, Outcome, Read, Store, Value};
+pub use z4_machine::{
+    Alarm, Apply, At, Files, InMemory, Lead, MemoryStore, Outcome, Read, Sink, Store, StreamQuery, Value,
+};
 pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, Renewal, RequestId, ShardId, Time};

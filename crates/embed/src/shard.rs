@@ -13,6 +13,7 @@ use z4_registry::{Placement, Registry};
 use z4_types::{HostId, Index, Kind, RequestId, ShardId, ShardKind};
 
 use crate::host::Handle;
+use crate::stream::ShardStream;
 use crate::watch::ShardWatch;
 use z4_host::{Answered, Error, Repeat, Request, Route};
 
@@ -156,6 +157,18 @@ impl Shard {
         self.ask(Some(Index(self.waited_for.load(Relaxed))), questions).await
     }
 
+    /// Asks the leader for an answer of any size, which [`Apply::stream_query`](crate::Apply::stream_query) sends item
+    /// by item, as fast as you read. All items show the same state, which is as new as that of [`Shard::query`].
+    pub async fn stream(&self, question: impl AsRef<[u8]>) -> Result<ShardStream, Error> {
+        self.open_stream(None, Bytes::copy_from_slice(question.as_ref())).await
+    }
+
+    /// Does the same as [`Shard::stream`] at the nearest healthy replica. See [`Shard::query_stale`].
+    pub async fn stream_stale(&self, question: impl AsRef<[u8]>) -> Result<ShardStream, Error> {
+        let at_least = Index(self.waited_for.load(Relaxed));
+        self.open_stream(Some(at_least), Bytes::copy_from_slice(question.as_ref())).await
+    }
+
     /// Waits until a replica has applied the entry `index`; it is the nearest one, unless that lags behind. From then
     /// on, all stale queries through this value and its clones include that entry.
     pub async fn wait_for(&self, index: Index) -> Result<(), Error> {
@@ -178,6 +191,12 @@ impl Shard {
 
     pub(crate) fn watch_as<E>(&self, after: Index, decode: fn(&Bytes) -> Result<E, Error>) -> ShardWatch<E> {
         ShardWatch::new(self.handle.clone(), self.id, after, decode)
+    }
+
+    async fn open_stream(&self, stale: Option<Index>, question: Bytes) -> Result<ShardStream, Error> {
+        check_size(question.len())?;
+        let opened = self.handle.0.router().stream(Route::new(self.id, Repeat::Reads), question, stale).await;
+        opened.map(ShardStream::new).map_err(|error| self.handle.simplified(error, self.id))
     }
 
     async fn send(&self, mode: Mode, request: Request) -> Result<Answer, Error> {

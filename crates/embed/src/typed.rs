@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Store};
+use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Sink, Store, StreamQuery};
 use z4_types::{Fault, Kind, Millis, Time};
 
 /// A state machine with serde types. Give it to a host as [`Json`], and call it through
@@ -48,6 +48,11 @@ pub trait Typed: Send + 'static {
     /// Only pass on the faults of `table`.
     fn query(&self, table: &Table<'_>, query: Self::Query) -> Result<Self::Reply, Fault>;
 
+    /// Returns a function that answers a query with any number of replies. See [`Apply::stream_query`].
+    fn stream_query(&self, _query: Self::Query) -> Option<TypedStream<Self::Reply>> {
+        None
+    }
+
     /// Returns the next command that the machine itself wants to run, and its elapsed time. See [`Apply::alarm`].
     ///
     /// # Errors
@@ -71,6 +76,9 @@ pub trait Typed: Send + 'static {
         true
     }
 }
+
+/// Sends the replies to a query, from a frozen table. See [`Typed::stream_query`].
+pub type TypedStream<Reply> = Box<dyn FnOnce(&Table<'_>, &mut Sink<'_, Reply>) -> Result<(), Fault> + Send>;
 
 /// Turns a [`Typed`] machine into one that a host can run: `Machines::new().with("locks", |_| Json(Locks))`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -116,6 +124,22 @@ impl<'a> Table<'a> {
             found.len() < limit
         })?;
         found.into_iter().take(limit).collect()
+    }
+
+    /// Gives each row with `from <= key < to` to `visit`, in the order of their keys, until that fails. Only a few rows
+    /// are in memory at a time.
+    pub fn for_each<V: DeserializeOwned>(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        mut visit: impl FnMut(&[u8], V) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let mut result = Ok(());
+        self.rows.scan(from, to, &mut |key, row| {
+            result = decode_row(key, row).and_then(|value| visit(key, value));
+            result.is_ok()
+        })?;
+        result
     }
 }
 
@@ -183,6 +207,11 @@ impl<M: Typed> Apply for Json<M> {
             Ok(query) => Ok(self.0.query(&Table::new(rows, now), query)?),
             Err(why) => Err(why),
         })
+    }
+
+    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+        let query = self.0.stream_query(decode(question).ok()?)?;
+        Some(Box::new(move |rows, send| query(&Table::new(rows, now), &mut |reply| send(encode(&reply)?))))
     }
 
     fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {

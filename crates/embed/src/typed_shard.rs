@@ -10,6 +10,7 @@ use z4_multiraft::Answer;
 use z4_types::{Index, RequestId};
 
 use crate::shard::{Answers, Batch, Shard};
+use crate::stream::ShardStream;
 use crate::typed::Typed;
 use crate::watch::ShardWatch;
 use z4_host::{Error, Request};
@@ -87,6 +88,16 @@ impl<M: Typed> TypedShard<M> {
     /// Asks the nearest replica many queries. See [`Shard::query_stale_batch`].
     pub async fn query_stale_batch(&self, queries: &[M::Query]) -> Result<Indexed<Vec<M::Reply>>, Error> {
         many(self.shard.query_stale_batch(encode_all(queries)?).await?)
+    }
+
+    /// Asks the leader for a stream of replies. See [`Shard::stream`].
+    pub async fn stream(&self, query: &M::Query) -> Result<ShardStream<M::Reply>, Error> {
+        Ok(self.shard.stream(encode(query)?).await?.decoded(decode))
+    }
+
+    /// Asks the nearest replica for a stream of replies. See [`Shard::stream_stale`].
+    pub async fn stream_stale(&self, query: &M::Query) -> Result<ShardStream<M::Reply>, Error> {
+        Ok(self.shard.stream_stale(encode(query)?).await?.decoded(decode))
     }
 
     /// Watches the events of all entries that follow `after`. See [`Shard::watch`].

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use z4_multiraft::{Fault, Refused, Unanswered};
+use z4_multiraft::{Fault, Refused, Unanswered, Unasked};
 use z4_types::{BucketId, Duration, Failure, HostId, Index, Kind, ShardId};
 
 /// How long a caller should wait before it tries again, if the host has too many requests.
@@ -181,6 +181,13 @@ impl Error {
             Refused::Stopped => Self::ReplicaStopped(shard),
             Refused::DiskFull => Self::DiskFull,
             Refused::Overloaded => Self::Overloaded(RETRY_AFTER),
+        }
+    }
+
+    pub(crate) fn from_unasked(why: Unasked, shard: ShardId) -> Self {
+        match why {
+            Unasked::Refused(why) => Self::from_refused(why, shard),
+            Unasked::Failed(why) => Self::Machine(shard, why),
         }
     }
 

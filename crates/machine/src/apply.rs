@@ -77,6 +77,15 @@ pub trait Apply: Send + 'static {
         None
     }
 
+    /// Returns a function that answers `question` with any number of items, for a caller that has asked for a stream.
+    /// None refuses that caller.
+    ///
+    /// As with [`Apply::long_query`], the function gets the rows as they are now, and runs on another thread while the
+    /// machine goes on.
+    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+        None
+    }
+
     /// Tries to answer a question from a few hundred rows at most, and returns None if it needs more. This saves the
     /// cost of [`Apply::long_query`] where only the rows tell how long a question takes. It is an optimisation: the
     /// host may or may not try it first, so the answer must be the same.
@@ -127,6 +136,12 @@ pub trait Apply: Send + 'static {
 
 /// Answers a question from a frozen view of the rows. See [`Apply::long_query`].
 pub type LongQuery = Box<dyn FnOnce(&dyn Read) -> Result<Bytes, Fault> + Send>;
+
+/// Sends the items of an answer, from a frozen view of the rows. See [`Apply::stream_query`].
+pub type StreamQuery = Box<dyn FnOnce(&dyn Read, &mut Sink<'_>) -> Result<(), Fault> + Send>;
+
+/// Sends one item of a stream. It blocks while the reader is behind, and fails when the reader is gone.
+pub type Sink<'a, Item = Bytes> = dyn FnMut(Item) -> Result<(), Fault> + 'a;
 
 /// The place of a command in the log, and the time when it was proposed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -210,9 +225,9 @@ answers!(Bytes, Vec<u8>, String, &'static [u8], &'static str);
 pub struct Lead {
     /// The current time.
     pub now: Time,
-    /// The elapsed time at which this replica became the leader. Before that, clients may have had no leader to
-    /// renew their leases at. To give them time for it, let no lease end in the first second or more after
-    /// `since`.
+    /// The elapsed time since which the shard has been serving: this replica became the leader then, or a stall of its
+    /// disks or its process ended. Before that, clients may have been unable to renew their leases. To give them time
+    /// for it, let no lease end in the first second or more after `since`.
     pub since: Millis,
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use z4_types::{Index, Time};
 
-use crate::apply::{Alarm, At, Lead, Outcome};
+use crate::apply::{Alarm, At, Lead, Outcome, StreamQuery};
 
 /// A state machine with its own files. `examples/ledger` is a complete one.
 ///
@@ -69,6 +69,12 @@ pub trait Files: Send + 'static {
     /// # Errors
     /// If storage fails. The caller gets the error.
     fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes>;
+
+    /// Returns a function that answers with a stream, as [`crate::Apply::stream_query`] does. It should ignore the
+    /// rows. Give it something that later commands do not change, such as a snapshot of your database.
+    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+        None
+    }
 
     /// Makes all changes so far durable, together with `index`. After a crash there must be both or neither. While
     /// commands arrive, this is called every few seconds or megabytes. After `open`, it can be called again with the

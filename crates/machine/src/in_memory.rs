@@ -26,7 +26,7 @@ use std::io;
 use bytes::Bytes;
 use z4_types::{Duration, Fault, Index, Kind, Millis, Time};
 
-use crate::apply::{Alarm, Apply, At, Lead, Outcome};
+use crate::apply::{Alarm, Apply, At, Lead, Outcome, StreamQuery};
 use crate::rows::{Read, Store};
 
 const SAVED: u8 = b's';
@@ -75,6 +75,12 @@ pub trait Value: Send + 'static {
 
     /// Answers a question.
     fn query(&self, now: Time, question: &Bytes) -> Bytes;
+
+    /// Returns a function that answers with a stream, as [`crate::Apply::stream_query`] does. It should ignore the
+    /// rows. Give it a copy of what it needs, such as an `Arc` that later commands do not change.
+    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+        None
+    }
 
     /// Writes the whole value. Equal values must write equal bytes, so mind the order of hash maps.
     /// Only an empty value can write nothing.
@@ -225,6 +231,10 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
 
     fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         Ok(self.value.query(now, question))
+    }
+
+    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+        self.value.stream_query(now, question)
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {

@@ -93,7 +93,7 @@ mod in_memory;
 mod memory_store;
 mod rows;
 
-pub use apply::{Alarm, Apply, At, Lead, LongQuery, Outcome};
+pub use apply::{Alarm, Apply, At, Lead, LongQuery, Outcome, Sink, StreamQuery};
 pub use damaged::{DamagedRows, Mend, WithGap};
 pub use files::Files;
 pub use in_memory::{InMemory, Value};

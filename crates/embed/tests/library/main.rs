@@ -3,4 +3,5 @@
 mod calls;
 mod machines;
 mod opening;
+mod streams;
 mod upgrades;

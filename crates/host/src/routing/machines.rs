@@ -132,7 +132,7 @@ impl Router {
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
-    async fn call_machine(
+    pub(super) async fn call_machine(
         self: &Arc<Self>,
         route: Route<'_>,
         wanted: Wanted,
@@ -144,6 +144,9 @@ impl Router {
             let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
             if let Wanted::Propose(propose) = wanted {
                 self.local.check_version(shard, &propose.command, propose.batch)?;
+            }
+            if let Wanted::OpenStream(_) = wanted {
+                self.require_streams()?;
             }
             let question = Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()) });
             let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {

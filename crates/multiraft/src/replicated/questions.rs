@@ -1,7 +1,10 @@
 //! Questions that wait until a state machine on another thread can answer them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use z4_types::Index;
+use z4_store::View;
+use z4_types::{Fault, Index};
 
 use crate::machine::Refused;
 
@@ -15,6 +18,28 @@ pub(super) const CALL_OVERHEAD: usize = 512;
 /// thread, so it must not block.
 pub type Answers = Box<dyn FnOnce(Result<(Index, Vec<Bytes>), Unasked>) + Send>;
 
+/// Takes the items of a query that answers with a stream (ADR-0047).
+pub trait StreamSink: Send + Sync {
+    /// Takes the rows that the query reads; dropping them takes them away from it. This is called on the driver's
+    /// thread before the caller is answered, unless the machine has no stream for the question.
+    fn begin(&self, view: Arc<View>);
+
+    /// Takes the next item, on the thread of the query. It may block.
+    ///
+    /// # Errors
+    /// If the query should end.
+    fn send(&self, item: Bytes) -> Result<(), Fault>;
+
+    /// Notes that the query has returned, or why it has failed.
+    fn end(&self, result: Result<(), String>);
+}
+
+/// What one caller asks.
+pub(crate) enum Asked {
+    Questions(Vec<Bytes>),
+    Stream(Bytes, Arc<dyn StreamSink>),
+}
+
 /// Why questions have no answers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unasked {
@@ -27,26 +52,30 @@ pub enum Unasked {
 /// The calls with questions that the machine has not seen yet.
 #[derive(Default)]
 pub(crate) struct Questions {
-    calls: Vec<(Vec<Bytes>, Answers)>,
+    calls: Vec<(Asked, Answers)>,
     bytes: usize,
 }
 
 impl Questions {
     /// Adds a call, or refuses it if too many are waiting.
-    pub(crate) fn push(&mut self, questions: Vec<Bytes>, reply: Answers) {
+    pub(crate) fn push(&mut self, asked: Asked, reply: Answers) {
         if self.bytes >= WAITING_BYTES_MAX {
             return reply(Err(Unasked::Refused(Refused::Overloaded)));
         }
+        let questions = match &asked {
+            Asked::Questions(questions) => questions.as_slice(),
+            Asked::Stream(question, _) => std::slice::from_ref(question),
+        };
         self.bytes +=
             CALL_OVERHEAD + questions.iter().map(|each| each.len() + size_of::<Bytes>()).sum::<usize>();
-        self.calls.push((questions, reply));
+        self.calls.push((asked, reply));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
 
-    pub(crate) fn take(&mut self) -> Vec<(Vec<Bytes>, Answers)> {
+    pub(crate) fn take(&mut self) -> Vec<(Asked, Answers)> {
         std::mem::take(self).calls
     }
 

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes};
 use z4_env::DirLock;
-use z4_machine::{Alarm, Apply, At, Files, Lead, Outcome, Read, Store};
+use z4_machine::{Alarm, Apply, At, Files, Lead, Outcome, Read, Store, StreamQuery};
 use z4_types::{Duration, Fault, Index, Kind, Millis, ShardId, Time};
 
 use super::guard::{Counted, Progress};
@@ -157,6 +157,10 @@ impl Apply for OwnFiles {
 
     fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
         self.machine.query(now, question).map_err(fault_in(&self.dir))
+    }
+
+    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+        self.machine.stream_query(now, question)
     }
 
     fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-use z4_machine::{Alarm, Apply, At, Files, Lead, LongQuery, Outcome, Read, Store};
+use z4_machine::{Alarm, Apply, At, Files, Lead, LongQuery, Outcome, Read, Store, StreamQuery};
 use z4_store::{Attachment, Draft, ShardStore};
 use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
 
 use super::files::{OwnFiles, fault_in};
 use super::guard::{Copied, Progress, Writable, catch};
-use crate::replicated::{Executed, Executor, MachineRows, Report};
+use crate::replicated::{Asked, Executed, Executor, MachineRows, Report, StreamSink};
 
 /// A round ends after the entry that brings its changes to this many bytes. The driver cannot count them before.
 const CHANGED_BYTES_MAX: usize = 8 << 20;
@@ -133,7 +133,7 @@ pub(crate) struct Round {
     pub(crate) durable: Index,
     pub(crate) entries: Vec<Entry>,
     /// The questions of each caller. They are answered after the entries.
-    pub(crate) questions: Vec<Vec<Bytes>>,
+    pub(crate) questions: Vec<Asked>,
     pub(crate) now: Time,
     /// Since when this replica leads, if it does.
     pub(crate) led_since: Option<Millis>,
@@ -147,12 +147,18 @@ pub(crate) struct RoundDone {
     /// For each entry that was completed: the digest after it, and the results of its commands if it has any.
     pub(crate) applied: Vec<(u64, Option<Executed>)>,
     /// The answers for each caller, and the index of the state that they show.
-    pub(crate) answers: Vec<Result<Vec<QueryResult>, String>>,
+    pub(crate) answers: Vec<Result<Found, String>>,
     pub(crate) shown: Index,
     pub(crate) report: Report,
     pub(crate) saved: Option<Box<dyn io::Read + Send>>,
     /// Why the machine cannot go on. Only `applied` is complete then.
     pub(crate) failure: Option<String>,
+}
+
+/// What the machine has returned for one caller.
+pub(crate) enum Found {
+    Results(Vec<QueryResult>),
+    Stream(StreamQuery, Arc<dyn StreamSink>),
 }
 
 /// The answer to a question, or a function that computes it from a view.
@@ -215,11 +221,10 @@ impl RoundDone {
         }
         let (Loaded { machine, executor }, rows) = (&mut **loaded, MachineRows(&*round.draft.rows()));
         let now = Time::new(round.now.elapsed.max(executor.time.elapsed), round.now.ahead_ms());
-        for (number, questions) in round.questions.iter().enumerate() {
+        for (number, asked) in round.questions.iter().enumerate() {
             progress.caller.store(number + 1, Relaxed);
             // A question changes nothing, so the replica goes on. Otherwise one caller could stop all replicas.
-            self.answers
-                .push(catch(|| questions.iter().map(|each| machine.find(&rows, now, each)).collect()));
+            self.answers.push(catch(|| machine.answer(&rows, now, asked)));
         }
         progress.caller.store(0, Relaxed);
         if let Some(since) = round.led_since {
@@ -286,6 +291,18 @@ impl Guarded {
             Style::Rows(machine) => (&mut **machine, &self.progress),
             Style::Files(machine) => (&mut **machine, &self.progress),
         }
+    }
+
+    fn answer(&self, rows: &dyn Read, now: Time, asked: &Asked) -> Result<Found, Fault> {
+        Ok(match asked {
+            Asked::Questions(questions) => Found::Results(
+                questions.iter().map(|each| self.find(rows, now, each)).collect::<Result<_, _>>()?,
+            ),
+            Asked::Stream(question, sink) => match self.call().stream_query(now, question) {
+                Some(query) => Found::Stream(query, Arc::clone(sink)),
+                None => Found::Results(Vec::new()),
+            },
+        })
     }
 
     fn find(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<QueryResult, Fault> {

@@ -1,20 +1,21 @@
 //! Jobs that read a frozen state while the machine goes on: long queries, and the stream for a snapshot.
 //!
 //! Each of them needs a view of the rows, and the base grows for as long as a view exists. So the view stays within
-//! reach of the driver, which takes it away from a job that hangs.
+//! reach of the driver, which takes it away from a job that hangs. A query that answers with a stream may wait for
+//! its reader, so there the [`StreamSink`] has the view and sets the limits.
 
 use std::borrow::Cow;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use z4_machine::{Read, Visit};
+use z4_machine::{Read, StreamQuery, Visit};
 use z4_store::{ShardStore, SnapshotReader, Store, View};
 use z4_types::{Fault, Index, Kind};
 
 use super::guard::{Copied, Counted, Watchdog, catch};
-use super::job::{Done, MachineDone, MachineJob, QueryResult};
+use super::job::{Done, Found, MachineDone, MachineJob, QueryResult};
 use crate::machine::Refused;
-use crate::replicated::{Answers, MachineRows, Unasked};
+use crate::replicated::{Answers, MachineRows, StreamSink, Unasked};
 
 /// How many of these jobs a replica can have, including those that hang.
 const READERS_MAX: usize = 16;
@@ -36,9 +37,17 @@ impl Readers {
         &mut self,
         rows: &mut ShardStore,
         shown: Index,
-        found: Vec<QueryResult>,
+        found: Found,
         reply: Answers,
     ) -> Result<Option<MachineJob>, Fault> {
+        let found = match found {
+            Found::Results(found) => found,
+            Found::Stream(query, sink) => {
+                let job = stream(rows, query, sink)?;
+                reply(Ok((shown, Vec::new())));
+                return Ok(Some(job));
+            }
+        };
         if found.iter().all(|each| matches!(each, QueryResult::Answer(_))) {
             let answer = |each| if let QueryResult::Answer(bytes) = each { Some(bytes) } else { None };
             reply(Ok((shown, found.into_iter().filter_map(answer).collect())));
@@ -127,6 +136,17 @@ impl Readers {
     pub(crate) fn is_busy(&self) -> bool {
         self.0.iter().any(|(_, purpose)| purpose.is_some())
     }
+}
+
+/// Returns a job that runs `query` on the rows as they are now.
+fn stream(rows: &mut ShardStore, query: StreamQuery, sink: Arc<dyn StreamSink>) -> Result<MachineJob, Fault> {
+    let view = Arc::new(rows.view()?);
+    let borrowed = BorrowedView(Arc::downgrade(&view));
+    sink.begin(view);
+    Ok(MachineJob::new(rows.id(), &Arc::default(), move |_| {
+        sink.end(catch(|| query(&Copied(&borrowed), &mut |item| sink.send(item))));
+        Done::Nothing
+    }))
 }
 
 /// A view that the driver can take away.
