@@ -51,7 +51,7 @@ pub(crate) use queue::{
 pub(crate) use recovery::{BackupKey, BackupVerb, RescueFlags, RescueVerb, Restore};
 pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, ScheduleVerb};
 pub(crate) use settings::SettingFlags;
-pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Wait};
+pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Voters, Wait};
 pub(crate) use task::{
     Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
 };

@@ -133,14 +133,16 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
             remove_peer::run(&z4, remove).await
         }
         Verb::Host(HostVerb::Drain(drain)) => host_drain::drain(&z4, drain).await,
-        Verb::Host(HostVerb::Undrain { host }) => host_drain::undrain(&z4, &host).await,
+        Verb::Host(HostVerb::Undrain { host, wait }) => host_drain::undrain(&z4, &host, wait).await,
         Verb::Upgrade(verb) => upgrade::run(&z4, verb).await,
         Verb::Host(HostVerb::CanStop { host, wait }) => {
             upgrade::can_stop(&z4, host.unwrap_or_default(), wait.unwrap_or_default()).await
         }
         Verb::Host(HostVerb::Keep(keep)) => host_keep::run(&z4, keep).await,
         Verb::Host(HostVerb::List) => host_list::run(&z4).await,
-        Verb::Host(HostVerb::Tag { host, set, remove }) => host_tag::tag(&z4, &host, set, remove).await,
+        Verb::Host(HostVerb::Tag { host, set, remove, wait }) => {
+            host_tag::tag(&z4, &host, set, remove, wait).await
+        }
         Verb::Host(HostVerb::Grace { grace }) => host_tag::grace(&z4, grace).await,
         Verb::Shard(verb) => shard(&z4, verb).await,
         Verb::Replica(verb) => replica::run(&z4, verb).await,
@@ -244,7 +246,7 @@ async fn shard(z4: &Session, verb: ShardVerb) -> Result<(), Failure> {
         ShardVerb::Update { shard, reset, wait, placement } => {
             shard_change::update(z4, &shard, &reset, *placement, wait).await
         }
-        ShardVerb::Voters { count, consent } => shard_change::voters(z4, count, consent).await,
+        ShardVerb::Voters { count, wait, consent } => shard_change::voters(z4, count, consent, wait).await,
         ShardVerb::Move { shard, from, to, wait } => {
             shard_change::move_replica(z4, &shard, &from, &to, wait).await
         }

@@ -56,8 +56,8 @@ impl Client {
         self.call(RouteKey::Nothing, Idempotency::SameIdBriefly, request, send).await
     }
 
-    /// Adds a host like [`Client::add_peer`], but as a learner: it serves clients and gets a copy of the key-value
-    /// store, but no vote and no other data until it is promoted.
+    /// Adds a host like [`Client::start_adding_peer`], but as a learner: it serves clients and gets a copy of the
+    /// key-value store, but no vote and no other data until it is promoted.
     ///
     /// # Errors
     /// As [`Client::add_peer`]; `Conflict` if a member has this address.
@@ -67,7 +67,7 @@ impl Client {
             etcd::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
         let send = |c, r| async move { ClusterClient::new(c).member_add(r).await.map_err(translated) };
         let invited = self.call(RouteKey::Nothing, Idempotency::IfNotDone, invite, send).await?;
-        let added = self.add_peer(id, address).await;
+        let added = self.start_adding_peer(id, address).await;
         if let (Err(_), Some(member)) = (&added, invited.member.filter(|member| member.name.is_empty())) {
             let send = |c, r| async move { ClusterClient::new(c).member_remove(r).await.map_err(translated) };
             let withdraw = etcd::MemberRemoveRequest { id: member.id };

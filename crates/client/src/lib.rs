@@ -130,7 +130,7 @@ pub use z4_proto::v1::{
     FailureCount, ForecastPeriod, GetForecastResponse as Forecast, ListFailuresResponse as Failures,
 };
 pub use z4_proto::v1::{
-    InfoResponse as Info, Member, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,
+    InfoResponse as Info, Member, Moves, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,
     ShardVerdict,
 };
 pub use z4_proto::v1::{OverlapPolicy, Schedule, ScheduleCounts, ScheduleStatus, SlotFate, SlotRecord};

@@ -35,13 +35,23 @@ impl Client {
     }
 
     /// Adds a host to the cluster. The host must be running and waiting to be added. `id` is its name, and
-    /// `address` its address for other hosts. The cluster then moves replicas to it by itself.
+    /// `address` its address for other hosts. Returns when the host has its replicas and they vote, however long the
+    /// copying takes.
     ///
     /// # Errors
-    /// `Invalid` if it is a member already; any other kind. After `OutcomeUnknown`, [`Client::info`] tells whether it
-    /// was added.
+    /// Those of [`Client::start_adding_peer`] and [`Client::wait_for_replicas`].
     pub async fn add_peer(&self, id: &str, address: &str) -> Result<(), Error> {
-        let request = v1::AddPeerRequest { id: id.into(), address: address.into() };
+        self.start_adding_peer(id, address).await?;
+        self.wait_for_replicas(Some(id), |_| {}).await
+    }
+
+    /// Does the same as [`Client::add_peer`], but returns as soon as the host is a member. It does not count yet.
+    ///
+    /// # Errors
+    /// `Invalid` if another member has its name; any other kind. After `OutcomeUnknown`, [`Client::info`] tells whether
+    /// it was added.
+    pub async fn start_adding_peer(&self, id: &str, address: &str) -> Result<(), Error> {
+        let request = v1::AddPeerRequest { id: id.into(), address: address.into(), no_wait: true };
         let send = |c, r| async move { admin(c).add_peer(r).await };
         self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await.map(drop)
     }
@@ -95,7 +105,7 @@ impl Client {
         self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
     }
 
-    /// Lets a drained host hold data again. The cluster then moves replicas to it by itself.
+    /// Lets a drained host hold data again. [`Client::wait_for_replicas`] waits until it has its share.
     ///
     /// # Errors
     /// `NotFound` if there is no such member; any other kind.

@@ -15,7 +15,7 @@ use crate::call::Idempotency;
 use crate::channel::Channel;
 use crate::endpoints::RouteKey;
 use crate::task::pb_duration;
-use crate::{Client, Error, Placement, ShardPlacement};
+use crate::{Client, Error, Moves, Placement, ShardPlacement};
 
 /// The time between two questions about the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -115,10 +115,69 @@ impl Client {
     /// # Errors
     /// `Invalid` if the number is not 1 to 7; any other kind.
     pub async fn set_replication(&self, voters: u32) -> Result<(), Error> {
+        self.replicate(v1::SetReplicationRequest { voters, automatic: false }).await
+    }
+
+    /// Lets the number of voters follow the hosts, as in a new cluster: 3, or 5 from five hosts on, or 7 from seven on.
+    ///
+    /// # Errors
+    /// `Conflict` until the upgrade from 0.1.0 has finished; any other kind.
+    pub async fn set_automatic_replication(&self) -> Result<(), Error> {
+        self.replicate(v1::SetReplicationRequest { voters: 0, automatic: true }).await
+    }
+
+    async fn replicate(&self, request: v1::SetReplicationRequest) -> Result<(), Error> {
         let send = |c, r| async move { cluster(c).set_replication(r).await };
-        self.call(RouteKey::Nothing, Idempotency::Always, v1::SetReplicationRequest { voters }, send)
-            .await
-            .map(drop)
+        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await.map(drop)
+    }
+
+    /// Waits until the replicas of all shards are in place, so that the cluster tolerates the failures that it should.
+    /// If a `host` was added or undrained, also waits until that is up. Calls `progress` several times a second.
+    ///
+    /// # Errors
+    /// As [`Client::wait_for_shard`]. `NotFound` if `host` is no member.
+    pub async fn wait_for_replicas(
+        &self,
+        host: Option<&str>,
+        mut progress: impl FnMut(&Moves),
+    ) -> Result<(), Error> {
+        // The host that we ask may fail meanwhile.
+        self.look_around();
+        let host = host.unwrap_or_default();
+        let mut moved = Instant::now();
+        loop {
+            let trouble = match self.moves(host).await {
+                Ok(now) if now.shards_left == 0 && !now.awaits_host => return Ok(()),
+                Ok(now) => {
+                    progress(&now);
+                    if now.shards.iter().any(is_copying) {
+                        moved = Instant::now();
+                    }
+                    now.shards.first().map_or_else(|| absent(host), stuck)
+                }
+                Err(error) if error.is_retryable() => error,
+                Err(error) => return Err(error),
+            };
+            if moved.elapsed() > STUCK_MAX.max(self.timeout()) {
+                return Err(trouble);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn moves(&self, host: &str) -> Result<Moves, Error> {
+        let request = v1::GetMovesRequest { host: host.into() };
+        let send = |c, r| async move { cluster(c).get_moves(r).await };
+        match self.call(RouteKey::Nothing, Idempotency::Always, request, send).await {
+            Err(error) if error.kind() == Kind::Unsupported => {}
+            answer => return answer,
+        }
+
+        // A host of 0.1.0 can only list all shards. The first call brings its registry up to date.
+        self.get_newest_shard("0").await?;
+        let mut shards = self.list_shards().await?;
+        shards.retain(|shard| !shard.settled);
+        Ok(Moves { shards_left: u32::try_from(shards.len()).unwrap_or(u32::MAX), shards, awaits_host: false })
     }
 
     /// Creates the task shard `name`, which gets half of the buckets of `shard`. Returns the new shard.
@@ -250,5 +309,10 @@ fn stuck(shard: &ShardPlacement) -> Error {
         "shard {} makes no progress: {why}. The change is stored, and the cluster keeps trying",
         shard.name
     );
+    Error::new(Kind::Unavailable, reason::STILL_MOVING, what)
+}
+
+fn absent(host: &str) -> Error {
+    let what = format!("host {host} is a member, but does not answer; it gets its replicas when it is back");
     Error::new(Kind::Unavailable, reason::STILL_MOVING, what)
 }

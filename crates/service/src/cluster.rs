@@ -1,11 +1,12 @@
 //! Calls about the cluster: its hosts, shards and replicas.
 //!
 //! Most changes are methods of [`Handle`], which work on any host. [`Cluster::change`] gives a door access to them. No
-//! call waits for data to move, because that can take hours. Clients ask for the progress instead.
+//! change waits for data to move, because that can take hours. `cluster/moves.rs` tells the progress.
 //!
 //! # Not here
 //! - Whether a change is possible: the registry decides that.
 
+mod moves;
 mod reports;
 mod snapshot;
 mod verify;
@@ -16,12 +17,13 @@ use tokio::time::timeout_at;
 use z4_access::{Realm, Resource, Verb};
 use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
 use z4_registry::{BucketCommand, Command};
-use z4_types::{Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
+use z4_types::{ClusterVersion, Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
 
 use crate::call::Call;
 use crate::refusals::defect;
 use crate::service::Service;
 use crate::step::Step;
+pub use moves::Moves;
 pub use reports::HostReport;
 pub use snapshot::Snapshot;
 pub use verify::{Agreement, ReplicaDigest, ShardVerdict};
@@ -123,6 +125,19 @@ impl<'a> Cluster<'a> {
         }?;
         self.begin_change().await?;
         self.0.write(self.0.session.signed_handle().operate(command)).await
+    }
+
+    /// Sets how many voters the shards have by default. With None, the number follows the hosts.
+    pub async fn set_replication(self, voters: Option<u32>) -> Result<(), Failure> {
+        self.0.authorize(Verb::Operate, Resource::Cluster)?;
+        let Some(replication) = voters else {
+            self.0.require_version(ClusterVersion::SECOND, "an automatic number of voters").await?;
+            return self.operate(Command::AutomateReplication { founded_with: None }).await;
+        };
+
+        // The founders of a new cluster must set its default first, or they could overwrite this choice.
+        self.0.settled_versions().await?;
+        self.operate(Command::SetReplication { replication }).await
     }
 
     /// Creates a shard. If it exists with the same kind and placement, nothing changes.

@@ -79,7 +79,7 @@ mod usage;
 mod users;
 
 pub use call::{Answerer, Call};
-pub use cluster::{Agreement, Cluster, HostReport, ReplicaDigest, ShardVerdict, Snapshot};
+pub use cluster::{Agreement, Cluster, HostReport, Moves, ReplicaDigest, ShardVerdict, Snapshot};
 pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;

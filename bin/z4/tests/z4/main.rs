@@ -4,6 +4,7 @@ mod dashboard;
 mod demo;
 mod dev;
 mod etcd;
+mod growing;
 mod metrics;
 mod secured;
 mod server;

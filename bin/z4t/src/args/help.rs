@@ -75,7 +75,7 @@ Cluster
   shard list | show | verify    show leaders and problems; compare all copies
   shard create | split | delete add a shard; divide a task shard; delete one
   shard update | move SHARD     set the rules for its copies; move one copy
-  shard voters COUNT            let more hosts fail: 5 voters tolerate two
+  shard voters COUNT|auto       how many hosts may fail: two of 5 voters
   shard transfer-leader         make another host the leader
   replica list                  show each copy of each shard
   replica create | delete       add a copy on a host; remove one

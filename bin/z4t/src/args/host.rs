@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::consent::Consent;
+use super::shard::Wait;
 use super::values::parse_pair;
 use crate::time::parse_span;
 
@@ -30,6 +31,8 @@ Z4_HOST_TAGS only sets the first tags of a host; after that, this command decide
         /// Tags to remove
         #[arg(long, value_delimiter = ',', value_name = "TAG")]
         remove: Vec<String>,
+        #[command(flatten)]
+        wait: Wait,
     },
 
     /// Show or set how long a host may be missing before its replicas are created again on other hosts
@@ -54,7 +57,7 @@ Z4_HOST_TAGS only sets the first tags of a host; after that, this command decide
     #[command(after_help = "Example:\n  z4t host keep peer1 peer2 peer3")]
     Keep(HostKeep),
 
-    /// Add a host to the cluster
+    /// Add a host to the cluster, and wait until it has its data and votes
     #[command(after_help = "\
 Example:
   z4t host add peer2 localhost:6456
@@ -91,6 +94,8 @@ its work over to the others.")]
         /// Name of the drained host
         #[arg(value_name = "HOST")]
         host: String,
+        #[command(flatten)]
+        wait: Wait,
     },
 }
 
@@ -126,6 +131,9 @@ pub(crate) struct HostAdd {
     /// Give the host a copy of the key-value store, but no vote and no other data until `z4t host undrain`
     #[arg(long)]
     pub(crate) learner: bool,
+
+    #[command(flatten)]
+    pub(crate) wait: Wait,
 }
 
 #[derive(Debug, Args)]

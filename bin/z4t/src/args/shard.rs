@@ -68,11 +68,14 @@ Examples:
     },
 
     /// Set how many voters the shards have, unless they have a number of their own. With 5, two hosts can fail
-    #[command(after_help = "Example:\n  z4t shard voters 3")]
+    #[command(after_help = "Examples:\n  z4t shard voters 3\n  z4t shard voters auto")]
     Voters {
-        /// The number of voters, 1 to 7. With fewer hosts than that, each host has one
-        #[arg(value_parser = clap::value_parser!(u32).range(1..=7))]
-        count: u32,
+        /// The number of voters, 1 to 7. With fewer hosts than that, each host has one. `auto` means 3, or 5 from five
+        /// hosts on, or 7 from seven on
+        #[arg(value_parser = parse_voters)]
+        count: Voters,
+        #[command(flatten)]
+        wait: Wait,
         #[command(flatten)]
         consent: Consent,
     },
@@ -196,6 +199,21 @@ pub(crate) enum ReplicaVerb {
     /// Make a voter a learner
     #[command(after_help = "Example:\n  z4t replica demote --shard kv --host peer4")]
     Demote(NamedReplica),
+}
+
+/// How many voters the shards should have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Voters {
+    Automatic,
+    Fixed(u32),
+}
+
+fn parse_voters(text: &str) -> Result<Voters, &'static str> {
+    match text.parse() {
+        Ok(count @ 1..=7) => Ok(Voters::Fixed(count)),
+        _ if matches!(text, "auto" | "automatic") => Ok(Voters::Automatic),
+        _ => Err("give a number from 1 to 7, or auto"),
+    }
 }
 
 /// The replica that a command changes.

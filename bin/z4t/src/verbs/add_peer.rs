@@ -1,6 +1,7 @@
 //! `host add HOST ADDRESS`, or `-p ADDRESS -id HOST add-peer`: adds a host to the cluster.
 //!
-//! It is a member when this ends. Its copies of the data come by themselves afterwards; `shard list` shows them.
+//! People stop another host as soon as they read "peer added". So this says it only when the new host has its copies of
+//! the data, and they vote.
 
 use serde_json::json;
 
@@ -8,17 +9,22 @@ use crate::args::HostAdd;
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
+use crate::shards::settle_all;
 
 pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
-    let HostAdd { host, address, peer, learner } = add;
+    let HostAdd { host, address, peer, learner, wait } = add;
     let address = address.or(peer).unwrap_or_default();
     if learner {
         z4.client.add_learner(&host, &address).await?;
     } else {
-        z4.client.add_peer(&host, &address).await?;
+        z4.client.start_adding_peer(&host, &address).await?;
     }
+    settle_all(z4, Some(&host), wait).await?;
+
     if z4.is_json() {
-        return output::json(&json!({ "id": host, "address": address, "added": true }));
+        return output::json(
+            &json!({ "id": host, "address": address, "added": true, "settled": !wait.no_wait }),
+        );
     }
-    output::line("peer added")
+    output::line(if wait.no_wait { "peer is being added" } else { "peer added" })
 }

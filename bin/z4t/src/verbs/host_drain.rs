@@ -8,11 +8,12 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::remove_peer::{Leaving, describe, wait_until_empty};
-use crate::args::HostDrain;
+use crate::args::{HostDrain, Wait};
 use crate::ask::Preview;
 use crate::failure::Failure;
 use crate::output::{self, talk};
 use crate::session::Session;
+use crate::shards::settle_all;
 
 /// The time between two questions about the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,10 +49,12 @@ pub(super) async fn move_off(z4: &Session, host: String, no_wait: bool) -> Resul
     output::line(format_args!("{host} drained; you can stop it now"))
 }
 
-pub(super) async fn undrain(z4: &Session, host: &str) -> Result<(), Failure> {
+pub(super) async fn undrain(z4: &Session, host: &str, wait: Wait) -> Result<(), Failure> {
     z4.client.undrain_host(host).await?;
+    settle_all(z4, Some(host), wait).await?;
     if z4.is_json() {
         return output::json(&json!({ "id": host, "draining": false }));
     }
-    output::line(format_args!("{host} now gets its share of the data and of the votes"))
+    let verb = if wait.no_wait { "gets" } else { "has" };
+    output::line(format_args!("{host} now {verb} its share of the data and of the votes"))
 }

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use super::host_drain;
 use super::remove_peer::{self, Leaving};
-use crate::args::HostKeep;
+use crate::args::{HostKeep, Wait};
 use crate::ask::{Preview, some_of};
 use crate::failure::Failure;
 use crate::session::Session;
+use crate::shards::settle_all;
 
 pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKeep) -> Result<(), Failure> {
     let members = z4.client.cluster_info().await?.members;
@@ -43,8 +44,9 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
         return Ok(());
     }
 
-    for host in drained {
-        host_drain::undrain(z4, host).await?;
+    // We wait at the end, and for no host in particular: Helm may start these only after this command.
+    for host in &drained {
+        host_drain::undrain(z4, host, Wait { no_wait: true }).await?;
     }
     for host in others {
         match drain {
@@ -52,5 +54,5 @@ pub(super) async fn run(z4: &Session, HostKeep { hosts, drain, consent }: HostKe
             false => remove_peer::remove(z4, host, false).await?,
         }
     }
-    Ok(())
+    Ok(settle_all(z4, None, Wait { no_wait: drained.is_empty() }).await?)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::host_list::member;
+use crate::args::Wait;
 use crate::failure::Failure;
 use crate::session::Session;
 use crate::time::format_exact;
@@ -15,11 +16,14 @@ pub(super) async fn tag(
     host: &str,
     set: Vec<(String, String)>,
     remove: Vec<String>,
+    wait: Wait,
 ) -> Result<(), Failure> {
     let tags = if set.is_empty() && remove.is_empty() {
         member(z4, host).await?.tags
     } else {
-        z4.client.tag_host(host, set.into_iter().collect(), remove).await?
+        let tags = z4.client.tag_host(host, set.into_iter().collect(), remove).await?;
+        shards::settle_all(z4, None, wait).await?;
+        tags
     };
     match &tags {
         _ if z4.is_json() => output::json(&json!({ "id": host, "tags": tags })),

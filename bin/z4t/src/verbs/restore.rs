@@ -19,11 +19,12 @@ use z4_types::{Kind, Millis};
 
 use super::backup;
 use super::queue_list::Queues;
-use crate::args::Restore;
+use crate::args::{Restore, Wait};
 use crate::ask::{Consent, Preview};
 use crate::failure::Failure;
 use crate::output::{self, Text, things};
 use crate::session::Session;
+use crate::shards::{settle, settle_all};
 use crate::time::format_time;
 use upload::Upload;
 
@@ -149,6 +150,7 @@ pub(super) async fn import_keys(z4: &Session, file: &str, consent: Consent) -> R
         upload.write("kv", rows).await?;
     }
     upload.finish(true).await?;
+    wait_for_copies(z4, Some("kv")).await;
     say(z4, &json!({ "keys": keys, "leases": leases, "revision": revision }), &format!("imported {coming}"))
 }
 
@@ -240,6 +242,24 @@ fn described(contents: &Contents) -> String {
 
 fn described_queues(queues: &BTreeMap<String, u64>) -> String {
     format!("{} in {}", things(queues.values().sum(), "task"), things(queues.len() as u64, "queue"))
+}
+
+/// Waits until the rows of one `shard`, or of all, have their other copies: they arrive at a single replica. The
+/// restore has succeeded either way, so a failure is only a warning.
+async fn wait_for_copies(z4: &Session, shard: Option<&str>) {
+    let copied = async {
+        match shard {
+            Some(name) => settle(z4, &z4.client.get_shard(name).await?).await.map(drop),
+            None => settle_all(z4, None, Wait { no_wait: false }).await,
+        }
+    };
+    if let Err(error) = copied.await {
+        output::talk_of(
+            "warning",
+            output::Mark::Warn,
+            format_args!("the data does not have all its copies yet: {error}"),
+        );
+    }
 }
 
 fn say(z4: &Session, json: &serde_json::Value, text: &str) -> Result<(), Failure> {

@@ -9,12 +9,12 @@
 use serde_json::json;
 use z4_client::{Kind, Placement, ShardPlacement};
 
-use crate::args::{PlacementFlags, Rule, Wait};
+use crate::args::{PlacementFlags, Rule, Voters, Wait};
 use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
 use crate::session::Session;
-use crate::shards::{finish, settle};
+use crate::shards::{finish, settle, settle_all};
 
 pub(super) async fn create(
     z4: &Session,
@@ -146,7 +146,13 @@ async fn unused_name(z4: &Session) -> Result<String, Failure> {
         .expect("there are more numbers than shards"))
 }
 
-pub(super) async fn voters(z4: &Session, count: u32, consent: Consent) -> Result<(), Failure> {
+pub(super) async fn voters(
+    z4: &Session,
+    voters: Voters,
+    consent: Consent,
+    wait: Wait,
+) -> Result<(), Failure> {
+    let Voters::Fixed(count) = voters else { return automatic_voters(z4, consent, wait).await };
     if count < 3 || consent.dry_run {
         let mut preview = Preview::asking_only_people(z4).await?;
         let voters = things(count.into(), "voter");
@@ -163,11 +169,37 @@ pub(super) async fn voters(z4: &Session, count: u32, consent: Consent) -> Result
     }
 
     z4.client.set_replication(count).await?;
-    if z4.is_json() {
-        return output::json(&serde_json::json!({ "voters": count }));
+    let text = format!("up to {}", things(count.into(), "voter"));
+    finish_voters(z4, count.into(), &text, wait).await
+}
+
+async fn automatic_voters(z4: &Session, consent: Consent, wait: Wait) -> Result<(), Failure> {
+    let text = "up to 3 voters, 5 from five hosts on, and 7 from seven on";
+    if consent.dry_run {
+        let mut preview = Preview::asking_only_people(z4).await?;
+        preview.line("leaves", text);
+        preview.fact("voters", "auto");
+        return preview.agreed(z4, consent, "Go on?").map(drop);
     }
-    let voters = things(count.into(), "voter");
-    output::line(format_args!(
-        "shards now get up to {voters}; `z4t status` shows when their replicas are in place"
-    ))
+
+    z4.client.set_automatic_replication().await?;
+    finish_voters(z4, "auto".into(), text, wait).await
+}
+
+async fn finish_voters(
+    z4: &Session,
+    voters: serde_json::Value,
+    text: &str,
+    wait: Wait,
+) -> Result<(), Failure> {
+    settle_all(z4, None, wait).await?;
+    if z4.is_json() {
+        return output::json(&json!({ "voters": voters }));
+    }
+    if wait.no_wait {
+        return output::line(format_args!(
+            "shards now get {text}; `z4t status` shows when their replicas are in place"
+        ));
+    }
+    output::line(format_args!("shards now have {text}"))
 }

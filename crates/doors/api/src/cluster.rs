@@ -13,11 +13,14 @@ use z4_proto::v1::cluster_server::Cluster;
 use z4_proto::v1::{self, ShardPlacement};
 use z4_registry::Command;
 use z4_service::{Call, HostReport};
-use z4_types::{Failure, ShardId, reason};
+use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::convert::{duration, timestamp};
 use messages::{host_id, placement};
 pub(crate) use messages::{pb_role, pb_shard};
+
+/// How many shards an answer about moves describes. That is more than copy their data at a time.
+const MOVES_SHOWN_MAX: usize = 64;
 
 pub(crate) struct ClusterService(Door, changes::Watches);
 
@@ -35,6 +38,7 @@ z4_port::methods! {
         split_shard(SplitShardRequest) -> ShardPlacement = split;
         delete_shard(DeleteShardRequest) -> DeleteShardResponse = delete;
         set_replication(SetReplicationRequest) -> SetReplicationResponse = set_replication;
+        get_moves(GetMovesRequest) -> Moves = moves;
         move_replica(MoveReplicaRequest) -> ShardPlacement = move_replica;
         create_replica(CreateReplicaRequest) -> ShardPlacement = create_replica;
         delete_replica(ReplicaRequest) -> ShardPlacement = delete_replica;
@@ -90,8 +94,23 @@ async fn set_replication(
     call: Call<'_>,
     request: v1::SetReplicationRequest,
 ) -> Result<v1::SetReplicationResponse, Failure> {
-    call.cluster().operate(Command::SetReplication { replication: request.voters }).await?;
+    if request.automatic && request.voters != 0 {
+        return Err(Failure::invalid("voters", reason::FIELD_INVALID, "must be 0 if `automatic` is set"));
+    }
+    call.cluster().set_replication((!request.automatic).then_some(request.voters)).await?;
     Ok(v1::SetReplicationResponse {})
+}
+
+async fn moves(call: Call<'_>, request: v1::GetMovesRequest) -> Result<v1::Moves, Failure> {
+    let host = Some(request.host).filter(|host| !host.is_empty()).map(HostId);
+    let moves = call.cluster().moves(host.as_ref()).await?;
+    let overview = call.cluster().inspect()?.overview();
+    let shown = moves.shards.iter().take(MOVES_SHOWN_MAX).filter_map(|id| overview.registry.shard(*id));
+    Ok(v1::Moves {
+        shards_left: u32::try_from(moves.shards.len()).unwrap_or(u32::MAX),
+        shards: shown.map(|shard| pb_shard(&overview, shard)).collect(),
+        awaits_host: moves.awaits_host,
+    })
 }
 
 async fn move_replica(call: Call<'_>, request: v1::MoveReplicaRequest) -> Result<ShardPlacement, Failure> {

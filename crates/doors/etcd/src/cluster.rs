@@ -185,7 +185,7 @@ async fn update(store: Store, request: pb::MemberUpdateRequest) -> Result<pb::Me
 }
 
 /// Promotes a host that has joined as a learner, so that it votes and gets its share of all shards. Waits until it has
-/// its copy of the store.
+/// its copy of the store, and then until it votes.
 async fn promote(
     store: Store,
     request: pb::MemberPromoteRequest,
@@ -198,6 +198,13 @@ async fn promote(
                 store.call().pause(&mut pauses, failures::precondition(NOT_IN_SYNC)).await?;
             }
             store.call().cluster().change(|handle| handle.undrain(&host.id)).await?;
+
+            // etcd's clients cannot repeat this call, and only know the store. So at the deadline, that is enough.
+            let counted = store.call().cluster().wait_until_counted(&host.id).await;
+            let registry = handle.registry();
+            if !registry.shard(shard).is_some_and(|shard| registry.is_placed(shard)) {
+                counted?;
+            }
         }
         KnownMember::Host(_) => return Err(failures::precondition("can only promote a learner member")),
         KnownMember::Invited(_) => return Err(failures::precondition(NOT_IN_SYNC)),

@@ -36,6 +36,8 @@ pub(crate) fn run(fleet: &mut impl Fleet) -> Result<()> {
         ensure!(said.trim() == "peer added", "add-peer printed {said:?}");
         step(&format!("-p {address} -id {id} add-peer: {}", said.trim()));
     }
+    let has_settled = fleet.shards(0)?.iter().all(|shard| shard["settled"] == true);
+    ensure!(has_settled, "add-peer has returned before the new hosts count");
     for at in 0..count {
         fleet.wait("info shows all members", TIMEOUT, |fleet| Ok(fleet.members(at)? == count))?;
     }

@@ -98,6 +98,7 @@ pub(super) async fn run(
         carry(z4, &source, &carried).await?;
     }
 
+    super::wait_for_copies(z4, None).await;
     source.report(z4, &contents).await?;
     if let Some(warning) = warning {
         output::talk_of("warning", Mark::Warn, format_args!("{warning}; check `z4t user list`"));

@@ -67,6 +67,7 @@ pub(super) async fn run(
         upload.write_all(backup).await?;
     }
     upload.finish(false).await?;
+    super::wait_for_copies(z4, Some(name)).await;
     source.report(z4, &contents).await
 }
 

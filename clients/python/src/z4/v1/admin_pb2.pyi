@@ -147,12 +147,14 @@ class DiagnosticResponse(_message.Message):
     def __init__(self, json: _Optional[str] = ...) -> None: ...
 
 class AddPeerRequest(_message.Message):
-    __slots__ = ("id", "address")
+    __slots__ = ("id", "address", "no_wait")
     ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    NO_WAIT_FIELD_NUMBER: _ClassVar[int]
     id: str
     address: str
-    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
+    no_wait: bool
+    def __init__(self, id: _Optional[str] = ..., address: _Optional[str] = ..., no_wait: bool = ...) -> None: ...
 
 class AddPeerResponse(_message.Message):
     __slots__ = ()

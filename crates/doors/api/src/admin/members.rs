@@ -1,6 +1,6 @@
 //! Add a host to the cluster, drain it, or remove it.
 //!
-//! Adding a host returns when it is a member. Removing one returns when no data is left on it.
+//! Adding a host returns when its replicas vote. Removing one returns when no data is left on it.
 
 use std::time::Duration;
 
@@ -20,19 +20,35 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(300);
 pub(super) async fn add(call: Call<'_>, request: v1::AddPeerRequest) -> Result<v1::AddPeerResponse, Failure> {
     call.session.authorize(z4_service::Verb::Operate, z4_service::Resource::Cluster)?;
     let host = host_id(request.id)?;
-    refuse_leader(call, &host)?;
-    if request.address.is_empty() {
+
+    // A caller that repeats the call to wait longer may find that the new host leads by now, or answers it.
+    let registry = call.service().handle().registry();
+    let is_known = registry.members().any(|known| known.id == host && known.address == request.address);
+    let is_repeated = is_known && registry.members().count() > 1;
+    match refuse_leader(call, &host) {
+        Ok(()) => admit(call, host.clone(), request.address).await?,
+        Err(_) if is_repeated => {}
+        Err(refusal) => return Err(refusal),
+    }
+
+    if !request.no_wait {
+        call.cluster().wait_until_counted(&host).await?;
+    }
+    Ok(v1::AddPeerResponse {})
+}
+
+async fn admit(call: Call<'_>, host: HostId, address: String) -> Result<(), Failure> {
+    if address.is_empty() {
         let what = "is empty; give the peer address of the new host, as host:port";
         return Err(Failure::invalid("address", reason::FIELD_MISSING, what));
     }
     // Otherwise the caller would be told to try again, as for a host that is down.
-    if request.address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+    if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
         let what = "has no port; give the peer address of the new host, as host:port";
         return Err(Failure::invalid("address", reason::FIELD_INVALID, what));
     }
     let timeout = call.deadline.earlier(ANSWER_MARGIN).left();
-    call.cluster().change(|handle| handle.add_peer(host, request.address, timeout)).await?;
-    Ok(v1::AddPeerResponse {})
+    call.cluster().change(|handle| handle.add_peer(host, address, timeout)).await
 }
 
 pub(super) async fn remove(

@@ -53,6 +53,8 @@ async fn a_learner_votes_after_it_is_promoted() {
     let (client, promote) = (Client::new(&cluster.members[0].address()), pb::MemberPromoteRequest { id });
     let promoted = client.ask::<pb::MemberPromoteResponse>("Cluster/MemberPromote", &promote).await;
     assert!(promoted.expect("is in sync").members.iter().all(|member| !member.is_learner));
+    let registry = cluster.members[0].host().registry();
+    assert!(registry.shard_named(KEY_STORE).expect("exists").is_settled(), "it counts when the call returns");
     until("it votes", async || role(&cluster.members[1]).filter(|role| *role == Role::Voter)).await;
     client
         .ask::<pb::MemberPromoteResponse>("Cluster/MemberPromote", &promote)
