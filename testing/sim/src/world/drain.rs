@@ -27,6 +27,8 @@ const RETRY_MS: u64 = 1_100;
 const SECONDS_TO_FOLLOW: u32 = 4;
 /// How often a step is repeated if the host dies in it because of faults that were injected before.
 const TRIES_MAX: u32 = 40;
+/// After a read has failed, a replica tries again within this many ticks.
+const REPAIR_TICKS: u32 = 100;
 
 impl World {
     pub(super) fn drain(&mut self) -> Checked {
@@ -40,6 +42,7 @@ impl World {
             let result = self.act(Event::PowerLoss);
             self.after(result)?;
         }
+        self.await_repairs()?;
         self.verify()?;
         self.follow_the_wall()?;
         self.ask_again()?;
@@ -82,6 +85,20 @@ impl World {
     fn settle(&mut self) -> Checked {
         self.clock.step_ms(RETRY_MS);
         self.ready()
+    }
+
+    /// Lets replicas heal that a failed read has paused. That needs ticks, and the snapshot thread, which a single host
+    /// has no other use for.
+    fn await_repairs(&mut self) -> Checked {
+        for _ in 0..REPAIR_TICKS {
+            let shell = self.shell();
+            if !shell.has_seen_damage() || shell.driver.status().iter().all(|status| status.leading) {
+                break;
+            }
+            self.clock.step_ms(self.swarm.host.tick_ms);
+            self.through(|world| world.shell().snapshot_step().map(drop))?;
+        }
+        Ok(())
     }
 
     /// Checks that the host leads all its shards and that its rows are right.
