@@ -28,10 +28,8 @@ pub(super) async fn warn(handle: Handle) {
 
         let log = logs::counts();
         let is_stuck = before.waiting_bytes > 0 && log.written == before.written;
-        let warning = format!(
-            "host {host} cannot write its log, and has dropped {} lines so far; check what reads its stderr",
-            log.dropped
-        );
+        let warning =
+            format!("host {host} cannot write its log, so lines may be lost; check what reads its stderr");
         handle.set_warning("log", (dropped.are_recent(log.dropped) || is_stuck).then_some(warning));
         before = log;
 

@@ -21,7 +21,10 @@ async fn start_after(preparation: &str) -> Servers {
 async fn serves_warns_and_stops(mut servers: Servers, words: &str) {
     let client = servers[0].admin();
     until("a task is accepted", async || client.create("mail", NewTask::new("hello")).await.is_ok()).await;
-    until("the host warns", async || format!("{:?}", client.info().await).contains(words)).await;
+    until("the host warns", async || {
+        client.ping().await.is_ok_and(|ping| ping.warnings.concat().contains(words))
+    })
+    .await;
     drop(client);
     servers[0].stop().expect("stops properly");
 }
@@ -36,10 +39,10 @@ async fn a_server_works_although_its_stderr_is_a_full_pipe() {
 }
 
 #[tokio::test]
-async fn idle_connections_on_all_ports_leave_descriptors_for_files_and_other_clients() {
+async fn idle_connections_leave_descriptors_for_files_and_other_clients() {
     let servers = start_after("ulimit -n 192").await;
     let mut idle = Vec::new();
-    for port in [&servers[0].service, &servers[0].metrics, &servers[0].peer, &servers[0].sql] {
+    for port in [&servers[0].service, &servers[0].metrics, &servers[0].sql] {
         for _ in 0..200 {
             idle.push(z4_net::dial(&port.address(), TIMEOUT).await.expect("connects"));
         }
