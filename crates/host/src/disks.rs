@@ -100,6 +100,18 @@ pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
     }
 }
 
+/// Returns whether a `leader` whose disk is full will hand over to a host that accepts new tasks. What `disks` says
+/// about the leader itself may be some seconds old, so it is not used.
+pub(crate) fn will_hand_over(
+    leader: &HostId,
+    voters: &[&HostId],
+    disks: &BTreeMap<HostId, HostDisk>,
+) -> bool {
+    let others = voters.iter().filter(|voter| **voter != leader).filter_map(|voter| disks.get(*voter));
+    let roomy: Vec<_> = others.filter(|disk| disk.fullness < Fullness::Full).collect();
+    roomy.len() > voters.len() / 2 && roomy.iter().any(|disk| disk.left >= CLEARLY_BYTES)
+}
+
 /// Returns the shards that cannot accept new tasks because no majority of their voters has room. A `silent` host
 /// cannot be a part of that majority. Any other host whose disk is not known counts as one with room.
 pub(crate) fn for_most(

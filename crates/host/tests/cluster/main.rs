@@ -407,6 +407,20 @@ async fn a_host_with_a_full_disk_does_not_lead_while_others_have_space() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_meets_a_full_leader_is_made_again_if_the_others_have_space() {
+    use z4_host::{Error, Repeat, Route};
+
+    let machines = formed().await;
+    until("the hosts know of each other's space, and the call gets through", async || {
+        let mut answers = vec![Ok(()), Err(Error::DiskFull)];
+        let attempt = |_| std::future::ready(answers.pop().expect("two are enough"));
+        let route = Route::new(z4_types::ShardId(1), Repeat::Unsafe);
+        machines.all[0].handle().router().route(route, attempt).await.is_ok()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_refuses_tasks_if_most_hosts_have_full_disks() {
     let machines = formed_with(|config| {
         if config.host.0 != "a" {
