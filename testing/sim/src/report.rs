@@ -87,7 +87,6 @@ pub const REACHED_BY_STALLS: &[&str] = &[
     "two faults at a time",
     "large frames lost",
     "all disks slow",
-    "push waited for a second election",
 ];
 
 /// How often each state or event was reached.

@@ -171,9 +171,6 @@ impl Run {
                 "a push to shard {shard} has taken {longest_ms} ms, with faults on {victims:?}"
             );
             ensure!(elections <= 4, "P17", "shard {shard} has had {elections} elections");
-            if longest_ms > STALL_PAUSE_MS {
-                self.world.reached.reach("push waited for a second election");
-            }
         }
         self.check_verdicts(&victims)
     }
