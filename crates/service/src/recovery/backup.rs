@@ -26,6 +26,8 @@ use crate::step::{Here, Proposal, Step};
 const IDLE_MAX: Duration = Duration::from_secs(300);
 /// After so many parts, all hosts hear that the backup goes on.
 const KEEP_EVERY: u32 = 8;
+/// How often a read that has not ended checks the health of its host.
+const READ_CHECK: Duration = Duration::from_secs(3);
 
 /// A backup that can be read now.
 #[derive(Debug)]
@@ -223,7 +225,22 @@ impl Recovery<'_> {
             let session = self.0.session.clone();
             tokio::spawn(async move { session.call().recovery().everywhere(&KEEP, (id, true)).await });
         }
-        self.0.on_host(host, shard, &READ, (id, part)).await
+
+        // No other host has this view. A new backup gets its views from the new leaders.
+        let reads_hang = async {
+            loop {
+                tokio::time::sleep(READ_CHECK).await;
+                if let Some(impairment) =
+                    self.0.handle().impaired_hosts().get(host).filter(|found| found.is_outlier)
+                {
+                    return refusal(format!("host {host} is impaired: {impairment}; begin a new backup"));
+                }
+            }
+        };
+        tokio::select! {
+            read = self.0.on_host(host, shard, &READ, (id, part)) => read,
+            failure = reads_hang => Err(failure),
+        }
     }
 
     /// Drops the views. If the backup is complete, `saved` is its time, which the metrics then show.

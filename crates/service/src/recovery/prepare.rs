@@ -7,7 +7,7 @@ use std::sync::Arc;
 use z4_access::{Resource, Verb};
 use z4_host::{Fenced, Pauses, Registry, Repeat};
 use z4_registry::RecoveryCommand;
-use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
+use z4_types::{ClusterVersion, Failure, Kind, Millis, ShardKind, reason};
 
 use super::{Recovery, refusal, rescue, settle, too_slow};
 use crate::step::Step;
@@ -37,6 +37,15 @@ impl Recovery<'_> {
 
         let oldest = self.0.read(self.0.handle().changes_stale(0, 1)).await?.pop();
         let founded_at = oldest.filter(|change| change.sequence == 1).map(|change| change.time);
+
+        // All voters must write the restored rows, so the restore would hang after it has deleted the old ones.
+        let outlier =
+            self.0.handle().impaired_hosts().into_iter().find(|(_, impairment)| impairment.is_outlier);
+        if let Some((host, impairment)) = outlier.filter(|_| finds_data) {
+            let what =
+                format!("host {host} is impaired: {impairment}; mend or remove it, and then restore again");
+            return Err(Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, what));
+        }
 
         // The shards of an interrupted restore have no leaders, and nothing but its own rows.
         let looks = finds_data && !registry.recovery.is_restoring;
