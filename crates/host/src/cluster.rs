@@ -228,6 +228,7 @@ impl Cluster {
         helpers.spawn(Self::follow_leaders(Weak::clone(&this)));
         if let Some(cluster) = this.upgrade() {
             helpers.spawn(Arc::clone(&cluster.router).watch_awaited());
+            helpers.spawn(Arc::clone(&cluster.router).keep_registry_fresh());
         }
 
         let mut refreshing = None;

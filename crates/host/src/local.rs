@@ -51,6 +51,8 @@ pub struct LocalReplicas {
     pub(crate) clock: Arc<dyn Clock>,
     machines: Machines,
     registry: Published,
+    /// The leader's copy, while our replica is stuck behind it (`routing/fetched_registry.rs`).
+    pub(crate) fetched_registry: Arc<parking_lot::RwLock<Option<Arc<Registry>>>>,
     /// The memory for requests that are not answered yet.
     budget: Arc<Budget>,
     pub(crate) streams: Arc<streams::Streams>,
@@ -87,6 +89,7 @@ impl LocalReplicas {
             clock: Arc::clone(&config.clock),
             machines: config.machines.clone(),
             registry,
+            fetched_registry: Arc::default(),
             budget: Budget::new(config.sizes.inbox_bytes),
             streams: streams::Streams::new(process),
             views: Arc::new(Semaphore::new(VIEWS_MAX)),
@@ -95,7 +98,15 @@ impl LocalReplicas {
         }
     }
 
+    /// Returns the newest registry that this host knows.
     pub(crate) fn registry(&self) -> Arc<Registry> {
+        // In this order, a fetched copy that is dropped in between cannot make us go back.
+        let fetched = self.fetched_registry.read().clone();
+        let applied = self.applied_registry();
+        fetched.filter(|fetched| fetched.sequence > applied.sequence).unwrap_or(applied)
+    }
+
+    pub(crate) fn applied_registry(&self) -> Arc<Registry> {
         Arc::clone(&self.registry.read())
     }
 

@@ -15,6 +15,7 @@
 //! Sources: ADR-0030.
 
 mod failover;
+mod fetched_registry;
 mod machines;
 mod peers;
 mod retries;
@@ -106,6 +107,8 @@ pub struct Router {
     transport: RwLock<Option<Arc<Transport>>>,
     routes: Mutex<Routes>,
     failover: Failover,
+    /// See [`Router::has_outdated_registry`].
+    is_registry_outdated: AtomicBool,
     /// The leaders of shards that have no replica here, as replica ids. Other hosts have reported them.
     pub(crate) reported_leaders: RwLock<BTreeMap<ShardId, u64>>,
     /// The new addresses of members that have moved, until the registry has them too.
@@ -173,6 +176,7 @@ impl Router {
             transport: RwLock::new(transport.map(Arc::new)),
             routes: Mutex::default(),
             failover: Failover::default(),
+            is_registry_outdated: AtomicBool::new(false),
             reported_leaders: RwLock::default(),
             offered: RwLock::default(),
             first_calls: FirstCalls::default(),

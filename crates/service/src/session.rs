@@ -83,6 +83,16 @@ impl Session {
             return Err(self.deny(verb, resource.realm(), &resource));
         }
 
+        // An operator must still be able to look at a host that is impaired.
+        let only_looks = matches!(verb, Verb::Monitor | Verb::Read);
+        let may_be_removed =
+            self.service.handle().router().has_outdated_registry() && self.service.is_secured();
+        if may_be_removed && !only_looks {
+            let what =
+                "this host is impaired, and cannot check your rights with its cluster; use another host";
+            return Err(Failure::new(Kind::Unavailable, reason::STARTING, what));
+        }
+
         // Programs take a missing key for a fact, for example that nobody holds a lock. Queues may be looked at.
         let needs_data = match verb {
             Verb::Push | Verb::Consume | Verb::Change | Verb::Configure => true,

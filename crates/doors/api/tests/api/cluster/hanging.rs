@@ -36,7 +36,11 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
 
     let mut plain = TasksClient::new(connect(&cluster, sick).await);
     for _ in &polls {
-        let push = v1::CreateTaskRequest { queue: "mail".into(), task: Some(v1::NewTask::default()), ..Default::default() };
+        let push = v1::CreateTaskRequest {
+            queue: "mail".into(),
+            task: Some(v1::NewTask::default()),
+            ..Default::default()
+        };
         plain.create_task(push).await.expect("is passed on");
     }
     for poll in polls {
@@ -46,7 +50,12 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
     let stale = v1::GetTaskRequest { id: later.to_string(), stale: true, ..Default::default() };
     plain.get_task(stale).await.expect("another replica answers");
 
-    assert!(!cluster.machines[sick].handle().is_ready());
+    // Its own replica of the registry applies nothing, but calls need the newest users and buckets.
+    let [sick_host, other_host] = [sick, other].map(|at| cluster.machines[at].handle());
+    other_host.invite("127.0.0.1:1", false).await.expect("the others have a majority");
+    until("the sick host knows the change", async || !sick_host.registry().invited.is_empty()).await;
+
+    assert!(!sick_host.is_ready());
     for at in [sick, other] {
         let is_named = async || {
             let shards = cluster.client(at).list_shards().await.expect("answers");
@@ -56,6 +65,9 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
     }
     let asked = cluster.client(sick).can_stop(v1::CanStopRequest { host: NAMES[other].into() }).await;
     assert!(!asked.expect("answers").needed_by.is_empty());
+
+    let plan = cluster.machines[other].session().call().recovery().plan_restore(true).await.map(drop);
+    assert!(plan.expect_err("would hang").to_string().contains("is impaired"));
 
     drop(release);
     let is_well = |host: &z4_host::Handle| host.is_ready() && host.impaired_hosts().is_empty();
