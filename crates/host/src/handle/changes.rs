@@ -74,10 +74,11 @@ impl Handle {
     /// As [`Handle::changes`].
     pub async fn changes_stale(&self, after: u64, limit: usize) -> Result<Vec<Change>, Error> {
         let query = Query::Changes { after, limit: limit as u64 };
-        let answer = self.query_stale(SHARD, query.encode(), Index(0)).await;
+        let read = self.query_stale(SHARD, query.encode(), Index(0));
+        let answer = self.router().unless_outlier(SHARD, read).await;
         match answer.and_then(|answer| registry_shard::read_changes(&answer.bytes)) {
             Ok(changes) => Ok(changes),
-            // The replica here has no rows yet, or is behind the host from which the reader came.
+            // The replica here has no rows yet, is stuck, or is behind the host from which the reader came.
             Err(_) => self.changes(after, limit).await,
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use z4_access::{Resource, Verb};
 use z4_host::{Fenced, Pauses, Registry, Repeat};
 use z4_registry::RecoveryCommand;
-use z4_types::{ClusterVersion, Failure, Kind, Millis, ShardKind, reason};
+use z4_types::{ClusterVersion, Failure, Millis, ShardKind};
 
 use super::{Recovery, refusal, rescue, settle, too_slow};
 use crate::step::Step;
@@ -44,7 +44,7 @@ impl Recovery<'_> {
         if let Some((host, impairment)) = outlier.filter(|_| finds_data) {
             let what =
                 format!("host {host} is impaired: {impairment}; mend or remove it, and then restore again");
-            return Err(Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, what));
+            return Err(refusal(what));
         }
 
         // The shards of an interrupted restore have no leaders, and nothing but its own rows.
