@@ -329,7 +329,10 @@ impl Monitor {
 }
 
 fn is_faster(peer: &Peer, own_ms: u64) -> bool {
-    u64::from(peer.report.write_ms) * SLOWER_FACTOR <= own_ms
+    // A write that begins a new file of the log needs several syncs. On equally slow disks, that must not count.
+    let their_ms = u64::from(peer.report.write_ms);
+    let factor = if their_ms < SLOW_MS { SLOWER_FACTOR } else { 2 * SLOWER_FACTOR };
+    their_ms * factor <= own_ms
 }
 
 fn saturate(ms: u64) -> u32 {

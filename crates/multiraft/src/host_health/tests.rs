@@ -137,6 +137,15 @@ fn nobody_is_an_outlier_if_all_disks_are_slow_even_if_the_others_were_idle() {
 }
 
 #[test]
+fn on_slow_disks_a_write_may_need_several_syncs() {
+    let mut cluster = Cluster::new();
+    cluster.hosts.iter_mut().for_each(|host| host.write_ms = 700);
+    cluster.hosts[0].write_ms = 6 * 700;
+    cluster.run(5_000);
+    assert!(!cluster.hosts[0].was_outlier);
+}
+
+#[test]
 fn test_writes_on_slow_disks_do_not_keep_each_other_going() {
     let mut cluster = Cluster::new();
     cluster.hosts.iter_mut().for_each(|host| host.write_ms = 700);
