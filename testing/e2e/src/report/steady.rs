@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use z4_client::{Client, HandlerError, NewTask, QueuePatch, Task};
 use z4_testkit::{Process, Servers, TIMEOUT, say};
 
@@ -20,8 +20,9 @@ use crate::store::{HOSTS, WAIT};
 const PHASES: [&str; 2] = ["busy", "slow-disks"];
 const SLOW_FSYNC: Duration = Duration::from_millis(700);
 
-/// A new cluster has balanced its leaders if none has changed for this long.
-const BALANCED_AFTER: Duration = Duration::from_secs(5);
+/// A new cluster has balanced its leaders if none has changed for this long. The controller waits five seconds or more.
+const BALANCED_AFTER: Duration = Duration::from_secs(12);
+const POLL_SECONDS: u64 = 5;
 
 /// Enough queues to reach all shards. Each has one push of a batch in flight, and a backlog that fills no disk.
 const QUEUES: usize = 16;
@@ -82,9 +83,19 @@ async fn phase(programs: &Path, name: &str, minutes: u64) -> Result<u64> {
     } else {
         (0..HOSTS).try_for_each(|at| SlowCall::Fsync.set(&servers, at, SLOW_FSYNC))?;
     }
-    sleep(Duration::from_secs(60 * minutes)).await;
 
-    let changes = terms().await?.abs_diff(before);
+    // The time of a change tells where to look in the logs.
+    let began = Instant::now();
+    let mut changes = 0;
+    while began.elapsed().as_secs() < 60 * minutes {
+        sleep(Duration::from_secs(POLL_SECONDS)).await;
+        let so_far = terms().await?.saturating_sub(before);
+        if so_far > changes {
+            changes = so_far;
+            eprintln!("{changes} changes of leader after {} s", began.elapsed().as_secs());
+        }
+    }
+
     servers.check()?;
     producers.shutdown().await;
     let mut acked = 0;
