@@ -149,6 +149,8 @@ pub struct Controller {
     reporter: reports::Reporter,
     /// Counts the passes, and begins again after [`RESTING_PASSES`].
     turn: u32,
+    /// The number of the registry's last change at the last pass.
+    seen_sequence: Option<u64>,
 }
 
 impl Controller {
@@ -165,6 +167,7 @@ impl Controller {
             full: BTreeSet::new(),
             reporter: reports::Reporter::default(),
             turn: 0,
+            seen_sequence: None,
         }
     }
 
@@ -202,7 +205,9 @@ impl Controller {
             errands.push(errand);
         }
 
-        if self.turn == 0 {
+        // This walks all shards, so we do it only for news, and otherwise once a second.
+        let has_news = self.seen_sequence.replace(registry.sequence) != Some(registry.sequence);
+        if has_news || self.turn == 0 {
             replicas.set_health_peers(health_peers(registry, &self.own.host));
         }
         let passed_over = &self.full | &replicas.unwell_hosts();

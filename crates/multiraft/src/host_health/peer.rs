@@ -17,7 +17,7 @@ pub(super) const JUMBO_BYTES: usize = 10_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Its last report, and when that arrived.
+    /// Its last report, and when that arrived, unless the host is silent.
     pub(super) report: HealthReport,
     heard_ms: Option<u64>,
     /// If it waits for a test write: how many of our writes had begun when it asked.
@@ -62,7 +62,8 @@ impl Peer {
 
     /// Returns whether the bulk lane has just been found blocked.
     pub(super) fn check_link(&mut self, now_ms: u64) -> bool {
-        if !self.is_heard(now_ms) {
+        let has_fallen_silent = self.heard_ms.take_if(|heard| now_ms - *heard >= SILENT_MS).is_some();
+        if has_fallen_silent {
             self.missing_since_ms = None;
             self.is_connected = false;
         }
