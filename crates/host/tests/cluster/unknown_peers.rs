@@ -151,8 +151,11 @@ async fn unknown_hosts_are_forgotten_however_many_names_they_use() {
         assert_eq!((&reply[..6], reply[16]), (&b"z4peer"[..], 3), "unknown host");
     }
     machines.push(&queue("mail")).await;
-    // Four hosts are asked at a time, and each keeps its place for a second.
-    let allowed = 4 * ((clock.monotonic_ns() - began) / 1_000_000_000 + 2);
+
+    // Four hosts are asked at a time, and each keeps its place for a second. It gets two questions: one for its
+    // registry, and one for its life.
     let dialled = dialled.load(Relaxed);
+    let seconds = (clock.monotonic_ns() - began) / 1_000_000_000;
+    let allowed = 2 * 4 * (seconds + 2);
     assert!(dialled <= allowed, "{dialled} connections to unknown hosts, {allowed} are allowed");
 }
