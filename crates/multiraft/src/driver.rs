@@ -172,6 +172,8 @@ pub struct Driver<M: StateMachine> {
     /// Shards that had something to propose when nothing could be proposed. They get their turn as soon as that is
     /// possible again.
     deferred: BTreeSet<ShardId>,
+    /// The shard in which the last pass has run out of time. The next pass begins after it.
+    interrupted_at: Option<ShardId>,
     /// The wall time at which the state machine of each shard wants to be asked again.
     deadlines: Deadlines,
     stalls: stalls::Stalls,
@@ -232,6 +234,7 @@ impl<M: StateMachine> Driver<M> {
             replicas: BTreeMap::new(),
             dirty: BTreeSet::new(),
             deferred: BTreeSet::new(),
+            interrupted_at: None,
             deadlines: Deadlines::default(),
             stalls: stalls::Stalls::default(),
             unmoved_ns,
@@ -478,16 +481,27 @@ impl<M: StateMachine> Driver<M> {
             return Ok(false);
         }
 
+        // No heartbeat leaves this host while we apply. So a pass ends after half a tick, and the shards take turns.
+        let until_ns = self.clock.unmoved_ns() + self.settings.tick_ns / 2;
+        let is_late = || self.clock.unmoved_ns() >= until_ns;
+        let mut served_last = std::mem::take(&mut self.dirty);
+        let served_first = self.interrupted_at.take().map(|at| served_last.split_off(&ShardId(at.0 + 1)));
+
         let mut progress = false;
         let mut still_dirty = BTreeSet::new();
-        for shard in std::mem::take(&mut self.dirty) {
+        for shard in served_first.into_iter().flatten().chain(served_last) {
+            if self.interrupted_at.is_some() {
+                still_dirty.insert(shard);
+                continue;
+            }
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             if local.installing {
                 continue;
             }
 
             // A shard applies a limited amount in each pass, so that it cannot hold up the others.
-            if local.apply(now, mono_ns, &mut self.watch)? {
+            if local.apply(now, mono_ns, &mut self.watch, &is_late)? {
+                self.interrupted_at = is_late().then_some(shard);
                 self.memory.count(&local.store);
                 progress = true;
                 still_dirty.insert(shard);
@@ -566,6 +580,8 @@ impl<M: StateMachine> Driver<M> {
         if self.is_stalled() {
             // While a checkpoint proceeds, a little more memory becomes available all the time.
             until = until.min(if self.checkpointing { mono + ROOM_NS } else { u64::MAX });
+        } else if self.is_interrupted() {
+            return 0;
         } else if !self.is_writing() {
             if !self.dirty.is_empty() || self.monitor.wants_write() {
                 return 0;
@@ -574,6 +590,13 @@ impl<M: StateMachine> Driver<M> {
             until = until.min(deadline.map_or(u64::MAX, |at| self.wall.monotonic_of(at)));
         }
         until.saturating_sub(mono)
+    }
+
+    /// Returns whether the last pass has run out of time, and the next one can go on at once. Take the messages of
+    /// other hosts first, or this one will think that they are silent.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.interrupted_at.is_some() && !self.is_stalled()
     }
 
     /// Returns whether a batch is being written.

@@ -388,12 +388,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Applies committed entries, and answers the reads that waited for them. `wall` is the current wall time.
-    /// Returns whether there was anything to do.
+    /// `is_late` is asked after each entry, and leaves the rest for the next call. Returns whether there was anything
+    /// to do.
     pub(crate) fn apply(
         &mut self,
         wall: Millis,
         mono_ns: u64,
         watch: &mut Option<DigestWatch>,
+        is_late: &dyn Fn() -> bool,
     ) -> Result<bool, Fault> {
         // The leader learns nothing from the time in its own entries, and it may be older than the last change of the
         // clock.
@@ -417,6 +419,9 @@ impl<M: StateMachine> Replica<M> {
             }
             if let Some(watch) = watch {
                 watch(self.shard, &entry, self.store.digest());
+            }
+            if is_late() {
+                break;
             }
         }
         if progress && !is_own {
@@ -550,6 +555,13 @@ impl<M: StateMachine> Replica<M> {
         if leads == self.leading && (!leads || term == self.lead_term) {
             return;
         }
+
+        // For a single voter this is no news.
+        if self.consensus.membership().voters.len() > 1 {
+            let what = if leads { "leads" } else { "no longer leads" };
+            tracing::info!(shard = %self.shard, %term, "this host {what} the shard");
+        }
+
         if self.leading {
             // This is also right if it has become the leader again: everything in flight belongs to the old term.
             self.machine.follow();

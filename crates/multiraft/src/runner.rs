@@ -370,6 +370,10 @@ impl<M: StateMachine> Shell<'_, M> {
         // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
         // one.
         self.passes()?;
+        while self.driver.is_interrupted() && !self.driver.is_writing() {
+            self.passes()?;
+        }
+
         let mut messages = Vec::new();
         loop {
             self.shared.inbox.drain_into(&mut messages);
@@ -417,7 +421,7 @@ impl<M: StateMachine> Shell<'_, M> {
         Ok(())
     }
 
-    /// Runs passes until there is nothing more to do, or a batch is being written. Messages are read between batches.
+    /// Runs passes until there is nothing more to do, a batch is being written, or it is time to read messages.
     /// Returns whether nothing is in progress.
     fn passes(&mut self) -> Result<bool, Fault> {
         loop {
@@ -441,6 +445,9 @@ impl<M: StateMachine> Shell<'_, M> {
             for work in self.driver.snapshot_work() {
                 // If that thread has failed, it has sent a message before.
                 let _ = self.snapshots.send(work);
+            }
+            if self.driver.is_interrupted() {
+                return Ok(false);
             }
             if written || !progress {
                 return Ok(!written && !self.driver.is_writing());

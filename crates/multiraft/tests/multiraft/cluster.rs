@@ -41,6 +41,8 @@ struct Names {
     log: Arc<AtomicU64>,
     /// When it says that it will have its next entry.
     expected: Option<Millis>,
+    /// A value that begins with "slow" moves this clock while it is applied.
+    clock: Arc<Hands>,
 }
 
 struct Name(Bytes);
@@ -69,6 +71,9 @@ impl StateMachine for Names {
     }
     fn proposed(&mut self, _: Index, _: Term) {}
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _: bool) -> Result<(), Fault> {
+        if entry.data.starts_with(b"slow") {
+            self.clock.0.fetch_add(TICK_MS / 4, Relaxed);
+        }
         store.put(&entry.data, b"");
         self.rows += 1;
         self.log.fetch_add(1, Relaxed);
@@ -114,6 +119,8 @@ struct Host {
     wal: Wal,
     store: Store,
     applied: Arc<AtomicU64>,
+    /// The most entries that one pass has applied.
+    largest_pass: u64,
     _dir: tempfile::TempDir,
 }
 
@@ -234,7 +241,13 @@ impl Host {
         shard_store.set_conf(membership.encode());
         shard_store.set_applied(Index(formed), Term(formed));
         let applied = Arc::new(AtomicU64::new(0));
-        let names = Names { waiting: Vec::new(), rows: 0, log: applied.clone(), expected: None };
+        let names = Names {
+            waiting: Vec::new(),
+            rows: 0,
+            log: applied.clone(),
+            expected: None,
+            clock: clock.clone(),
+        };
         let config = ReplicaConfig {
             remains: None,
             shard: SHARD,
@@ -247,7 +260,7 @@ impl Host {
         };
         driver.add(Replica::open(config, shard_store, names).expect("opens"));
         driver.set_routes(SHARD, &(1..=count).map(|id| (id, name(id))).collect());
-        Self { driver, wal, store, applied, _dir: dir }
+        Self { driver, wal, store, applied, largest_pass: 0, _dir: dir }
     }
 
     /// Does what the runner does, until there is nothing left to do.
@@ -270,7 +283,9 @@ impl Host {
                 self.wal.sync().expect("syncs");
                 self.driver.persisted().expect("goes on");
             }
+            let before = self.applied.load(Relaxed);
             progress |= self.driver.apply().expect("applies");
+            self.largest_pass = self.largest_pass.max(self.applied.load(Relaxed) - before);
             for work in self.driver.snapshot_work() {
                 progress = true;
                 let done = work.run(&self.store);
@@ -288,6 +303,20 @@ impl Host {
             }
         }
     }
+}
+
+/// A longer pass would hold up the heartbeats of all shards of the host, and these would elect other leaders.
+#[test]
+fn a_backlog_of_slow_entries_is_applied_in_passes_that_are_shorter_than_a_tick() {
+    let mut cluster = Cluster::new(3, &[1, 2, 3]);
+    let leader = cluster.wait_for_leader();
+    let late = leader % 3 + 1;
+    cluster.down.insert(late);
+    cluster.write("slow", 60, &[leader]);
+
+    cluster.down.clear();
+    cluster.rounds_until("it has caught up", |cluster| cluster.digests().len() == 1);
+    assert_eq!(cluster.host(late).largest_pass, 2);
 }
 
 #[test]
