@@ -52,6 +52,8 @@ pub enum Cause {
     Network = 3,
     /// The thread that runs all replicas stands still, usually in a read from the disk.
     Driver = 4,
+    /// Another thread hangs in a read from the disk, for example for SQL, a backup or a merge.
+    Read = 5,
 }
 
 /// Why a running host does not get its work done. As text, it can follow the name of the host and a colon.
@@ -88,7 +90,7 @@ pub(crate) struct Verdicts {
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 4] = [Self::Log, Self::Checkpoint, Self::Network, Self::Driver];
+    pub const ALL: [Self; 5] = [Self::Log, Self::Checkpoint, Self::Network, Self::Driver, Self::Read];
 
     /// Returns one word for the cause, for labels and JSON.
     #[must_use]
@@ -98,6 +100,7 @@ impl Cause {
             Self::Checkpoint => "checkpoint",
             Self::Network => "network",
             Self::Driver => "driver",
+            Self::Read => "read",
         }
     }
 }
@@ -110,6 +113,7 @@ impl fmt::Display for Impairment {
             Cause::Checkpoint => write!(out, "it has waited {time} for its disk to write a checkpoint"),
             Cause::Network => write!(out, "its network has lost large packets for {time} (check the MTU)"),
             Cause::Driver => write!(out, "it has stood still for {time}, probably in a read from its disk"),
+            Cause::Read => write!(out, "it has waited {time} for a read from its disk"),
         }
     }
 }
@@ -122,7 +126,7 @@ impl HealthBoard {
         hang.or_else(|| self.verdicts.read().own)
     }
 
-    /// Returns the impaired hosts among those that vote in a shard together with this one. Silent hosts are left out.
+    /// Returns the impaired hosts among those that this one compares itself with. Silent hosts are left out.
     #[must_use]
     pub fn others(&self) -> BTreeMap<HostId, Impairment> {
         self.verdicts.read().others.clone()

@@ -162,6 +162,13 @@ impl Store {
         self.base().damage_found()
     }
 
+    /// Returns whether all reads from the disk have ended that began before this last returned true. So it keeps
+    /// returning false while a read hangs, on whichever thread. Only one thread may call it.
+    #[must_use]
+    pub fn check_reads(&self) -> bool {
+        self.base().check_reads()
+    }
+
     /// Returns the ranges of keys that the last checkpoint of a shard cannot read. This reads all its damaged runs.
     #[must_use]
     pub fn gaps(&self, shard: ShardId) -> Vec<crate::Keys> {

@@ -76,6 +76,19 @@ impl Statements {
         Session::new(process.id.into(), user, &service.handle().identity().host.0)
     }
 
+    /// While a host is impaired, the statement itself is probably not to blame.
+    fn timeout_error(&self, limit: Duration) -> Error {
+        let limit_ms = limit.as_millis() as u64;
+        let mut error = Error::timed_out(limit_ms);
+        if let Some((host, _)) = self.around.service.handle().impaired_hosts().pop_first() {
+            error.message = format!(
+                "the query took longer than {limit_ms} ms, perhaps because host {host} is impaired: try again, and see \
+                 `z4t status`"
+            );
+        }
+        error
+    }
+
     /// Lets `work` run or prepare `statement` on a thread.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
@@ -106,7 +119,7 @@ impl Statements {
             why = stop.stopped() => Err(why),
             () = tokio::time::sleep(limit) => {
                 self.timed_out.fetch_add(1, Relaxed);
-                Err(Error::timed_out(limit.as_millis() as u64))
+                Err(self.timeout_error(limit))
             }
             result = threads.run(job) => result.flatten(),
         };

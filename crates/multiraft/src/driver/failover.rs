@@ -82,6 +82,7 @@ impl<M: StateMachine> Driver<M> {
             self.monitor.begin_probation();
         }
 
+        self.monitor.set_awaits_read(!self.store.check_reads());
         let was_outlier = self.monitor.is_outlier();
         let mut before = self.monitor.check();
         if before != *self.monitor.verdicts() {

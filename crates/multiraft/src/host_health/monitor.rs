@@ -36,6 +36,8 @@ const RETEST_MS: u64 = 1_000;
 const ASKED_MS: u64 = 250;
 /// How long all changes can wait for a checkpoint. In a flood, a second or two are usual.
 const CHECKPOINT_MS: u64 = 5_000;
+/// How long a read outside the driver can take. A busy disk may leave one of low priority waiting for ten seconds.
+const READ_MS: u64 = 15_000;
 /// An outlier takes no more entries when a write has taken this long, because they would pile up in memory.
 const DECLINE_MS: u64 = 5_000;
 
@@ -60,6 +62,7 @@ pub(crate) struct Monitor {
     /// How many writes in a row were slow while the other hosts were fast.
     slow_writes: u32,
     checkpoint_awaited_since_ms: Option<u64>,
+    read_awaited_since_ms: Option<u64>,
     links_broken_since_ms: Option<u64>,
     /// The length of the current or last probation, and its end.
     probation_ms: u64,
@@ -131,6 +134,11 @@ impl Monitor {
     pub(crate) fn set_awaits_checkpoint(&mut self, awaits: bool) {
         self.checkpoint_awaited_since_ms =
             awaits.then(|| self.checkpoint_awaited_since_ms.unwrap_or(self.now_ms));
+    }
+
+    /// Notes whether a read is still pending that was so at the last call too.
+    pub(crate) fn set_awaits_read(&mut self, awaits: bool) {
+        self.read_awaited_since_ms = awaits.then(|| self.read_awaited_since_ms.unwrap_or(self.now_ms));
     }
 
     /// Takes a report. Returns whether its sender has just given up shards.
@@ -280,6 +288,7 @@ impl Monitor {
         let faster = self.faster_disks();
         let well = self.successors(|_| true);
         let checkpoint_ms = self.checkpoint_awaited_since_ms.map_or(0, |since| self.now_ms - since);
+        let read_ms = self.read_awaited_since_ms.map_or(0, |since| self.now_ms - since);
 
         let (cause, delay_ms, successors) = if let Some(since) = self.links_broken_since_ms {
             (Cause::Network, self.now_ms - since, well)
@@ -287,6 +296,8 @@ impl Monitor {
             (Cause::Log, log_ms, faster)
         } else if checkpoint_ms >= CHECKPOINT_MS {
             (Cause::Checkpoint, checkpoint_ms, well)
+        } else if read_ms >= READ_MS {
+            (Cause::Read, read_ms, well)
         } else {
             return (None, well);
         };

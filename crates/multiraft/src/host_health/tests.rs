@@ -215,6 +215,20 @@ fn a_checkpoint_may_hold_up_changes_for_some_seconds() {
 }
 
 #[test]
+fn a_read_may_wait_as_long_as_a_busy_disk_can_put_it_off() {
+    let mut cluster = Cluster::new();
+    cluster.hosts[0].monitor.set_awaits_read(true);
+    cluster.run(11_000);
+    assert_eq!(cluster.verdict(), None);
+    cluster.run(4_000);
+    assert_eq!(cluster.verdict(), Some((Cause::Read, true)));
+
+    cluster.hosts[0].monitor.set_awaits_read(false);
+    cluster.run(200);
+    assert_eq!(cluster.verdict(), None);
+}
+
+#[test]
 fn reports_and_probes_have_their_golden_bytes() {
     let report = HealthReport {
         probe: 1,

@@ -161,6 +161,10 @@ impl Base {
         self.directory.caches.damage_found.load(Relaxed)
     }
 
+    pub(crate) fn check_reads(&self) -> bool {
+        self.directory.caches.pending_reads.advance()
+    }
+
     pub(crate) fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) {
         if let Ok(mut writing) = self.writing()
             && !super::manifest::is_whole(&self.directory)

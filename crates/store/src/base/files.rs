@@ -15,6 +15,7 @@ use z4_env::{Disk, File, OpenMode};
 use z4_types::PlantedBug;
 
 use super::block::Block;
+use super::pending_reads::PendingReads;
 use crate::Error;
 
 const SUFFIX: &str = ".runs";
@@ -36,6 +37,7 @@ pub(super) struct Caches {
     pub(super) filters: Cache<u64, Arc<[u8]>, Memory, Mixer>,
     /// How many runs were found to be damaged.
     pub(super) damage_found: AtomicU64,
+    pub(super) pending_reads: PendingReads,
 }
 
 /// The directory of the base, and what all its files share.
@@ -70,7 +72,12 @@ impl Directory {
             path,
             section_bytes,
             next: AtomicU64::new(1),
-            caches: Arc::new(Caches { blocks, filters, damage_found: AtomicU64::new(0) }),
+            caches: Arc::new(Caches {
+                blocks,
+                filters,
+                damage_found: AtomicU64::new(0),
+                pending_reads: PendingReads::default(),
+            }),
         }
     }
 
@@ -135,7 +142,8 @@ impl RunFile {
 
     pub(super) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length];
-        self.file.read_exact_at(&mut bytes, offset).map_err(|error| Error::io(&self.path, &error))?;
+        let read = self.caches.pending_reads.during(|| self.file.read_exact_at(&mut bytes, offset));
+        read.map_err(|error| Error::io(&self.path, &error))?;
         Ok(bytes)
     }
 }

@@ -42,6 +42,7 @@ mod damage;
 mod files;
 mod filter;
 mod manifest;
+mod pending_reads;
 mod pinned;
 mod plan;
 mod run;
