@@ -16,6 +16,9 @@ pub enum Error {
     /// Another change of the membership may still be under way, and nothing was proposed. Try again later.
     #[error("shard {0}: another membership change is under way")]
     Busy(ShardId),
+    /// The chosen replica cannot take over the leadership now, for this reason. Try again later.
+    #[error("shard {0}: no hand-over: {1}")]
+    CannotTakeOver(ShardId, &'static str),
     /// The message or the change is not valid, and trying again will not help. Nothing was done.
     #[error("shard {0}: refused: {1}")]
     Refused(ShardId, &'static str),
@@ -43,7 +46,9 @@ impl Error {
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
-            Self::NotLeader(_) | Self::Transferring(_) | Self::Busy(_) => Kind::Unavailable,
+            Self::NotLeader(_) | Self::Transferring(_) | Self::Busy(_) | Self::CannotTakeOver(..) => {
+                Kind::Unavailable
+            }
             Self::Refused(..) | Self::NotMine { .. } => Kind::Invalid,
             Self::Inconsistent(..) => Kind::Corrupt,
             Self::Engine(..) => Kind::Internal,

@@ -424,7 +424,7 @@ impl Node {
     /// Hands over leadership to `replica` as soon as that has all entries. Gives up after one election timeout.
     ///
     /// # Errors
-    /// `NotLeader`; `Refused` if `replica` cannot become the leader, or has not answered for an election timeout.
+    /// `NotLeader`; `Refused` if `replica` cannot become the leader; `CannotTakeOver` if it has not answered lately.
     pub fn transfer_leader(&mut self, replica: u64) -> Result<(), Error> {
         if !self.is_leader() {
             return Err(Error::NotLeader(self.id));
@@ -436,7 +436,7 @@ impl Node {
             return Err(Error::Refused(self.id, "only a voter can become the leader"));
         }
         if !self.engine.raft.prs().get(replica).is_some_and(|p| p.recent_active) {
-            return Err(Error::Refused(self.id, "that replica does not answer"));
+            return Err(Error::CannotTakeOver(self.id, "that replica does not answer"));
         }
         self.engine.transfer_leader(replica);
         Ok(())

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_registry::{Command, Refusal, Registry};
-use z4_types::{HostId, ShardId};
+use z4_types::{Failure, HostId, Kind, ShardId, reason};
 
 use super::Handle;
 use crate::clocks::PeerClock;
@@ -160,6 +160,11 @@ impl Handle {
             Ok(()) => Ok(replica),
             Err(z4_consensus::Error::Refused(_, why)) => {
                 Err(Refusal::Invalid(format!("shard {shard} cannot be handed to host {to}: {why}")).into())
+            }
+            Err(z4_consensus::Error::CannotTakeOver(_, why)) => {
+                let what =
+                    format!("shard {shard} cannot be handed to host {to} now: {why}; see `z4t status`");
+                Err(Failure::new(Kind::Unavailable, reason::PEER_FAILED, what).into())
             }
             Err(_) => Err(Error::NotLeader(shard)),
         }

@@ -71,7 +71,7 @@ impl<M: StateMachine> Driver<M> {
     /// Hands over the leadership to another replica. Gives up after an election timeout.
     ///
     /// # Errors
-    /// `NotLeader`, or `Refused` with the reason.
+    /// `NotLeader`, or `Refused` or `CannotTakeOver` with the reason.
     pub fn transfer_leader(&mut self, shard: ShardId, replica: u64) -> Result<(), Error> {
         let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
 
@@ -79,7 +79,7 @@ impl<M: StateMachine> Driver<M> {
         let impairment =
             self.post.host_of(shard, replica).and_then(|host| self.monitor.verdicts().others.get(host));
         if impairment.is_some_and(|impairment| impairment.is_outlier) {
-            return Err(Error::Refused(shard, "the host of that replica is impaired"));
+            return Err(Error::CannotTakeOver(shard, "that host is impaired"));
         }
         local.consensus.transfer_leader(replica)?;
         self.dirty.insert(shard);
