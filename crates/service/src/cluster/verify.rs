@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use z4_host::Error;
 use z4_types::{Failure, HostId, Index, ShardId};
 
@@ -91,43 +91,59 @@ impl Cluster<'_> {
         if let Some(unknown) = shards.iter().find(|shard| handle.registry().shard(**shard).is_none()) {
             return Err(Error::NoSuchShard(*unknown).into());
         }
-        loop {
-            let asked: Vec<_> =
-                handle.registry().members().map(|host| ask(self.0, host.id.clone())).collect();
-            let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-            let digests = |shard, replica: &z4_host::Replica| match answers.get(&replica.host) {
-                Some(Ok(all)) => all
-                    .get(&ReplicaId(shard, replica.id))
-                    .ok_or("the host does not have a replica of the shard yet")
-                    .and_then(|digests| digests.as_ref().map_err(String::as_str)),
-                Some(Err(failure)) => Err(failure.message.as_str()),
-                None => Err("the host is no longer a member"),
+
+        // If a host does not answer, asking again would not help.
+        let is_open = |verdict: &ShardVerdict| {
+            verdict.agreement == Agreement::Unknown && verdict.replicas.iter().all(|each| each.state.is_ok())
+        };
+        let mut verdicts = compare(self.0, shards).await;
+        while verdicts.iter().any(is_open) {
+            let again = async {
+                sleep(AGAIN_AFTER).await;
+                compare(self.0, shards).await
             };
-            let (registry, mut verdicts) = (handle.registry(), Vec::new());
-            for shard in
-                registry.shards.iter().filter(|shard| shards.is_empty() || shards.contains(&shard.id))
-            {
-                let replicas = shard.replicas.iter().filter(|replica| replica.is_wanted());
-                let known: Vec<_> =
-                    replicas.map(|replica| (replica.id, &replica.host, digests(shard.id, replica))).collect();
-                verdicts.push(verdict(shard.id, &known));
-            }
-            // If a host does not answer, asking again would not help.
-            let is_open = |verdict: &ShardVerdict| {
-                verdict.agreement == Agreement::Unknown
-                    && verdict.replicas.iter().all(|each| each.state.is_ok())
+            // A round that the deadline cuts short would blame hosts that are well. The one before it says more.
+            let Ok(newer) = timeout(self.0.deadline.left().saturating_sub(AGAIN_AFTER), again).await else {
+                break;
             };
-            if !verdicts.iter().any(is_open) || self.0.deadline.left() < AGAIN_AFTER * 2 {
-                return Ok(verdicts);
-            }
-            sleep(AGAIN_AFTER).await;
+            verdicts = newer;
         }
+        Ok(verdicts)
     }
 }
 
-async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<HostDigests, Failure>) {
+/// Asks all hosts once.
+async fn compare(call: Call<'_>, shards: &[ShardId]) -> Vec<ShardVerdict> {
+    let asked: Vec<_> = call.handle().registry().members().map(|host| ask(call, host.id.clone())).collect();
+    let answers: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+    let digests = |shard, replica: &z4_host::Replica| match answers.get(&replica.host) {
+        Some(Ok(all)) => all
+            .get(&ReplicaId(shard, replica.id))
+            .ok_or("the host does not have a replica of the shard yet")
+            .and_then(|digests| digests.as_ref().map_err(String::as_str)),
+        Some(Err(why)) => Err(why.as_str()),
+        None => Err("the host is no longer a member"),
+    };
+
+    let registry = call.handle().registry();
+    let mut verdicts = Vec::new();
+    for shard in registry.shards.iter().filter(|shard| shards.is_empty() || shards.contains(&shard.id)) {
+        let replicas = shard.replicas.iter().filter(|replica| replica.is_wanted());
+        let known: Vec<_> =
+            replicas.map(|replica| (replica.id, &replica.host, digests(shard.id, replica))).collect();
+        verdicts.push(verdict(shard.id, &known));
+    }
+    verdicts
+}
+
+async fn ask(call: Call<'_>, host: HostId) -> (HostId, Result<HostDigests, String>) {
+    // It might answer, but it would never catch up with the others.
+    if let Some(impairment) = call.handle().impaired_hosts().get(&host).filter(|known| known.is_outlier) {
+        return (host, Err(format!("the host is impaired: {impairment}")));
+    }
+
     let answer = call.until(call.deadline.sooner(ANSWER_MAX)).on_host(&host, ShardId(0), &DIGESTS, ()).await;
-    (host, answer)
+    (host, answer.map_err(|failure| failure.message))
 }
 
 /// Compares the replicas of one shard. Each is given as its id, its host, and its digests or why they are missing.
