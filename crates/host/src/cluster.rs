@@ -345,6 +345,7 @@ impl Cluster {
             unfit.extend(this.apply_disk_limits(driver));
             controller.set_unfit_leaders(unfit);
             controller.set_full_hosts(crate::disks::full(&this.all_disks()));
+            controller.set_impaired_hosts(this.router.impaired_hosts());
             this.note_hanging(driver);
             let standby = registry.hosts.iter().filter(|host| host.is_standby());
             driver.set_standby(standby.map(|host| host.id.clone()).collect());

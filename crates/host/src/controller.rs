@@ -38,7 +38,7 @@ mod reports;
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::{Change, Error};
-use z4_multiraft::{Driver, Members};
+use z4_multiraft::{Driver, Impairment, Members};
 use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
 use z4_types::{ClusterVersion, HostId, Index, ShardId, Term};
 
@@ -146,6 +146,8 @@ pub struct Controller {
     unfit: BTreeSet<HostId>,
     /// Hosts whose disks are full, even if no other host has much more room.
     full: BTreeSet<HostId>,
+    /// Impaired hosts that the others outdo (ADR-0045).
+    outliers: BTreeSet<HostId>,
     reporter: reports::Reporter,
     /// Counts the passes, and begins again after [`RESTING_PASSES`].
     turn: u32,
@@ -165,6 +167,7 @@ impl Controller {
             quiet: BTreeMap::new(),
             unfit: BTreeSet::new(),
             full: BTreeSet::new(),
+            outliers: BTreeSet::new(),
             reporter: reports::Reporter::default(),
             turn: 0,
             seen_sequence: None,
@@ -182,6 +185,12 @@ impl Controller {
         self.full = hosts;
     }
 
+    /// Sets the impaired hosts. One that stays an outlier is reported as missing.
+    pub fn set_impaired_hosts(&mut self, hosts: BTreeMap<HostId, Impairment>) {
+        self.outliers =
+            hosts.into_iter().filter_map(|(host, known)| known.is_outlier.then_some(host)).collect();
+    }
+
     /// Compares the registry with what this host runs, and returns what the caller should do about the differences.
     /// Does nothing while the registry is not known.
     pub fn pass(
@@ -197,7 +206,7 @@ impl Controller {
 
         let is_led = replicas.members(ShardId(0)).is_some_and(|members| members.leader != 0);
         errands.extend(self.announce(registry, is_led));
-        for errand in self.reporter.pass(replicas, registry, records) {
+        for errand in self.reporter.pass(replicas, registry, records, &self.outliers) {
             if let Errand::Remove(shard, _) = &errand {
                 self.routes.remove(shard);
                 self.quiet.remove(shard);
@@ -295,13 +304,28 @@ impl Controller {
     }
 }
 
-/// Returns the hosts that vote in a shard together with `own`, if they understand health reports.
+/// Returns the hosts with which `own` compares its health, if they understand health reports.
 fn health_peers(registry: &Registry, own: &HostId) -> BTreeSet<HostId> {
     if !registry.has_version(ClusterVersion::SECOND) {
         return BTreeSet::new();
     }
+
     let ours = registry.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *own));
-    let hosts: BTreeSet<&HostId> = ours.flat_map(|shard| shard.voters()).map(|voter| &voter.host).collect();
+    let mut hosts: BTreeSet<&HostId> =
+        ours.flat_map(|shard| shard.voters()).map(|voter| &voter.host).collect();
+
+    // A host that votes nowhere must be judged too. Otherwise it would count as well as soon as its replicas have been
+    // replaced, and get them back. So the voters of the registry compare themselves with all members, if they are
+    // enough to do without one of them.
+    let judges = Vec::from_iter(
+        registry.shard(ShardId(0)).into_iter().flat_map(|shard| shard.voters()).map(|voter| &voter.host),
+    );
+    if judges.len() >= 3 && !registry.is_standby(own) {
+        if judges.contains(&own) {
+            hosts.extend(registry.main_hosts().map(|host| &host.id));
+        }
+        hosts.extend(judges);
+    }
     hosts.into_iter().filter(|host| *host != own).cloned().collect()
 }
 

@@ -102,7 +102,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     };
     warnings.extend(incomplete(&queues));
     let clock = z4.clock().await;
-    let mut problems: Vec<_> = info.members.iter().filter_map(of_host).chain(of_shards(&shards)).collect();
+    let mut problems: Vec<_> =
+        info.members.iter().filter_map(|host| of_host(host, &shards)).chain(of_shards(&shards)).collect();
     problems.extend(of_queues(z4, &queues, clock).await);
     if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
         match schedule_list::all(client, None).await {
@@ -259,9 +260,12 @@ fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
     pause.as_ref().map(|_| Problem::new(queue, trouble, format!("z4t schedule resume {queue} {name}")))
 }
 
-fn of_host(host: &Member) -> Option<Problem> {
+fn of_host(host: &Member, shards: &[ShardPlacement]) -> Option<Problem> {
     let id = &host.id;
     let (trouble, next) = match host.liveness.as_str() {
+        "missing" | "lost" if impairment(shards, id).is_some() => {
+            (Text::bad("impaired: mend or remove it"), format!("z4t host remove {id}"))
+        }
         "lost" if !host.draining => {
             (Text::bad("lost: start it, or remove it"), format!("z4t host remove {id}"))
         }

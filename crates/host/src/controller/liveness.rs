@@ -4,16 +4,19 @@
 //! A host whose replica has not answered for ten seconds is *missing*. If it stays missing for the grace, it is
 //! *lost*, and the plan replaces its replicas. One answer makes it *up* again.
 //!
+//! The answers of an outlier do not count (ADR-0045). A replica whose disk hangs protects nothing, and changes of
+//! members would wait for it for ever.
+//!
 //! Only the leader reports, and a leader has a majority. So a host that is cut off cannot declare the others missing.
 //! But all hosts count the grace, so that it does not begin again with every new leader.
 //!
 //! The grace does not run while the registry has no leader, and begins again when a missing majority has come back.
 //! After a large outage hosts return one by one, and the last ones should not find their replicas gone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use z4_multiraft::Members;
-use z4_registry::{Command, Liveness, Registry};
+use z4_registry::{Command, Host, Liveness, Registry, Replica, Role, Shard};
 use z4_types::{HostId, ShardId};
 
 /// After this much silence a host is missing. A restart or an election takes less.
@@ -35,7 +38,13 @@ struct Timers {
 
 impl Detector {
     /// Lets time pass, and returns what to tell the registry. `members` are those of shard 0.
-    pub(super) fn pass(&mut self, registry: &Registry, members: &Members, passed_ms: u64) -> Option<Command> {
+    pub(super) fn pass(
+        &mut self,
+        registry: &Registry,
+        members: &Members,
+        outliers: &BTreeSet<HostId>,
+        passed_ms: u64,
+    ) -> Option<Command> {
         let is_outage = registry.is_majority_missing();
         let replicas = registry.replicas_of(ShardId(0));
         self.0.retain(|host, _| replicas.iter().any(|replica| replica.host == *host));
@@ -43,14 +52,18 @@ impl Detector {
         for replica in replicas {
             let Some(host) = registry.host(&replica.host) else { continue };
             let timers = self.0.entry(host.id.clone()).or_default();
-            let answers =
+
+            let is_heard =
                 members.progress.iter().any(|peer| peer.replica == replica.id && peer.recent_active);
+            let answers = is_heard && !is_dispensable_outlier(registry, outliers, &host.id);
+
             timers.silent_ms = if answers || !members.leading { 0 } else { timers.silent_ms + passed_ms };
             if host.is_up() || is_outage {
                 timers.missing_ms = 0;
             } else if members.leader != 0 {
                 timers.missing_ms += passed_ms;
             }
+
             let is_overdue =
                 !is_outage && timers.missing_ms >= registry.grace_ms && timers.silent_ms >= CONFIRM_MS;
             let next = match host.liveness {
@@ -63,4 +76,18 @@ impl Detector {
         }
         (members.leading && !hosts.is_empty()).then_some(Command::SetLiveness { hosts })
     }
+}
+
+/// Returns whether `host` is an outlier that no shard needs for its majority. If one does, a slow host is better than a
+/// missing one: its replicas can still be moved away.
+fn is_dispensable_outlier(registry: &Registry, outliers: &BTreeSet<HostId>, host: &HostId) -> bool {
+    let is_well = |voter: &&Replica| {
+        !outliers.contains(&voter.host) && registry.host(&voter.host).is_some_and(Host::is_up)
+    };
+    let needs_host = |shard: &Shard| {
+        let voters = shard.replicas.iter().filter(|replica| replica.observed == Some(Role::Voter));
+        voters.clone().any(|voter| voter.host == *host)
+            && 2 * voters.clone().filter(is_well).count() <= voters.count()
+    };
+    outliers.contains(host) && !registry.shards.iter().any(needs_host)
 }

@@ -3,8 +3,10 @@
 //! Nothing here remembers what it has reported. It compares what it sees with what the registry says, so a report
 //! that was lost is made again.
 
+use std::collections::BTreeSet;
+
 use z4_registry::{Command, Registry, Stop};
-use z4_types::ShardId;
+use z4_types::{HostId, ShardId};
 
 use super::liveness::Detector;
 use super::loads::{Leveller, Meter};
@@ -34,12 +36,13 @@ impl Reporter {
         replicas: &dyn Replicas,
         registry: &Registry,
         records: &ReplicaRecords,
+        outliers: &BTreeSet<HostId>,
     ) -> Vec<Errand> {
         let now_ms = replicas.now_ns() / 1_000_000;
         let passed_ms = self.last_ms.replace(now_ms).map_or(0, |last| now_ms.saturating_sub(last));
         let mut commands = Vec::new();
         if let Some(members) = replicas.members(ShardId(0)) {
-            commands.extend(self.detector.pass(registry, &members, passed_ms.min(PASS_MS_MAX)));
+            commands.extend(self.detector.pass(registry, &members, outliers, passed_ms.min(PASS_MS_MAX)));
             commands.extend(self.leveller.pass(registry, members.leading, passed_ms.min(PASS_MS_MAX)));
         }
         commands.extend(self.meter.pass(registry, passed_ms, || replicas.log_bytes()));

@@ -197,7 +197,7 @@ impl Overview<'_> {
                 Some(format!("stopped at entry {}: {}", stop.index.0, stop.text)),
             );
         }
-        // A host whose driver hangs soon counts as missing too, but this says more.
+        // An outlier soon counts as missing too, but this says more.
         if let Some(impairment) = self.impaired.get(&replica.host) {
             return (ReplicaState::Impaired, Some(impairment.to_string()));
         }

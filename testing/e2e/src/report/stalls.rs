@@ -12,6 +12,7 @@
 mod disks;
 mod etcd;
 mod faults;
+mod operator;
 mod probes;
 
 use std::path::Path;
@@ -151,6 +152,9 @@ async fn round(
     served?;
     if row.impairs() {
         found.status = until_named(programs, test.servers, victim, witness).await?;
+    }
+    if row.has_operator {
+        operator::works_beside(programs, test.servers, victim, witness).await?;
     }
     if row.is_silent() {
         ensure!(found.status.contains(&test.servers[victim].id), "status does not name the host");

@@ -314,6 +314,7 @@ impl Node {
             return Ok(());
         };
         let registry = shell.registry();
+        controller.set_impaired_hosts(shell.driver.health().others());
         let errands = controller.pass(&mut shell.driver, &registry, &shell.records);
         self.commands.clear();
 

@@ -1,5 +1,6 @@
 //! Tests of what the controller reports as time passes: silent hosts, stopped replicas and loads.
 
+use z4_multiraft::Cause;
 use z4_registry::{Liveness, Placement};
 
 use super::*;
@@ -62,6 +63,26 @@ fn a_silent_host_is_missing_after_ten_seconds_and_lost_after_the_grace() {
     }
     rig.script.now_ms += 3_600_000;
     assert_eq!(rig.b_after(1, false), Liveness::Up, "it was the leader that was frozen");
+}
+
+#[test]
+fn p17_an_outlier_is_lost_although_it_answers_unless_a_shard_needs_it() {
+    let impaired =
+        |is_outlier| [(host("b"), Impairment { cause: Cause::Log, delay_ms: 3_000, is_outlier })].into();
+    let mut rig = Rig::new();
+    rig.controller.set_impaired_hosts(impaired(true));
+    assert_eq!(rig.b_after(1_000, true), Liveness::Up, "it is one of two voters");
+
+    for shard in [ShardId(0), ShardId(1)] {
+        rig.registry.shards.update(shard, |shard| shard.replicas[1].observed = Some(Role::Learner));
+    }
+    // Otherwise the leader would report that it still votes.
+    rig.members().settled = false;
+    assert_eq!(rig.b_after(10, true), Liveness::Missing);
+    assert_eq!(rig.b_after(300, true), Liveness::Lost);
+
+    rig.controller.set_impaired_hosts(impaired(false));
+    assert_eq!(rig.b_after(1, true), Liveness::Up, "all disks are slow now");
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::new("sigstop", &[Stop]),
     Row::new("packets-to-clients-too", &[PacketsOut, PacketsToClients]),
     Row::new("frozen-disk+hung-reads", &[FrozenDisk, HungReads]),
+    Row { hosts: 4, has_operator: true, ..Row::new("frozen-disk+replaced", &[FrozenDisk]) },
+    Row { hosts: 4, has_operator: true, ..Row::new("packets+replaced", &[PacketsOut, PacketsIn]) },
     Row { hosts: 5, ..Row::new("hung-reads-3-of-5", &[HungReads]) },
     Row { hosts: 5, voters: 5, elsewhere: &[Kill], ..Row::new("frozen-disk+other-killed", &[FrozenDisk]) },
     Row {
@@ -64,6 +66,8 @@ pub(super) struct Row {
     elsewhere: &'static [Fault],
     hosts: usize,
     voters: usize,
+    /// Whether the fault lasts until the host's replicas are replaced. See `operator.rs`.
+    pub(super) has_operator: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,7 +109,7 @@ pub(super) struct Faults {
 
 impl Row {
     const fn new(name: &'static str, faults: &'static [Fault]) -> Self {
-        Self { name, faults, elsewhere: &[], hosts: 3, voters: 3 }
+        Self { name, faults, elsewhere: &[], hosts: 3, voters: 3, has_operator: false }
     }
 
     /// Returns whether the host must say that it is impaired. It cannot if its long answers are lost.
