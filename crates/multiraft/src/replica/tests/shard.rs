@@ -129,7 +129,7 @@ impl Host {
             replica.consensus.persisted(number);
             collected.messages.extend(after_persist);
         }
-        replica.apply(Millis(0), 0, &mut None).expect("empty entries apply");
+        replica.apply(Millis(0), 0, &mut None, &|| false).expect("empty entries apply");
 
         let effects = std::mem::take(&mut replica.health.effects);
         self.incidents.extend(effects.incidents.iter().map(|(kind, _)| *kind));
