@@ -146,12 +146,12 @@ pub struct Controller {
     unfit: BTreeSet<HostId>,
     /// Hosts whose disks are full, even if no other host has much more room.
     full: BTreeSet<HostId>,
-    /// Impaired hosts that the others outdo (ADR-0045).
+    /// Hosts that are impaired while the others work well (ADR-0045).
     outliers: BTreeSet<HostId>,
     reporter: reports::Reporter,
     /// Counts the passes, and begins again after [`RESTING_PASSES`].
     turn: u32,
-    /// The number of the registry's last change at the last pass.
+    /// The sequence number that the registry had in the previous pass.
     seen_sequence: Option<u64>,
 }
 

@@ -162,7 +162,7 @@ impl Store {
         self.base().damage_found()
     }
 
-    /// Returns whether all reads from the disk have ended that began before this last returned true. So it keeps
+    /// Returns false if a disk read that began before the last successful check is still pending. So it keeps
     /// returning false while a read hangs, on whichever thread. Only one thread may call it.
     #[must_use]
     pub fn check_reads(&self) -> bool {

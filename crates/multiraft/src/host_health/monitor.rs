@@ -36,7 +36,7 @@ const RETEST_MS: u64 = 1_000;
 const ASKED_MS: u64 = 250;
 /// How long all changes can wait for a checkpoint. In a flood, a second or two are usual.
 const CHECKPOINT_MS: u64 = 5_000;
-/// How long a read outside the driver can take. A busy disk may leave one of low priority waiting for ten seconds.
+/// How long a read outside the driver can take. On a busy disk, a low-priority read may wait ten seconds.
 const READ_MS: u64 = 15_000;
 /// An outlier takes no more entries when a write has taken this long, because they would pile up in memory.
 const DECLINE_MS: u64 = 5_000;

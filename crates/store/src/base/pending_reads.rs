@@ -1,6 +1,6 @@
 //! Tells whether a read from the disk hangs, without a clock and without a list of all reads.
 //!
-//! Each read counts itself in the current *round*. Whoever watches begins the next round as soon as all reads of the
+//! Each read counts itself in the current *round*. The driver begins the next round as soon as all reads of the
 //! round before the current one have ended. So one read that hangs stops the rounds, however many others succeed, and
 //! reads that merely overlap do not. Sleepable RCU waits for its readers in the same way.
 
@@ -24,7 +24,7 @@ impl PendingReads {
         result
     }
 
-    /// Begins the next round, unless a read of the previous one is still pending. Returns whether it has.
+    /// Begins the next round, unless a read of the previous one is still pending. Returns false in that case.
     pub(super) fn advance(&self) -> bool {
         let next = self.round.load(Relaxed).wrapping_add(1);
         let has_drained = self.counts[next % 2].load(Relaxed) == 0;

@@ -15,7 +15,7 @@ use crate::tools;
 /// A call that cannot succeed is retried for this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Asks the `witness`. The cluster needs one host more than a shard has voters.
+/// Sends the commands to the `witness`. The cluster needs a spare host for the new replicas.
 pub(super) async fn works_beside(
     programs: &Path,
     servers: &Servers,
