@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use z4_types::{Fault, Kind};
 
-/// An error of the store. Each one names the file it is about.
+/// An error of the store. Those about a file name it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -63,6 +63,9 @@ pub enum Error {
         /// What is wrong with the chunk that arrived.
         detail: String,
     },
+    /// Nobody waits for this read any more. See [`View::for_caller`](crate::View::for_caller).
+    #[error("the read was stopped, because its caller has gone")]
+    CallerGone,
 }
 
 impl Error {
@@ -74,6 +77,7 @@ impl Error {
             Self::ChunkRefused { .. } => Kind::Invalid,
             Self::NewerFormat { .. } => Kind::Unsupported,
             Self::Full { .. } => Kind::Overloaded,
+            Self::CallerGone => Kind::Unavailable,
 
             Self::SyncFailed { .. } | Self::Io { .. } => Kind::Internal,
         }

@@ -56,7 +56,7 @@ impl std::fmt::Debug for Frozen {
 
 /// A checkpoint that was written and is durable. Pass it to every shard of the host, then drop it on a thread that
 /// is not busy: this frees the memory of the changes, which takes a while.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Done {
     pub(crate) frozen: Vec<Frozen>,
     pub(crate) rows: u64,

@@ -5,7 +5,7 @@
 //!   Hold it for seconds, not for hours.
 
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use z4_types::ShardId;
 
@@ -21,11 +21,28 @@ pub struct View {
     /// The layers of changes that lie over the base, newest first.
     pub(crate) layers: Vec<Arc<Layer>>,
     stored: Arc<Stored>,
+    caller: Option<Weak<()>>,
 }
 
 impl View {
     pub(crate) fn new(shard: ShardId, meta: Meta, layers: Vec<Arc<Layer>>, stored: Arc<Stored>) -> Self {
-        Self { shard, meta, layers, stored }
+        Self { shard, meta, layers, stored, caller: None }
+    }
+
+    /// Lets all reads fail once `caller` is dropped, also in the middle of a scan. A thread cannot be cancelled as a
+    /// future can, so this is how a long read learns that nobody waits for it.
+    #[must_use]
+    pub fn for_caller(self, caller: Weak<()>) -> Self {
+        Self { caller: Some(caller), ..self }
+    }
+
+    #[inline]
+    fn is_awaited(&self) -> bool {
+        self.caller.as_ref().is_none_or(|caller| caller.strong_count() > 0)
+    }
+
+    fn check_caller(&self) -> Result<(), Error> {
+        if self.is_awaited() { Ok(()) } else { Err(Error::CallerGone) }
     }
 
     /// Returns the shard's metadata at the moment of this view.
@@ -37,8 +54,9 @@ impl View {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// `Corrupt` or `Internal` if the base cannot be read.
+    /// `Corrupt` or `Internal` if the base cannot be read. `Unavailable` if the caller has gone.
     pub fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Error> {
+        self.check_caller()?;
         stack::get(self.layers(), self, key)
     }
 
@@ -47,7 +65,7 @@ impl View {
     /// # Errors
     /// As [`View::get`].
     pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
-        stack::scan(self.layers(), self, from, Some(to), visit)
+        self.scan_while_awaited(from, Some(to), visit)
     }
 
     /// Visits the rows with `from <= key` in key order, until `visit` returns false.
@@ -55,7 +73,12 @@ impl View {
     /// # Errors
     /// As [`View::get`].
     pub fn scan_to_end(&self, from: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
-        stack::scan(self.layers(), self, from, None, visit)
+        self.scan_while_awaited(from, None, visit)
+    }
+
+    fn scan_while_awaited(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Error> {
+        stack::scan(self.layers(), self, from, to, &mut |key, value| self.is_awaited() && visit(key, value))?;
+        self.check_caller()
     }
 
     /// Returns the first rows of `keys`, for a [`Patch`](crate::Patch), and the key before which they are complete.
@@ -99,6 +122,7 @@ impl View {
     /// # Errors
     /// As [`View::get`].
     pub fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Error> {
+        self.check_caller()?;
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
         // Old rows are in no layer. One search of each layer tells us that for all keys.
         let overlaps =

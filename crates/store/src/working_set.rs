@@ -56,6 +56,8 @@ pub struct ShardStore {
     changed: bool,
     /// Whether this is the copy inside a [`Draft`].
     is_draft: bool,
+    /// Whether this is only what [`ShardStore::lend`] has left behind.
+    is_lent: bool,
     /// Key ranges in which the base has no rows, apart from those that are still frozen here.
     empty: RefCell<Gaps>,
     /// Key ranges that are known to have no rows, so that scans can skip them.
@@ -74,6 +76,7 @@ impl ShardStore {
             frozen: None,
             changed: false,
             is_draft: false,
+            is_lent: false,
             empty: RefCell::default(),
             hidden: RefCell::default(),
         };
@@ -160,6 +163,33 @@ impl ShardStore {
     #[must_use]
     pub fn blank(&self) -> Self {
         Self::open(self.store.clone(), self.shard, Arc::default())
+    }
+
+    /// Takes the working set out, so that another thread can use it. Until it is put back, this store tells the
+    /// metadata of this moment and the damage of the base. Its rows must not be read or changed.
+    #[must_use]
+    pub fn lend(&mut self) -> Self {
+        let left = Self {
+            store: self.store.clone(),
+            shard: self.shard,
+            generation: Arc::clone(&self.generation),
+            meta: self.meta.clone(),
+            active: Layer::default(),
+            rotated: Vec::new(),
+            frozen: None,
+            changed: false,
+            is_draft: false,
+            is_lent: true,
+            empty: RefCell::default(),
+            hidden: RefCell::default(),
+        };
+        std::mem::replace(self, left)
+    }
+
+    /// Returns whether the working set was taken out with [`ShardStore::lend`].
+    #[must_use]
+    pub fn is_lent(&self) -> bool {
+        self.is_lent
     }
 
     /// Replaces the list of members of the shard's Raft group.
@@ -340,6 +370,7 @@ impl ShardStore {
     /// # Errors
     /// None today. Reserved for a base that cannot be read.
     pub fn view(&mut self) -> Result<View, Error> {
+        assert!(!self.is_lent, "shard {}: a view needs the working set", self.shard);
         self.push_active();
         rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());

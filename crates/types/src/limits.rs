@@ -1,4 +1,5 @@
-//! Every limit of z4, named, with what happens past it.
+//! The fixed limits of requests and data, with what happens past them. Those that grow with a host's memory are the
+//! pools of `z4-host`.
 
 /// The largest payload of a task in bytes. Larger ones are refused as `Invalid`.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -8,17 +9,10 @@ pub const BATCH_TASKS_MAX: usize = 8_192;
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Once a log entry has this many bytes, no more commands are added to it. A single command may be larger.
 pub const ENTRY_BYTES_TARGET: usize = 1 << 20;
-/// How many bytes of unanswered requests a host keeps in memory. Further requests are refused as `Overloaded`.
-pub const INBOX_BYTES_MAX: usize = 48 << 20;
-/// How many bytes of leased tasks a host keeps in memory until they are sent to their consumers. Beyond that, no
-/// more tasks are leased.
-pub const OUTBOX_BYTES_MAX: usize = 48 << 20;
 /// How many bytes of leased tasks may wait to be sent to one consumer. Beyond that, no more tasks are leased to
 /// this consumer. A single larger task is still sent, but alone. The limit is lower when the host has little memory
 /// left for leased tasks.
 pub const CONSUMER_OUTBOX_BYTES_MAX: usize = 4 << 20;
-/// The largest number of consumers that a host serves at once. Further ones are refused as `Overloaded`.
-pub const CONSUMERS_MAX: usize = 20_000;
 /// How long a consumer that has lost its connection keeps its tasks, in milliseconds. After a change of the leader,
 /// this time starts again.
 pub const CONSUMER_ABSENCE_MS: u64 = 2_000;

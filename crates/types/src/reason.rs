@@ -178,6 +178,8 @@ reasons! {
     RECOVERY_REFUSED
     /// A limit was reached and nothing was done. Wait before you try again.
     OVERLOADED
+    /// This host has no place for another connection or stream of the user. Nothing was done; use another host.
+    HOST_FULL
     /// A SQL statement has failed. The message says why.
     SQL_ERROR
     /// The shard has too many queues. Existing ones still work.
@@ -206,6 +208,8 @@ reasons! {
     LOGIN_FAILED
     /// The user has lost a right while the call was open. Make the call again.
     RIGHTS_CHANGED
+    /// A login cannot be checked, because the OpenID Connect issuer does not answer. Try again.
+    ISSUER_UNAVAILABLE
     /// The user has reached a quota.
     QUOTA_EXCEEDED
     /// A bug in z4.

@@ -45,6 +45,7 @@ impl ShardStore {
             frozen: None,
             changed: false,
             is_draft: true,
+            is_lent: false,
             empty: self.empty.clone(),
             hidden: std::mem::take(&mut self.hidden),
         };
