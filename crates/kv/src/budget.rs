@@ -30,6 +30,11 @@ impl Budget {
         !self.is_exceeded()
     }
 
+    /// Gives up the answer.
+    pub(crate) fn exceed(&mut self) {
+        self.spend(ANSWER_BYTES_MAX + 1);
+    }
+
     pub(crate) fn has_room_for(self, bytes: usize) -> bool {
         self.spent + bytes <= ANSWER_BYTES_MAX
     }

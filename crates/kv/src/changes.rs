@@ -24,7 +24,7 @@ use crate::rows::{self, unreadable};
 /// The most bytes in a part, unless it has only one change. With its key, it then fits into a page of 4 KiB.
 const PART_BYTES_MAX: usize = if cfg!(test) { 100 } else { 4_000 };
 /// The bytes of a change besides its key and the previous version.
-const FIXED_BYTES: usize = 21;
+pub(crate) const FIXED_BYTES: usize = 21;
 /// For the pace of sweeping, this many bytes count as one more change.
 const WEIGHT_BYTES: u64 = 512;
 

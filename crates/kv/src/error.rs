@@ -62,10 +62,18 @@ pub enum Error {
     /// The target or the result of a condition is unknown. etcd has no such error.
     #[error("etcdserver: invalid compare target or result")]
     InvalidCompare,
+    /// A transaction would visit too many rows. Nothing was changed. etcd has no such error.
+    #[error(
+        "etcdserver: the transaction would visit too many keys; use fewer or smaller ranges, or read them with calls of their own"
+    )]
+    TooMuchWork,
+    /// Too many expensive transactions have arrived at the same time. This one has changed nothing.
+    #[error("etcdserver: too many requests")]
+    TooBusy,
 }
 
 /// All errors. The position is the number of the error in an encoded answer.
-const NUMBERED: [Error; 16] = [
+const NUMBERED: [Error; 18] = [
     Error::EmptyKey,
     Error::KeyNotFound,
     Error::ValueProvided,
@@ -82,6 +90,8 @@ const NUMBERED: [Error; 16] = [
     Error::AnswerTooLarge,
     Error::DoneWithoutAnswer,
     Error::InvalidCompare,
+    Error::TooMuchWork,
+    Error::TooBusy,
 ];
 
 impl Error {
@@ -98,6 +108,7 @@ impl Error {
             | Self::InvalidSort
             | Self::InvalidCompare
             | Self::AnswerTooLarge
+            | Self::TooMuchWork
             | Self::FutureRevision
             | Self::LeaseTooLong => Kind::Invalid,
             // The caller should read the current state and continue from there.
@@ -105,6 +116,7 @@ impl Error {
             Self::LeaseNotFound => Kind::NotFound,
             Self::LeaseExists | Self::DoneWithoutAnswer => Kind::AlreadyExists,
             Self::UnknownQuestion => Kind::Unsupported,
+            Self::TooBusy => Kind::Overloaded,
         }
     }
 

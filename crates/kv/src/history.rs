@@ -18,6 +18,7 @@ use crate::quiet::{self, Quiet};
 use crate::range::pair;
 use crate::request::KeyRange;
 use crate::rows::{EXISTENCE, Meta, UPDATE, Version};
+use crate::work::{self, QUESTION_ROWS_MAX};
 
 /// An answer about the history ends after the revision in which its values exceed this many bytes.
 const HISTORY_BYTES_MAX: usize = 1 << 20;
@@ -50,9 +51,12 @@ pub(crate) fn read(
     let (revision, oldest) = (meta.revision, meta.compacted);
     if from < oldest {
         let (mut quiet, mut room) = (Vec::<Quiet>::new(), ANSWER_BYTES_MAX / 2);
+        // The watchers of ranges that we do not reach are told "compacted", as etcd would tell them.
+        let mut left = QUESTION_ROWS_MAX;
         for range in ranges {
-            if quiet.iter().all(|known| known.range != *range) {
-                quiet.push(quiet::read(rows, meta, range, &mut room)?);
+            if left > 0 && quiet.iter().all(|known| known.range != *range) {
+                quiet
+                    .extend(work::within(&mut left, rows, |rows| quiet::read(rows, meta, range, &mut room))?);
             }
         }
         return Ok(History { revision, oldest, events: Vec::new(), next: from, quiet });

@@ -29,7 +29,7 @@
 //! | `range`, `short`, `past` | how ranges are read, now and at an old revision |
 //! | `counts` | how a page of a long list knows the length of the list |
 //! | `txn`, `check` | transactions, and which of them are refused |
-//! | `budget` | how large an answer can be |
+//! | `budget`, `work` | how large an answer can be, and how many rows a transaction can visit |
 //! | `lease` | leases, and who ends them |
 //! | `compact` | how old revisions are removed |
 //! | `history`, `watch` | how watchers get every change |
@@ -53,6 +53,7 @@ mod compact;
 mod counts;
 mod error;
 mod event;
+mod footprint;
 mod history;
 mod import;
 mod lease;
@@ -69,12 +70,14 @@ mod short;
 mod tests;
 mod txn;
 mod watch;
+mod work;
 mod write;
 
 pub use answer::{Body, KvAnswer, Status};
 pub use codec::{Malformed, decode_answer, encode_answer};
 pub use error::Error;
 pub use event::{Event, Events, LIVE_BYTES_MAX};
+pub use footprint::{Stored, footprint, weigh};
 pub use history::History;
 pub use import::first_rows;
 pub use lease::LEADER_GRACE;
@@ -89,3 +92,4 @@ pub use request::{
 };
 pub use salvage::salvage;
 pub use watch::{NO_WATCHER, Notice, NoticeKind, Refusal, Watch, Watchers};
+pub use work::{Reads, TXN_ROWS_MAX, TXN_SCANS_MAX, limited};

@@ -14,6 +14,7 @@ use crate::counts::Counts;
 use crate::pair::LeaseId;
 use crate::request::{Command, Question, Retention};
 use crate::rows::{self, META, Meta};
+use crate::work::{self, EntryWork, QUESTION_ROWS_MAX};
 use crate::write::Write;
 use crate::{Error, history, lease, range, short, txn};
 
@@ -40,6 +41,7 @@ pub(crate) struct State {
     pub(crate) first_mark: Option<Millis>,
     /// The time before which the leader proposes no command of its own. A restart may forget it.
     pub(crate) rest_until: Millis,
+    pub(crate) work: EntryWork,
 }
 
 impl Machine {
@@ -59,6 +61,7 @@ impl State {
             first_end: Cell::new(lease::first_end(rows)?.filter(|_| !PlantedBug::LeaseLivesOn.is_on())),
             first_mark: first_mark(rows)?.map(|(at, _)| at),
             rest_until: Millis(0),
+            work: EntryWork::default(),
         })
     }
 }
@@ -70,10 +73,11 @@ impl Apply for Machine {
     }
 
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
-        let command = Command::decode(command)?;
+        let limited = work::unmarked(command);
+        let command = Command::decode(limited.as_ref().unwrap_or(command))?;
         let (answer, events) = match command.check() {
             Err(error) => (Err(error), Vec::new()),
-            Ok(()) => run(&mut Write::new(rows, &mut self.state, *at), &command)?,
+            Ok(()) => run(&mut Write::new(rows, &mut self.state, *at), &command, limited.is_some())?,
         };
         let answer = if at.answered { encode_answer(&answer) } else { Bytes::new() };
         Ok(Outcome { answer, events })
@@ -91,7 +95,7 @@ impl Apply for Machine {
     }
 
     fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
-        let is_long = match Question::decode(question).ok()? {
+        let is_long = match Question::decode(work::unmarked(question).as_ref().unwrap_or(question)).ok()? {
             Question::Range(range) => !range.range.end.is_empty(),
             Question::Txn(_) | Question::Leases => true,
             Question::Lease { with_keys, .. } => with_keys,
@@ -129,13 +133,19 @@ impl Apply for Machine {
 /// Answers a question from `rows`. `meta` is the state of the store that belongs to them.
 fn answer(rows: &dyn Read, meta: &Meta, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
     // The question may come from a host with a newer version. That is no reason to stop the replica.
-    let Ok(question) = Question::decode(question) else {
+    let limited = work::unmarked(question);
+    let Ok(question) = Question::decode(limited.as_ref().unwrap_or(question)) else {
         return Ok(encode_answer(&Err(Error::UnknownQuestion)));
     };
     let answer = match question {
         Question::Range(range) => range::read(rows, meta, &range, &mut Budget::default())?,
         Question::Part { range, after } => range::part(rows, meta, &range, after.as_ref())?,
-        Question::Txn(txn) => txn::read(rows, meta, &txn)?,
+        Question::Txn(txn) => {
+            // A host that does not mark its questions does not know the error either.
+            let refusal = if limited.is_some() { Error::TooMuchWork } else { Error::AnswerTooLarge };
+            let mut left = QUESTION_ROWS_MAX;
+            work::within(&mut left, rows, |rows| txn::read(rows, meta, &txn))?.unwrap_or(Err(refusal))
+        }
         Question::Lease { id, with_keys } => lease::look(rows, meta, now, id.into(), with_keys)?,
         Question::Leases => Ok(lease::all(rows, meta)?),
         Question::Status => Ok(status(meta)),
@@ -159,7 +169,7 @@ fn status(meta: &Meta) -> KvAnswer {
 type Done = (Result<KvAnswer, Error>, Vec<Bytes>);
 
 /// Runs a command that has passed its checks.
-fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
+fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Done, Fault> {
     let body = match command {
         Command::Put(put) => match txn::check_put(write.rows, put)? {
             Ok(()) => Ok(Body::Put { previous: write.put(put)? }),
@@ -169,6 +179,7 @@ fn run(write: &mut Write<'_>, command: &Command) -> Result<Done, Fault> {
             let (count, previous) = write.delete(delete)?;
             Ok(Body::Deleted { count, previous })
         }
+        Command::Txn(txn) if is_limited => txn::run_limited(write, txn)?,
         Command::Txn(txn) => txn::run(write, txn)?,
         Command::Compact { revision } => write.compact(*revision)?,
         Command::Grant { id, seconds } => write.grant((*id).into(), *seconds)?,

@@ -277,6 +277,13 @@ impl<'r> Page<'r> {
     }
 }
 
+/// Returns whether the request needs only the first keys of its range, or only their number.
+pub(crate) fn stops_early(request: &Range) -> bool {
+    let filters = [request.modified_min, request.modified_max, request.created_min, request.created_max];
+    let is_first_page = request.limit > 0 && is_by_key(request) && filters == [0; 4];
+    request.count_only || is_first_page
+}
+
 fn is_by_key(request: &Range) -> bool {
     request.target == Target::Key && request.order == Order::Ascending
 }

@@ -9,6 +9,7 @@ mod released;
 mod salvage;
 mod script;
 mod strict;
+mod work;
 
 use proptest::test_runner::{Config, RngSeed};
 

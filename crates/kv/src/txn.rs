@@ -15,8 +15,9 @@ use crate::answer::{Body, KvAnswer};
 use crate::budget::Budget;
 use crate::machine::read_lease;
 use crate::range::{self, visit};
-use crate::request::{Compare, Comparison, Expected, Operation, Put, Txn};
+use crate::request::{Compare, Comparison, Expected, KeyRange, Operation, Put, Txn};
 use crate::rows::{Meta, Version, present};
+use crate::work::{self, TXN_ROWS_MAX};
 use crate::write::Write;
 
 /// A transaction after we have decided which branch runs.
@@ -34,6 +35,45 @@ pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error
         return Ok(Err(error));
     }
     run_chosen(write, &chosen)
+}
+
+/// Runs a transaction, unless it would visit too many rows (see `work`).
+pub(crate) fn run_limited(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, Fault> {
+    let meta = write.state.meta;
+    let chosen = write.state.work.limit(write.at.index, write.rows, |rows| {
+        let chosen = choose(rows, txn)?;
+        if let Err(error) = check(rows, &meta, &chosen)? {
+            return Ok(Err(error));
+        }
+        try_reads(rows, &meta, &chosen, &mut Budget::default())?;
+        Ok(Ok(chosen))
+    })?;
+
+    // The real reads also see what the transaction itself has written. If that is far more, it gets no answer.
+    write.rows_left = 2 * TXN_ROWS_MAX;
+    match chosen {
+        Ok(chosen) => run_chosen(write, &chosen),
+        Err(error) => Ok(Err(error)),
+    }
+}
+
+/// Reads what the operations will read, only to count the rows.
+fn try_reads(rows: &dyn Read, meta: &Meta, chosen: &Chosen<'_>, budget: &mut Budget) -> Result<(), Fault> {
+    for (operation, nested) in &chosen.operations {
+        match (operation, nested) {
+            (Operation::Range(range), _) if !budget.is_exceeded() => {
+                drop(range::read(rows, meta, range, budget)?)
+            }
+            // This copies a value that is not in the request.
+            (Operation::Put(put), _) if put.keep_value => {
+                let key = KeyRange::key(put.key.clone());
+                visit(rows, &key, None, &mut |key, version| version.value(rows, key).map(|_| true))?;
+            }
+            (_, Some(nested)) => try_reads(rows, meta, nested, budget)?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Runs a transaction that only reads.
@@ -171,11 +211,15 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
             (Operation::Range(_), _) if !write.is_answered() => continue,
             (Operation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
-                match range::read(write.rows, &meta, range, &mut write.budget)? {
-                    Ok(answer) => answer.body,
+                let read = |rows: &dyn Read| range::read(rows, &meta, range, &mut write.budget);
+                match work::within(&mut write.rows_left, write.rows, read)? {
+                    Some(Ok(answer)) => answer.body,
                     // The other operations must still run.
-                    Err(Error::AnswerTooLarge) => continue,
-                    Err(error) => return Ok(Err(error)),
+                    None | Some(Err(Error::AnswerTooLarge)) => {
+                        write.budget.exceed();
+                        continue;
+                    }
+                    Some(Err(error)) => return Ok(Err(error)),
                 }
             }
             (Operation::Txn(_), nested) => {

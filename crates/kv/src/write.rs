@@ -33,6 +33,8 @@ pub(crate) struct Write<'m> {
     pub(crate) at: At,
     /// How large the answer is so far.
     pub(crate) budget: Budget,
+    /// How many more rows the reads for the answer can visit.
+    pub(crate) rows_left: u64,
     /// The events of the new revision so far. None if nothing has changed yet.
     events: Option<EventWriter>,
     /// How many operations of the command have run so far, not counting those that only read.
@@ -51,6 +53,7 @@ impl<'m> Write<'m> {
             state,
             at,
             budget: Budget::default(),
+            rows_left: u64::MAX,
             events: None,
             operation: 0,
             existence: PartWriter::new(EXISTENCE),

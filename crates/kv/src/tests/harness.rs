@@ -127,7 +127,8 @@ impl Harness {
     /// Checks that the machine has in memory what it would read from the rows.
     fn check(&self) {
         let read = State::read(&self.rows).expect("the rows are good");
-        let State { meta, counts, retention, first_end, first_mark, rest_until: _ } = &self.machine.state;
+        let State { meta, counts, retention, first_end, first_mark, rest_until: _, work: _ } =
+            &self.machine.state;
         assert_eq!((&read.meta, &read.counts, &read.retention), (meta, counts, retention));
         assert_eq!(read.first_mark, *first_mark);
         assert!(

@@ -1,0 +1,107 @@
+//! Transactions that would visit too many rows.
+
+use bytes::Bytes;
+use z4_machine::{Apply as _, At, Index, MemoryStore, Time};
+
+use crate::{
+    Command, Compare, Comparison, Delete, Error, Expected, KeyRange, Machine, Operation, Put, Question,
+    Range, Target, Txn, decode_answer, limited,
+};
+
+const KEYS: u64 = 10_000;
+
+struct Store {
+    machine: Machine,
+    rows: MemoryStore,
+    at: At,
+}
+
+impl Store {
+    fn new() -> Self {
+        let at = At { answered: true, ..At::default() };
+        let mut store = Self { machine: Machine::new(), rows: MemoryStore::new(), at };
+        for number in 0..KEYS {
+            store.apply(&Command::Put(put(&format!("key/{number}"))).encode()).expect("is set");
+        }
+        store
+    }
+
+    /// Returns whether the command has changed the store.
+    fn apply(&mut self, command: &Bytes) -> Result<bool, Error> {
+        let outcome = self.machine.apply(&mut self.rows, &self.at, command).expect("the rows are good");
+        if self.at.answered && outcome.events.is_empty() {
+            decode_answer(&outcome.answer).expect("written by the machine")?;
+        }
+        Ok(!outcome.events.is_empty())
+    }
+
+    fn run(&mut self, txn: Txn) -> Result<bool, Error> {
+        self.apply(&limited(&Command::Txn(txn).encode()))
+    }
+}
+
+fn put(key: &str) -> Put {
+    Put { key: key.to_owned().into(), ..Put::default() }
+}
+
+fn sorted(count: usize) -> Vec<Operation> {
+    let range =
+        Range { range: KeyRange::prefix(b"key/"), limit: 1, target: Target::Value, ..Range::default() };
+    vec![Operation::Range(range); count]
+}
+
+fn put_and(operations: Vec<Operation>) -> Txn {
+    Txn { then: [vec![Operation::Put(put("new"))], operations].concat(), ..Txn::default() }
+}
+
+#[test]
+fn all_replicas_refuse_the_same_transactions_before_their_first_change() {
+    let mut store = Store::new();
+    assert_eq!(store.run(put_and(sorted(24))), Ok(true));
+    assert_eq!(store.run(put_and(sorted(25))), Err(Error::TooMuchWork));
+
+    store.at = At { index: Index(1), answered: false, ..store.at };
+    assert_eq!(store.run(put_and(sorted(24))), Ok(true));
+    assert_eq!(store.run(put_and(sorted(25))), Ok(false));
+}
+
+#[test]
+fn an_entry_of_the_first_version_keeps_its_meaning() {
+    assert_eq!(Store::new().apply(&Command::Txn(put_and(sorted(25))).encode()), Ok(true));
+}
+
+#[test]
+fn conditions_and_bytes_count_but_deletes_do_not() {
+    let mut store = Store::new();
+    let large = Put { value: vec![1; 1 << 20].into(), ..put("large") };
+    store.apply(&Command::Put(large).encode()).expect("is set");
+
+    for range in [KeyRange::prefix(b"key/"), KeyRange::key("large")] {
+        let compare = Compare { range, result: Comparison::NotEqual, expected: Expected::Value("x".into()) };
+        let txn = Txn { compares: vec![compare; 100], ..put_and(Vec::new()) };
+        assert_eq!(store.run(txn), Err(Error::TooMuchWork));
+    }
+
+    let delete = Operation::Delete(Delete { range: KeyRange::prefix(b"key/"), previous: false });
+    assert_eq!(store.run(put_and([sorted(24), vec![delete]].concat())), Ok(true));
+}
+
+#[test]
+fn an_entry_with_many_expensive_transactions_still_takes_cheap_ones() {
+    let mut store = Store::new();
+    let answers = [25, 25, 25, 25, 1, 0].map(|ranges| store.run(put_and(sorted(ranges))));
+    assert_eq!(answers[3..], [Err(Error::TooMuchWork), Err(Error::TooBusy), Ok(true)]);
+
+    store.at.index = Index(1);
+    assert_eq!(store.run(put_and(sorted(1))), Ok(true));
+}
+
+#[test]
+fn a_question_is_refused_with_an_error_that_its_host_knows() {
+    let store = Store::new();
+    let question = Question::Txn(Txn { then: sorted(51), ..Txn::default() }).encode();
+    for (question, error) in [(limited(&question), Error::TooMuchWork), (question, Error::AnswerTooLarge)] {
+        let read = store.machine.long_query(Time::default(), &question).expect("it needs a view");
+        assert_eq!(decode_answer(&read(&store.rows).expect("the rows are good")), Ok(Err(error)));
+    }
+}
