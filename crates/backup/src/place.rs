@@ -2,6 +2,7 @@
 //!
 //! It may hold other things too. So we look only at folders with our kind of name, and remove only our kind of files.
 
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::sync::Arc;
 
 use object_store::local::LocalFileSystem;
@@ -45,13 +46,8 @@ impl Place {
             }
             Some(_) => return Err(unusable(&"give a folder, or s3://BUCKET/PREFIX")),
             None => {
-                use std::os::unix::fs::DirBuilderExt as _;
                 if creates {
-                    std::fs::DirBuilder::new()
-                        .recursive(true)
-                        .mode(0o700)
-                        .create(text)
-                        .map_err(|why| unusable(&why))?;
+                    create_private(text).map_err(|why| unusable(&why))?;
                 }
                 std::fs::read_dir(text).map_err(|why| unusable(&why))?;
                 let folder = LocalFileSystem::new_with_prefix(text).map_err(|why| unusable(&why))?;
@@ -124,11 +120,20 @@ impl Place {
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failure> {
-        self.store
-            .put(&self.child(name).path, bytes.into())
-            .await
-            .map(drop)
-            .map_err(|error| self.failed(&error))
+        // `object_store` lets everybody read what it creates. So we create the folder first.
+        let is_folder = !self.shown.starts_with("s3://");
+        if is_folder {
+            create_private(&self.shown).map_err(|error| self.failed(&error))?;
+        }
+
+        let file = self.child(name);
+        self.store.put(&file.path, bytes.into()).await.map_err(|error| self.failed(&error))?;
+
+        // This protects copies of the file. Some network file systems have no permissions, and refuse it.
+        if is_folder {
+            drop(std::fs::set_permissions(&file.shown, std::fs::Permissions::from_mode(0o600)));
+        }
+        Ok(())
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
@@ -142,7 +147,7 @@ impl Place {
         }
     }
 
-    pub(crate) fn failed(&self, error: &object_store::Error) -> Failure {
+    pub(crate) fn failed(&self, error: &dyn std::fmt::Display) -> Failure {
         let advice = if self.shown.starts_with("s3://") {
             "; check the bucket, and AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT"
         } else {
@@ -150,6 +155,15 @@ impl Place {
         };
         Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, format!("{self}: {error}{advice}"))
     }
+}
+
+/// Creates a folder that only its owner can read, unless it exists, and makes its name durable.
+fn create_private(folder: &str) -> std::io::Result<()> {
+    if std::fs::exists(folder)? {
+        return Ok(());
+    }
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    std::fs::File::open(format!("{folder}/.."))?.sync_all()
 }
 
 #[cfg(feature = "s3")]

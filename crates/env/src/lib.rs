@@ -14,6 +14,7 @@
 
 mod clock;
 mod cpu;
+mod cpu_clock;
 pub mod disk;
 mod log_limiter;
 mod net;
@@ -22,6 +23,7 @@ mod thread_state;
 
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
+pub use cpu_clock::CpuClock;
 pub use disk::{DirLock, Disk, DiskTurn, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};

@@ -6,7 +6,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,13 @@ const REST_MAX: Duration = Duration::from_millis(100);
 /// How much [`File::free_slowly`] frees at once, bytes.
 const FREED_BYTES: u64 = 8 << 20;
 
-/// The disk of this machine.
+/// The permissions of new files and directories: only their owner may use them.
+const FILE_MODE: u32 = 0o600;
+const DIR_MODE: u32 = 0o700;
+/// The permission bits of users who are neither the owner nor in the group.
+const OTHERS: u32 = 0o007;
+
+/// The disk of this machine. What it creates is readable only by its owner.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -107,7 +113,7 @@ impl File for RealFile {
 impl Disk for RealDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = OpenOptions::new();
-        options.read(true);
+        options.read(true).mode(FILE_MODE);
         match mode {
             OpenMode::Read => &mut options,
             OpenMode::Write => options.write(true),
@@ -127,7 +133,7 @@ impl Disk for RealDisk {
                 None => break,
             }
         }
-        fs::create_dir_all(path)?;
+        fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path)?;
         for dir in missing {
             match dir.parent() {
                 Some(parent) if !parent.as_os_str().is_empty() => self.sync_dir(parent)?,
@@ -182,10 +188,23 @@ impl Disk for RealDisk {
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
         let path = dir.join("LOCK");
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(FILE_MODE)
+            .open(path)?;
         // SAFETY: the descriptor stays open during the call.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
             return Err(io::Error::last_os_error());
+        }
+
+        // Release 0.1.0 made its files readable by everybody, and this one tells. Closing the directory hides them all.
+        // The group stays, because Kubernetes shares volumes through it. A mount point may not be ours to change.
+        if file.metadata()?.mode() & OTHERS != 0 {
+            let closed = fs::Permissions::from_mode(fs::metadata(dir)?.mode() & !OTHERS);
+            drop(fs::set_permissions(dir, closed));
         }
         Ok(Box::new(RealLock { _file: file }))
     }
