@@ -108,6 +108,7 @@ pub use typed_shard::{Indexed, TypedShard};
 pub use watch::{Events, ShardWatch};
 pub use z4_host::{Answer, BootError, Config, Error, Machines, Placement, Registry, Request};
 pub use z4_machine::{
-    Alarm, Apply, At, Files, InMemory, Lead, MemoryStore, Outcome, Read, Sink, Store, StreamQuery, Value,
+    Alarm, Apply, At, Files, InMemory, Lead, LongQuery, MemoryStore, Outcome, Read, Sink, Store, StreamQuery,
+    Value,
 };
 pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, Renewal, RequestId, ShardId, Time};

@@ -54,7 +54,7 @@
 //! # Not here
 //! - Checkpoints: `driver/checkpoints.rs`. Full disks: `driver/admission.rs`. Frames and snapshots: `driver/peers.rs`.
 //!   Members and leaders: `driver/members.rs`. Users' state machines: `driver/machines.rs`. Damage:
-//!   `driver/healing.rs`. Hosts that hang: `driver/failover.rs`.
+//!   `driver/healing.rs`. Hosts that hang: `driver/failover.rs`. Work that takes long: `driver/turns.rs`.
 //! - Threads and sleeping: `runner.rs`. Whoever writes the batch ends the process if the disk fails.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +91,7 @@ mod recovery;
 mod retention;
 mod stalls;
 mod ticks;
+mod turns;
 
 pub use peers::LogOrder;
 pub use recovery::loaded_meta;
@@ -210,6 +211,7 @@ pub struct Driver<M: StateMachine> {
     leaders: Arc<Leaders>,
     peers: peers::Peers,
     machines: machines::Machines,
+    turns: turns::Turns<M>,
     healing: healing::Healing,
     monitor: Monitor,
     health: Arc<HealthBoard>,
@@ -258,6 +260,7 @@ impl<M: StateMachine> Driver<M> {
             leaders: Arc::default(),
             peers: peers::Peers::default(),
             machines: machines::Machines::default(),
+            turns: turns::Turns::default(),
             healing: healing::Healing::default(),
             monitor: Monitor::default(),
             health: Arc::default(),
@@ -268,7 +271,8 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Panics
     /// If there is a replica of the same shard already.
-    pub fn add(&mut self, replica: Replica<M>) {
+    pub fn add(&mut self, mut replica: Replica<M>) {
+        replica.has_turns = self.turns.are_on;
         let shard = replica.shard;
         // If the log was opened before this replica existed, it does not know yet what the base has.
         self.peers.release(shard, replica.durable);
@@ -289,7 +293,7 @@ impl<M: StateMachine> Driver<M> {
         match input {
             Input::Write(shard, write) => match self.replicas.get_mut(&shard) {
                 Some(local) if local.is_leading() && !local.installing => {
-                    local.machine.write(write);
+                    local.machine.tell(move |machine| machine.write(write));
                     self.dirty.insert(shard);
                 }
                 Some(local) if local.stopped().is_some() => write.refuse(shard, Refused::Stopped),
@@ -371,12 +375,16 @@ impl<M: StateMachine> Driver<M> {
             let Some(local) = self.replicas.get_mut(&shard) else { continue };
             self.hibernation.touch(shard);
             self.memory.count(&local.store);
+            if !local.stale_reads.is_empty() {
+                let now = local.time(now, mono_ns);
+                local.serve_stale_reads(now)?;
+            }
             if local.installing {
                 continue;
             }
 
             local.confirm_time(&self.wall, mono_ns);
-            if may_propose {
+            if may_propose && !local.is_lent() {
                 let now = local.time(now, mono_ns);
                 if local.is_leading() && self.stalls.has_stalled(shard, self.unmoved_ns) {
                     local.machine.stalled();
@@ -499,6 +507,17 @@ impl<M: StateMachine> Driver<M> {
                 continue;
             }
 
+            // Its deadline is asked for when the turn is back. If that takes long, its clients could not be heard.
+            if local.is_lent() {
+                let last = local.has_taken_over().then(|| local.consensus.last());
+                self.stalls.progress(shard, local.store.meta().applied, last, self.unmoved_ns);
+                self.deadlines.remove(&shard);
+                continue;
+            }
+            if self.turns.is_interrupted {
+                still_dirty.insert(shard);
+            }
+
             // A shard applies a limited amount in each pass, so that it cannot hold up the others.
             if local.apply(now, mono_ns, &mut self.watch, &is_late)? {
                 self.interrupted_at = is_late().then_some(shard);
@@ -563,7 +582,7 @@ impl<M: StateMachine> Driver<M> {
         self.stopping = true;
         self.want_checkpoint();
         for (shard, local) in &mut self.replicas {
-            local.machine.stop();
+            local.machine.tell(M::stop);
             self.dirty.insert(*shard);
         }
     }
@@ -596,7 +615,7 @@ impl<M: StateMachine> Driver<M> {
     /// other hosts first, or this one will think that they are silent.
     #[must_use]
     pub fn is_interrupted(&self) -> bool {
-        self.interrupted_at.is_some() && !self.is_stalled()
+        (self.interrupted_at.is_some() || self.turns.is_interrupted) && !self.is_stalled()
     }
 
     /// Returns whether a batch is being written.
@@ -619,7 +638,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the state that the replica of `shard` has applied, whether or not the shard has a leader. Returns None
     /// if there is no replica here, or if it has no complete data because it waits for a snapshot or is installing
-    /// one.
+    /// one. It is also None during a turn, so call this in [`Driver::between_turns`].
     pub fn applied(&mut self, shard: ShardId) -> Option<Applied<'_, M>> {
         let local = self.replicas.get_mut(&shard)?;
         let now = local.time(self.now, self.mono_ns);
@@ -636,9 +655,9 @@ impl<M: StateMachine> Driver<M> {
         &self.store
     }
 
-    /// Calls `visit` with the state machine and the rows of every replica.
+    /// Calls `visit` with the state machine and the rows of every replica, except those that a turn has.
     pub fn for_each(&mut self, mut visit: impl FnMut(ShardId, &mut M, &mut z4_store::ShardStore)) {
-        for (shard, local) in &mut self.replicas {
+        for (shard, local) in self.replicas.iter_mut().filter(|(_, local)| !local.is_lent()) {
             visit(*shard, &mut local.machine, &mut local.store);
         }
     }

@@ -6,7 +6,6 @@
 //! The inbox has no limit of its own. Callers reserve memory for every request before they send it (`z4-host`).
 
 use std::cell::RefCell;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::thread::Thread;
 use std::time::Duration;
@@ -49,13 +48,13 @@ pub fn wake_afterwards<T>(send: impl FnOnce() -> T) -> T {
 pub struct Inbox<T> {
     /// The messages. None if the inbox is closed.
     waiting: Mutex<Option<Vec<T>>>,
-    reader: OnceLock<Thread>,
+    reader: Mutex<Option<Thread>>,
     sleep: AtomicU8,
 }
 
 impl<T> Default for Inbox<T> {
     fn default() -> Self {
-        Self { waiting: Mutex::new(Some(Vec::new())), reader: OnceLock::new(), sleep: AtomicU8::new(AWAKE) }
+        Self { waiting: Mutex::new(Some(Vec::new())), reader: Mutex::new(None), sleep: AtomicU8::new(AWAKE) }
     }
 }
 
@@ -93,7 +92,7 @@ impl<T> Inbox<T> {
     }
 
     fn wake(&self) {
-        let Some(reader) = self.reader.get() else { return };
+        let Some(reader) = self.reader.lock().clone() else { return };
         let later = TO_WAKE
             .try_with(|readers| readers.borrow_mut().as_mut().map(|readers| readers.push(reader.clone())));
         if later != Ok(Some(())) {
@@ -115,9 +114,9 @@ impl<T> Inbox<T> {
         self.waiting.lock().take().unwrap_or_default()
     }
 
-    /// Makes the calling thread the reader. This function must be called exactly once.
+    /// Makes the calling thread the reader, in place of the one before.
     pub fn attach(&self) {
-        self.reader.set(std::thread::current()).expect("an inbox has one reader");
+        *self.reader.lock() = Some(std::thread::current());
     }
 
     /// Sleeps until a message arrives or `timeout` has passed. If `patient` is set, only urgent messages end the

@@ -53,7 +53,7 @@ pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
 pub use metrics::{Histogram, Metrics};
 pub use replica::{
     Condition, Incident, IncidentKind, Members, Replica, ReplicaConfig, ReplicaStatus, SalvageOrder,
-    SalvageStatus,
+    SalvageStatus, Turn,
 };
 pub use replicated::{
     Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,

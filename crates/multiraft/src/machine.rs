@@ -40,7 +40,7 @@ pub struct Applied<'a, M> {
     pub now: Time,
 }
 
-/// A linearizable read. This function is called once, on the driver's thread, with the state of the replica or with the
+/// A linearizable read. This function is called once, in a turn of its shard, with the state of the replica or with the
 /// reason why the read is refused. It answers the caller, and must not block.
 ///
 /// If it returns a fault, the replica stops.
@@ -73,7 +73,7 @@ pub enum Admission {
 
 /// The state machine of a shard, together with what only the leader does: it collects writes for the log, and
 /// answers callers.
-pub trait StateMachine: Send {
+pub trait StateMachine: Send + 'static {
     /// A change that a caller wants, and the way to answer the caller.
     type Write: Refuse;
 

@@ -56,6 +56,12 @@ pub struct Metrics {
     pub fsync: Histogram,
     /// How long it takes to apply the committed entries, for each pass of the driver.
     pub apply: Histogram,
+    /// The CPU time that the driver has used between two looks at its inbox. All shards wait for it.
+    pub held: Histogram,
+    /// The longest of these times, nanoseconds.
+    pub held_ns_max: AtomicU64,
+    /// The CPU time of the turns that took long, and therefore ran beside the driver. Only their shard waits for it.
+    pub long_turns: Histogram,
     /// Duration of checkpoints.
     pub checkpoint: Histogram,
     /// Bytes written to the log.

@@ -14,15 +14,19 @@ mod agreement;
 mod health;
 mod log_recovery;
 mod repair;
+mod slot;
 mod status;
 #[cfg(test)]
 mod tests;
 mod threaded;
+mod turn;
 
 pub(crate) use agreement::Heard;
 pub use health::{Incident, IncidentKind};
 pub use repair::{SalvageOrder, SalvageStatus};
+pub(crate) use slot::Slot;
 pub use status::{Condition, Members, ReplicaStatus};
+pub use turn::Turn;
 
 use std::collections::VecDeque;
 
@@ -85,7 +89,13 @@ pub struct Replica<M: StateMachine> {
     pub(crate) shard: ShardId,
     pub(crate) consensus: Node,
     pub(crate) store: ShardStore,
-    pub(crate) machine: M,
+    pub(crate) machine: Slot<M>,
+    /// Whether the driver hands out turns (`turn.rs`).
+    pub(crate) has_turns: bool,
+    /// Whether a turn has come back since the last [`Replica::apply`].
+    has_progressed: bool,
+    /// Reads that need no leader, and only wait for the next turn.
+    pub(crate) stale_reads: Vec<Read<M>>,
     /// Set if the state machine runs on other threads.
     threaded: Option<Box<threaded::Threaded<M>>>,
     committed: VecDeque<Entry>,
@@ -150,7 +160,10 @@ impl<M: StateMachine> Replica<M> {
             shard: config.shard,
             consensus: open(&raft_config, recovered)?.with_quiet_commits(),
             store,
-            machine,
+            machine: Slot::Here(machine),
+            has_turns: false,
+            has_progressed: false,
+            stale_reads: Vec::new(),
             threaded: None,
             log_bytes: 0,
             committed: VecDeque::new(),
@@ -254,7 +267,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether this replica has nothing to do and waits for nothing, so that it could hibernate.
     pub(crate) fn is_idle(&self) -> bool {
-        self.machine.may_hibernate()
+        !self.is_lent()
+            && self.machine.may_hibernate()
             && self.health.is_quiet()
             && self.stopped().is_none()
             && self.consensus.is_idle()
@@ -276,7 +290,8 @@ impl<M: StateMachine> Replica<M> {
         let mut out = Collected::default();
         // After a restart there can be many entries to apply again. They are taken in portions, so that checkpoints
         // can keep up. But messages must not wait for a machine on another thread, which has its own limit.
-        while (self.committed_bytes < COMMITTED_BYTES_MAX || self.is_threaded() || self.is_paused())
+        let has_own_limit = self.is_threaded() || self.is_paused() || self.is_lent();
+        while (self.committed_bytes < COMMITTED_BYTES_MAX || has_own_limit)
             && !self.installing
             && let Some(ready) = self.consensus.ready()
         {
@@ -405,6 +420,10 @@ impl<M: StateMachine> Replica<M> {
         while bytes < APPLIED_BYTES_MAX
             && !self.is_threaded()
             && self.store.meta().applied < self.apply_limit()
+            && self
+                .committed
+                .front()
+                .is_some_and(|entry| entry.kind != EntryKind::Normal || !self.takes_turns())
             && let Some(entry) = self.take_committed()
         {
             progress = true;
@@ -414,12 +433,7 @@ impl<M: StateMachine> Replica<M> {
                 self.put_back(entry);
                 return self.survive(fault, Some(at)).map(|()| true);
             }
-            if self.digests.applied(entry.index, self.store.digest()).is_err() {
-                self.diverged(entry.index);
-            }
-            if let Some(watch) = watch {
-                watch(self.shard, &entry, self.store.digest());
-            }
+            self.note_digest(&entry, self.store.digest(), watch);
             if is_late() {
                 break;
             }
@@ -429,7 +443,17 @@ impl<M: StateMachine> Replica<M> {
         }
         let now = self.time(wall, mono_ns);
         progress |= self.serve_reads(now)?;
+        progress |= std::mem::take(&mut self.has_progressed);
         Ok(progress)
+    }
+
+    fn note_digest(&mut self, entry: &Entry, digest: u64, watch: &mut Option<DigestWatch>) {
+        if self.digests.applied(entry.index, digest).is_err() {
+            self.diverged(entry.index);
+        }
+        if let Some(watch) = watch {
+            watch(self.shard, entry, digest);
+        }
     }
 
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), Fault> {
@@ -484,37 +508,48 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Answers the reads whose index is applied. Returns whether there were any.
+    /// Answers the reads whose index is applied, unless a turn will. Returns whether there were any.
     pub(crate) fn serve_reads(&mut self, now: Time) -> Result<bool, Fault> {
+        if self.takes_turns() || self.is_lent() {
+            return Ok(false);
+        }
+
         let mut progress = false;
-        let applied = self.store.meta().applied;
-        while let Some((_, Some(index), _)) = self.confirmed_reads.front()
-            && *index <= applied
-        {
+        while let Some(reads) = self.take_ready_reads() {
             progress = true;
-            let (_, _, reads) = self.confirmed_reads.pop_front().expect("looked at above");
             for read in reads {
-                let done = read(Ok(Applied { machine: &mut self.machine, store: &mut self.store, now }));
-                // A read changes nothing, so damage only fails that read.
-                done.or_else(|fault| {
-                    if fault.kind == Kind::Corrupt && self.finds_damage() { Ok(()) } else { Err(fault) }
-                })?;
+                let done = read(Ok(Applied { machine: &mut *self.machine, store: &mut self.store, now }));
+                done.or_else(|fault| self.survive_read(fault))?;
             }
         }
         Ok(progress)
     }
 
-    /// Returns the applied state. Returns None before the first snapshot has arrived, while one is being
-    /// installed, and if the replica has stopped.
+    /// Returns the next group of reads, if its index is applied.
+    fn take_ready_reads(&mut self) -> Option<Vec<Read<M>>> {
+        let (_, index, _) = self.confirmed_reads.front()?;
+        index.filter(|index| *index <= self.store.meta().applied)?;
+        self.confirmed_reads.pop_front().map(|(_, _, reads)| reads)
+    }
+
+    /// A read changes nothing, so damage only fails that read. Returns any other fault.
+    fn survive_read(&mut self, fault: Fault) -> Result<(), Fault> {
+        if fault.kind == Kind::Corrupt && self.finds_damage() { Ok(()) } else { Err(fault) }
+    }
+
+    /// Returns false before the first snapshot has arrived, while one is being installed, and if the replica has
+    /// stopped or is paused.
+    fn is_readable(&self) -> bool {
+        let has_rows = !self.installing && self.store.meta().applied > Index(0);
+        has_rows && self.stopped().is_none() && !self.is_paused()
+    }
+
+    /// Returns the applied state, if it can be read and is not lent.
     pub(crate) fn applied(&mut self, now: Time) -> Option<Applied<'_, M>> {
-        if self.installing
-            || self.stopped().is_some()
-            || self.is_paused()
-            || self.store.meta().applied == Index(0)
-        {
+        if !self.is_readable() || self.is_lent() {
             return None;
         }
-        Some(Applied { machine: &mut self.machine, store: &mut self.store, now })
+        Some(Applied { machine: &mut *self.machine, store: &mut self.store, now })
     }
 
     /// Compares the state at `index` with that of the leader, now or as soon as it is applied here.
@@ -531,7 +566,10 @@ impl<M: StateMachine> Replica<M> {
     /// Refuses everything that waits, because the replica is removed from this host.
     pub(crate) fn close(&mut self) {
         if std::mem::take(&mut self.leading) {
-            self.machine.follow();
+            self.machine.tell(M::follow);
+        }
+        for read in self.stale_reads.drain(..) {
+            refuse(read, Refused::NoSuchShard);
         }
         let confirmed = self.confirmed_reads.drain(..).flat_map(|(_, _, reads)| reads);
         for read in self.waiting_reads.drain(..).chain(confirmed) {
@@ -564,7 +602,7 @@ impl<M: StateMachine> Replica<M> {
 
         if self.leading {
             // This is also right if it has become the leader again: everything in flight belongs to the old term.
-            self.machine.follow();
+            self.machine.tell(M::follow);
             for (_, _, reads) in self.confirmed_reads.drain(..) {
                 for read in reads {
                     refuse(read, Refused::NotLeader);
@@ -576,7 +614,7 @@ impl<M: StateMachine> Replica<M> {
         self.confirmation = Confirmation::Wanted;
         self.inflight = 0;
         if leads {
-            self.machine.lead();
+            self.machine.tell(M::lead);
         }
     }
 }

@@ -32,7 +32,7 @@ mod rows;
 mod tests;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use z4_machine::{Alarm, Apply, Lead, LongQuery};
@@ -243,7 +243,7 @@ impl Replicated {
     /// Asks the machine, wherever it runs. All answers show the same state, which is that of `store` or a later one.
     pub fn ask(&mut self, store: &ShardStore, now: Time, questions: Vec<Bytes>, reply: Answers) {
         if !self.is_inline() {
-            return self.questions.push(Asked::Questions(questions), reply);
+            return self.questions.push(Asked::Questions(questions, None), reply);
         }
         let answers: Result<_, _> = questions.iter().map(|each| self.query(store, now, each)).collect();
         reply(
@@ -251,6 +251,12 @@ impl Replicated {
                 .map(|answers| (store.meta().applied, answers))
                 .map_err(|fault| Unasked::Failed(fault.what)),
         );
+    }
+
+    /// Asks a machine on other threads. Once `caller` is dropped, the questions are skipped, and their reads fail.
+    pub fn ask_for_caller(&mut self, questions: Vec<Bytes>, caller: Weak<()>, reply: Answers) {
+        debug_assert!(!self.is_inline(), "nobody would take the questions");
+        self.questions.push(Asked::Questions(questions, Some(caller)), reply);
     }
 
     /// Asks for a stream, whose items go to `sink`. `reply` only gets the index of the state that they show.

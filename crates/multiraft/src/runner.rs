@@ -3,7 +3,7 @@
 //! One thread runs the driver. The log is written by the same thread, or by its own, so that entries can be applied
 //! while the next batch is synced ([`LogMode`], ADR-0009). Checkpoints, snapshots and new log files take long and
 //! wait for the disk, so they have threads of their own (`threads.rs`). Users' state machines get threads from a pool
-//! (`worker/pool.rs`).
+//! (`worker/pool.rs`). The loop itself is in `runner/deputy.rs`, with the thread that takes it over if a shard is slow.
 //!
 //! # Caveats
 //! - Any error of the log, and any fault but damage of a shard that runs on its thread, ends the driver. The host stops
@@ -11,11 +11,11 @@
 //!   never tried again. A checkpoint that finds the disk full is tried again, and the log keeps everything until one
 //!   succeeds.
 
+mod deputy;
 mod disks;
 mod housekeeping;
 mod watchdog;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Sender;
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use z4_env::{Clock, Frame, Net, ThreadState, Urgency};
+use z4_env::{Clock, CpuClock, Frame, Net, ThreadState, Urgency};
 use z4_store::{Done, Frozen};
 use z4_types::{Fault, HostId, Kind};
 use z4_wal::{Batch, Wal};
@@ -100,6 +100,7 @@ pub(crate) enum DriverMessage<M: StateMachine> {
     Frame(HostId, Bytes, Box<dyn Send>),
     Snapshot(Box<SnapshotDone>),
     Machine(MachineDone),
+    TurnDone(Box<crate::Turn<M>>),
     /// Another thread has failed.
     Failed(Fault),
     Look(Look<M>),
@@ -182,7 +183,11 @@ impl<M: StateMachine + 'static> Runner<M> {
         let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
             let _ = watched.send(ThreadState::of_this_thread());
-            let mut shell = Shell {
+            driver.use_turns();
+            let cpu = CpuClock::of_this_thread();
+            let shell = Shell {
+                cpu,
+                held_since_ns: cpu.used_ns(),
                 progress,
                 driver: &mut driver,
                 shared: &shared,
@@ -212,14 +217,12 @@ impl<M: StateMachine + 'static> Runner<M> {
                 out_of_space: false,
             };
 
-            // Even after a panic, callers must be answered and the host must learn that we have ended.
-            let result = catch_unwind(AssertUnwindSafe(|| shell.run())).unwrap_or_else(|_| {
-                Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
-            });
+            let shell = Mutex::new(shell);
+            let result = deputy::run(&shell);
             drop(watched);
 
             // Users' machines are closed on the pool, where one that hangs cannot keep the host from stopping.
-            let mut last_jobs = shell.driver.close_machines();
+            let mut last_jobs = shell.lock().driver.close_machines();
             for message in shared.inbox.close() {
                 match message {
                     DriverMessage::Input(input) => input.refuse(Refused::Stopping),
@@ -326,6 +329,9 @@ struct Shell<'a, M: StateMachine> {
     driver: &'a mut Driver<M>,
     shared: &'a Shared<M>,
     progress: Arc<Progress>,
+    /// The clock of the thread that runs the loop, and its time at the last look at the inbox.
+    cpu: CpuClock,
+    held_since_ns: u64,
     log: Log,
     spares: Sender<()>,
     scrub: Sender<Hurry>,
@@ -365,35 +371,17 @@ struct Shell<'a, M: StateMachine> {
 }
 
 impl<M: StateMachine> Shell<'_, M> {
-    fn run(&mut self) -> Result<(), Fault> {
-        self.shared.inbox.attach();
-        // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
-        // one.
-        self.passes()?;
-        while self.driver.is_interrupted() && !self.driver.is_writing() {
-            self.passes()?;
+    fn begin_checkpoint(&mut self) {
+        if let Some(frozen) = self.driver.checkpoint_due() {
+            self.checkpointing = true;
+            let _ = self.checkpoints.send(CheckpointJob::Run(frozen));
         }
+    }
 
-        let mut messages = Vec::new();
-        loop {
-            self.shared.inbox.drain_into(&mut messages);
-            for message in messages.drain(..) {
-                self.read(message)?;
-            }
-            self.retry_held()?;
-            let idle = self.passes()?;
-            if let Some(frozen) = self.driver.checkpoint_due() {
-                self.checkpointing = true;
-                let _ = self.checkpoints.send(CheckpointJob::Run(frozen));
-            }
-            self.housekeep();
-            self.shrink_log()?;
-            if self.stopping && !self.checkpointing && (idle || self.out_of_space) && !self.awaits_machines()
-            {
-                return self.seal();
-            }
-            self.sleep()?;
-        }
+    /// Returns whether the host is stopping, and has finished what it can.
+    fn may_end(&self, is_idle: bool) -> bool {
+        let awaits_others = self.checkpointing || self.awaits_machines() || self.driver.awaits_turns();
+        self.stopping && !awaits_others && (is_idle || self.out_of_space)
     }
 
     fn awaits_machines(&self) -> bool {
@@ -407,6 +395,7 @@ impl<M: StateMachine> Shell<'_, M> {
             DriverMessage::Frame(from, body, _hold) => self.driver.receive(&from, body)?,
             DriverMessage::Snapshot(done) => self.driver.snapshot_done(*done)?,
             DriverMessage::Machine(done) => self.driver.machine_done(done)?,
+            DriverMessage::TurnDone(turn) => self.driver.turn_done(*turn)?,
             DriverMessage::LogFull => self.log_full(),
             DriverMessage::Scrub(done) => drop(self.scrub.send(done)),
             DriverMessage::Look(look) => look(self.driver),
@@ -421,37 +410,26 @@ impl<M: StateMachine> Shell<'_, M> {
         Ok(())
     }
 
-    /// Runs passes until there is nothing more to do, a batch is being written, or it is time to read messages.
-    /// Returns whether nothing is in progress.
-    fn passes(&mut self) -> Result<bool, Fault> {
-        loop {
-            self.progress.note();
-            self.driver.advance();
-            let batch = self.driver.prepare()?;
-            let written = batch.is_some();
-            // Messages are sent before the batch is written, so that followers write at the same time.
-            self.send();
-            self.order();
-            if let Some(batch) = batch {
-                self.write(batch)?;
-            }
-            let started = self.shared.clock.monotonic_ns();
-            let progress = self.driver.apply()?;
-            if progress {
-                self.shared.metrics.apply.record_ns(self.shared.clock.monotonic_ns() - started);
-            }
-            self.send();
-            self.pool.run(self.driver.machine_jobs());
-            for work in self.driver.snapshot_work() {
-                // If that thread has failed, it has sent a message before.
-                let _ = self.snapshots.send(work);
-            }
-            if self.driver.is_interrupted() {
-                return Ok(false);
-            }
-            if written || !progress {
-                return Ok(!written && !self.driver.is_writing());
-            }
+    /// Begins a pass. Returns whether it has a batch for the log.
+    fn prepare(&mut self) -> Result<bool, Fault> {
+        self.progress.note();
+        self.driver.advance();
+        let batch = self.driver.prepare()?;
+
+        // Messages are sent before the batch is written, so that followers write at the same time.
+        self.send();
+        self.order();
+        let Some(batch) = batch else { return Ok(false) };
+        self.write(batch).map(|()| true)
+    }
+
+    /// Ends a pass: sends its frames, and gives its jobs to other threads.
+    fn hand_out_work(&mut self) {
+        self.send();
+        self.pool.run(self.driver.machine_jobs());
+        for work in self.driver.snapshot_work() {
+            // If that thread has failed, it has sent a message before.
+            let _ = self.snapshots.send(work);
         }
     }
 

@@ -61,7 +61,7 @@ impl<M: StateMachine> Driver<M> {
         for (shard, local) in self.replicas.range_mut(shards) {
             let admission = self.others_admission.get(shard).map_or(own, |others| own.max(*others));
             if std::mem::replace(&mut local.admission, admission) != admission {
-                local.machine.admit(admission);
+                local.machine.tell(move |machine| machine.admit(admission));
                 // There may be requests that waited for disk space.
                 self.dirty.insert(*shard);
             }

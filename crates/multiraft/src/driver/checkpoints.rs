@@ -3,11 +3,12 @@
 //! # Invariants
 //! - Entries are dropped from the log, and from the memory of the engine, only when a checkpoint has them on disk.
 
-use z4_store::{Done, Frozen};
+use z4_store::{Done, Frozen, ShardStore};
 use z4_types::{Fault, Index, ShardId};
 
 use super::{Driver, Settings};
 use crate::machine::StateMachine;
+use crate::worker::MachineJob;
 
 /// The pause after a checkpoint that found the disk full.
 const CHECKPOINT_RETRY_NS: u64 = 1_000_000_000;
@@ -16,6 +17,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns the changes that a new checkpoint must write, if one should start now. Write them with
     /// [`z4_store::Store::checkpoint`], then call [`Driver::checkpointed`].
     pub fn checkpoint_due(&mut self) -> Option<Vec<Frozen>> {
+        let waits_since_ns = self.turns.checkpoint_waits_since_ns.take();
         if self.checkpointing {
             return None;
         }
@@ -27,6 +29,9 @@ impl<M: StateMachine> Driver<M> {
         }
         let aged = mono.saturating_sub(self.checkpointed_ns) >= self.settings.checkpoint_age_ns;
         if !self.checkpoint_wanted && !aged && self.delta_bytes() < self.settings.checkpoint_bytes {
+            return None;
+        }
+        if self.checkpoint_must_wait(waits_since_ns.unwrap_or(self.unmoved_ns)) {
             return None;
         }
         self.checkpoint_wanted = false;
@@ -87,11 +92,10 @@ impl<M: StateMachine> Driver<M> {
         // After a failure, the shards take their changes back for the next attempt.
         let Some(done) = done else {
             for set in frozen {
-                // The replica may have been removed in the meantime.
-                if let Some(local) = self.replicas.get_mut(&set.shard()) {
-                    local.store.abandoned(set);
-                    self.memory.count(&local.store);
-                }
+                self.between_turns(set.shard(), move |driver| {
+                    driver.change_store(set.shard(), |store| store.abandoned(set));
+                    Ok(())
+                })?;
             }
             return Ok(Vec::new());
         };
@@ -101,6 +105,17 @@ impl<M: StateMachine> Driver<M> {
         for local in self.replicas.values_mut() {
             local.store.installed(done);
             self.memory.count(&local.store);
+        }
+        for shard in done.frozen().iter().map(Frozen::shard) {
+            if self.is_lent(shard) {
+                let done = done.clone();
+                self.between_turns(shard, move |driver| {
+                    driver.change_store(shard, |store| store.installed(&done));
+                    // Freeing so many rows takes long, so another thread does it.
+                    driver.machines.jobs.push(MachineJob::dispose(shard, done, None));
+                    Ok(())
+                })?;
+            }
         }
 
         // A restart begins at these indexes, so only followers can still need the log before them.
@@ -120,6 +135,14 @@ impl<M: StateMachine> Driver<M> {
         Ok(self.peers.retention.compact(&mut self.replicas))
     }
 
+    /// Changes the working set of `shard`, unless its replica was removed in the meantime.
+    fn change_store(&mut self, shard: ShardId, change: impl FnOnce(&mut ShardStore)) {
+        if let Some(local) = self.replicas.get_mut(&shard) {
+            change(&mut local.store);
+            self.memory.count(&local.store);
+        }
+    }
+
     /// Returns whether the changes in memory have used up the space that they may use by now. If so, nothing is
     /// proposed or applied until the checkpoint has proceeded, or one succeeds.
     #[must_use]
@@ -129,7 +152,8 @@ impl<M: StateMachine> Driver<M> {
         match (self.checkpoint_failed.is_some(), self.checkpointing) {
             (true, _) => self.delta_bytes() + self.frozen_bytes() >= max + reserve_bytes,
             (false, true) => {
-                let room = max.saturating_sub(self.frozen_bytes());
+                // A single large delete can take more than all the memory. The other shards must go on meanwhile.
+                let room = max.saturating_sub(self.frozen_bytes()).max(stall_bytes / 8);
                 self.delta_bytes() >= self.pace.share(room, self.mono_ns)
             }
             // The next pass starts a checkpoint.

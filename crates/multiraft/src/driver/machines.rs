@@ -108,7 +108,9 @@ impl<M: StateMachine> Driver<M> {
     /// Returns the shards whose machines work but are slow, each with the seconds that work has waited for it.
     pub fn slow(&self) -> impl Iterator<Item = (ShardId, u64)> {
         let seconds = |ticks| u64::from(ticks) * self.settings.tick_ns / 1_000_000_000;
-        self.watched().filter_map(move |local| Some((local.shard, seconds(local.slow_ticks()?))))
+        let threaded =
+            self.watched().filter_map(move |local| Some((local.shard, seconds(local.slow_ticks()?))));
+        threaded.chain(self.long_turns())
     }
 
     /// Returns whether any replica waits for its machine, not counting those that hang.

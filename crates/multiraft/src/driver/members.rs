@@ -119,6 +119,9 @@ impl<M: StateMachine> Driver<M> {
         let Some(mut local) = self.replicas.remove(&shard) else { return };
         local.close();
         self.machines.jobs.extend(local.close_machine(true));
+        if let Some(lent) = self.turns.lent.get_mut(&shard) {
+            lent.removed = Some(local.machine);
+        }
         self.collected.records.retain(|record| record.shard != shard);
         self.collected_promises.retain(|promise| promise.shard != shard);
         self.dirty.remove(&shard);
@@ -135,5 +138,6 @@ impl<M: StateMachine> Driver<M> {
     #[must_use]
     pub fn is_removing(&self, shard: ShardId) -> bool {
         self.peers.is_removing(shard)
+            || self.turns.lent.get(&shard).is_some_and(|lent| lent.removed.is_some())
     }
 }

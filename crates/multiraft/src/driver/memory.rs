@@ -17,8 +17,11 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Counts a working set again.
+    /// Counts a working set again. One that is lent keeps its last count.
     pub(super) fn count(&mut self, store: &ShardStore) {
+        if store.is_lent() {
+            return;
+        }
         let (changed, frozen) = (store.bytes(), store.frozen_bytes());
         let before = self.counted.insert(store.id(), (changed, frozen)).unwrap_or_default();
         self.changed = self.changed - before.0 + changed;

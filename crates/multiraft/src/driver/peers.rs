@@ -295,6 +295,9 @@ impl<M: StateMachine> Driver<M> {
             return Ok(());
         }
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
+        if local.is_lent() {
+            return self.between_turns(shard, move |driver| driver.say(shard, message));
+        }
         let to = message.to();
         let others = self.peers.sending.keys().filter(|key| **key != (shard, to)).count();
         if others >= SENDING_MAX || local.health.is_damaged() || local.is_paused() {
@@ -440,7 +443,9 @@ impl<M: StateMachine> Driver<M> {
             Outcome::NotStaged { shard, stream } => drop(self.peers.take_receiving(shard, stream)),
 
             // Installing and deleting are decided already, so they are repeated until they succeed.
-            Outcome::Installed { shard, applied, rows } => self.installed(shard, applied, rows)?,
+            Outcome::Installed { shard, applied, rows } => {
+                self.between_turns(shard, move |driver| driver.installed(shard, applied, rows))?;
+            }
             Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotWork::Install(staged)),
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
             Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotWork::Delete(shard)),

@@ -63,7 +63,8 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Calls `take` with the whole state of `shard`: at once, or when its machine has saved its own files.
+    /// Calls `take` with the whole state of `shard`: at once, or when its machine has saved its own files. Call it
+    /// in [`Driver::between_turns`].
     pub fn export(&mut self, shard: ShardId, take: impl FnOnce(SnapshotReader) + Send + 'static) {
         let Some(local) = self.replicas.get_mut(&shard).filter(|local| local.is_leading()) else { return };
         if local.has_own_files() {

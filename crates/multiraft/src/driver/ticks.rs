@@ -38,7 +38,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Tells all state machines, also those that hibernate, that a test has moved the clock forward.
     pub fn clock_moved(&mut self, by: z4_types::Duration) {
-        self.replicas.values_mut().for_each(|local| local.machine.clock_moved(by));
+        self.replicas
+            .values_mut()
+            .for_each(|local| local.machine.tell(move |machine| machine.clock_moved(by)));
         self.dirty.extend(self.replicas.keys());
     }
 

@@ -173,7 +173,7 @@ impl<M: StateMachine> Replica<M> {
         // A snapshot replaces both the log and the rows, so there is no point in mending them meanwhile.
         if !self.installing && !self.consensus.has_snapshot() {
             self.tick_log_recovery(others);
-            if !gets_snapshot {
+            if !gets_snapshot && !self.is_lent() {
                 self.tick_repair(others)?;
             }
         }

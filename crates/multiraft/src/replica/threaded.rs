@@ -32,7 +32,7 @@ const ROUND_ENTRIES_MAX: usize = 256;
 /// How many bytes of committed entries a follower keeps for a slow machine. It gets the later ones when there is room
 /// again, or a snapshot.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
-/// The same for a replica that is paused for a repair.
+/// The same for a replica that is paused for a repair, or waits for a long turn.
 const PAUSED_BYTES_MAX: usize = 128 << 20;
 /// The memory that a waiting entry takes besides its bytes.
 const ENTRY_OVERHEAD: usize = 256;
@@ -241,10 +241,10 @@ impl<M: StateMachine> Replica<M> {
         this.has_run = true;
 
         let mut replies = running.replies.into_iter();
-        for found in answers {
+        for (found, asked) in answers.into_iter().zip(&round.questions) {
             match (found, replies.next()) {
                 (Ok(found), Some(reply)) => {
-                    jobs.extend(this.readers.answer(&mut self.store, shown, found, reply)?)
+                    jobs.extend(this.readers.answer(&mut self.store, shown, found, asked.caller(), reply)?)
                 }
                 (Err(why), Some(reply)) => reply(Err(Unasked::Failed(why))),
                 (found, None) => jobs.push(MachineJob::dispose(self.shard, found, None)),
@@ -441,6 +441,7 @@ impl<M: StateMachine> Replica<M> {
         // To ask for a snapshot, a paused replica needs an entry of the leader's term.
         let is_full = match self.is_paused() {
             true => backlog >= PAUSED_BYTES_MAX && self.consensus.end().term == self.consensus.term(),
+            false if self.is_lent() => backlog >= PAUSED_BYTES_MAX,
             false => backlog >= BACKLOG_BYTES_MAX && self.is_threaded(),
         };
         self.is_silent()

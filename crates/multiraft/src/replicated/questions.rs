@@ -1,6 +1,6 @@
 //! Questions that wait until a state machine on another thread can answer them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use z4_store::View;
@@ -36,8 +36,18 @@ pub trait StreamSink: Send + Sync {
 
 /// What one caller asks.
 pub(crate) enum Asked {
-    Questions(Vec<Bytes>),
+    /// Some questions, and what tells whether the caller still waits.
+    Questions(Vec<Bytes>, Option<Weak<()>>),
     Stream(Bytes, Arc<dyn StreamSink>),
+}
+
+impl Asked {
+    pub(crate) fn caller(&self) -> Option<Weak<()>> {
+        match self {
+            Self::Questions(_, caller) => caller.clone(),
+            Self::Stream(..) => None,
+        }
+    }
 }
 
 /// Why questions have no answers.
@@ -63,7 +73,7 @@ impl Questions {
             return reply(Err(Unasked::Refused(Refused::Overloaded)));
         }
         let questions = match &asked {
-            Asked::Questions(questions) => questions.as_slice(),
+            Asked::Questions(questions, _) => questions.as_slice(),
             Asked::Stream(question, _) => std::slice::from_ref(question),
         };
         self.bytes +=

@@ -295,7 +295,10 @@ impl Guarded {
 
     fn answer(&self, rows: &dyn Read, now: Time, asked: &Asked) -> Result<Found, Fault> {
         Ok(match asked {
-            Asked::Questions(questions) => Found::Results(
+            Asked::Questions(_, Some(caller)) if caller.strong_count() == 0 => {
+                return Err(z4_store::Error::CallerGone.into());
+            }
+            Asked::Questions(questions, _) => Found::Results(
                 questions.iter().map(|each| self.find(rows, now, each)).collect::<Result<_, _>>()?,
             ),
             Asked::Stream(question, sink) => match self.call().stream_query(now, question) {

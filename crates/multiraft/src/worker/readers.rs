@@ -38,6 +38,7 @@ impl Readers {
         rows: &mut ShardStore,
         shown: Index,
         found: Found,
+        caller: Option<Weak<()>>,
         reply: Answers,
     ) -> Result<Option<MachineJob>, Fault> {
         let found = match found {
@@ -57,7 +58,11 @@ impl Readers {
             reply(Err(Unasked::Refused(Refused::Overloaded)));
             return Ok(Some(MachineJob::dispose(rows.id(), found, None)));
         }
-        let (view, watchdog) = (Arc::new(rows.view()?), Watchdog::default());
+        let view = Arc::new(match caller {
+            Some(caller) => rows.view()?.for_caller(caller),
+            None => rows.view()?,
+        });
+        let watchdog = Watchdog::default();
         let borrowed = BorrowedView(Arc::downgrade(&view));
         let job = MachineJob::new(rows.id(), &watchdog.progress, move |_| {
             let answer = |each| match each {

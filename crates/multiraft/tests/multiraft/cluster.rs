@@ -11,13 +11,14 @@ use z4_consensus::{Change, Membership, ReadBack};
 use z4_env::{Clock, RealDisk};
 use z4_multiraft::{
     Driver, Fault, Input, LogOrder, Members, Read, Refuse, Refused, Replica, ReplicaConfig, Settings,
-    StateMachine,
+    StateMachine, Turn,
 };
 use z4_store::{ShardStore, Store};
 use z4_types::{Entry, HardState, HostId, Index, Millis, ShardId, Term, Time};
 use z4_wal::Wal;
 
 mod hibernation;
+mod turns;
 
 const SHARD: ShardId = ShardId(1);
 const TICK_MS: u64 = 100;
@@ -121,6 +122,9 @@ struct Host {
     applied: Arc<AtomicU64>,
     /// The most entries that one pass has applied.
     largest_pass: u64,
+    /// Whether turns do not come back by themselves.
+    is_slow: bool,
+    turn: Option<Turn<Names>>,
     _dir: tempfile::TempDir,
 }
 
@@ -260,7 +264,7 @@ impl Host {
         };
         driver.add(Replica::open(config, shard_store, names).expect("opens"));
         driver.set_routes(SHARD, &(1..=count).map(|id| (id, name(id))).collect());
-        Self { driver, wal, store, applied, largest_pass: 0, _dir: dir }
+        Self { driver, wal, store, applied, largest_pass: 0, is_slow: false, turn: None, _dir: dir }
     }
 
     /// Does what the runner does, until there is nothing left to do.
@@ -284,6 +288,7 @@ impl Host {
                 self.driver.persisted().expect("goes on");
             }
             let before = self.applied.load(Relaxed);
+            self.take_turns();
             progress |= self.driver.apply().expect("applies");
             self.largest_pass = self.largest_pass.max(self.applied.load(Relaxed) - before);
             for work in self.driver.snapshot_work() {

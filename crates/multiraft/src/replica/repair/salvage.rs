@@ -94,6 +94,10 @@ impl Repair {
 impl<M: StateMachine> Replica<M> {
     /// Carries out an order of the salvage `id`, if it may. The answer shows whether it has.
     pub(crate) fn obey_salvage(&mut self, id: u64, order: SalvageOrder) -> SalvageStatus {
+        if self.is_lent() {
+            return SalvageStatus { is_busy: true, ..self.salvage_status(id) };
+        }
+
         if let (SalvageOrder::PauseAt(target), Some(repair @ Repair { pause: None, .. })) =
             (order, self.repair())
         {

@@ -1,0 +1,288 @@
+//! The loop of the driver, and the *deputy*: a thread that takes the loop over while one shard is busy for long.
+//!
+//! # The problem
+//! One thread runs all shards of a host, because most commands take microseconds. But a request of twenty bytes can
+//! delete a million keys. No heartbeat would leave the host for seconds, and no other shard would answer.
+//!
+//! The simplest solution applies all entries on other threads. That adds two switches between threads to each request.
+//! Doing it only for expensive entries needs an estimate, and the cost depends on rows that we have not read yet.
+//!
+//! # Our solution
+//! The driver's thread runs a turn itself, but unlocks the driver meanwhile. Nearly always, nobody notices. If the turn
+//! has computed for some milliseconds, the deputy locks the driver and runs the loop, until the turn has ended.
+//! ```text
+//! z4-driver   pass · turn of A ───────────────────────────────────────── · pass · turn of B · pass
+//! z4-deputy              5 ms · pass · pass · pass · pass · pass · pass
+//! z4-machine                      turn of B       turn of C                  next turn of A ────────
+//! ```
+//! The deputy has no deputy, so it gives all turns to the pool. The next turns of a slow shard go there too.
+//!
+//! # Not here
+//! - A turn that waits for a hanging disk uses no CPU time. It is left to `watchdog.rs`, because other hosts can help.
+//!
+//! Sources: ADR-0048; `sysmon` in the runtime of Go, which hands on a processor whose thread is in a long system call.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::thread::Thread;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use z4_env::CpuClock;
+use z4_types::{Fault, Kind};
+
+use super::{DriverMessage, Shell};
+use crate::machine::StateMachine;
+use crate::replica::Turn;
+use crate::worker::{Done, MachineJob};
+
+/// How often the deputy looks at the driver's thread. It acts on a turn that it sees twice.
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// After this many looks without any turn, the deputy sleeps until the next one. So an idle host stays idle.
+const IDLE_LOOKS: u32 = 4;
+/// A turn is long if it takes this much CPU time. Two switches between threads are cheap compared with that.
+const LONG_TURN_NS: u64 = 2_000_000;
+/// After this time, a pass begins no more turns, and a turn no more entries.
+const TURNS_NS: u64 = 10_000_000;
+
+/// What the driver's thread and its deputy tell each other.
+#[derive(Default)]
+struct Signals {
+    /// Changes when the driver's thread begins or ends a turn. It is odd during one.
+    turn: AtomicU64,
+    /// Whether the deputy runs the loop, or is about to.
+    is_acting: AtomicBool,
+    /// Whether the deputy must be woken for the next turn.
+    is_asleep: AtomicBool,
+    has_ended: AtomicBool,
+    /// Set when the deputy has run the loop: with what result, and the CPU time of the driver's thread before.
+    acted: Mutex<Option<(Result<(), Fault>, u64)>>,
+}
+
+/// The thread that runs the loop at the moment.
+struct Looper<'l, 's, M: StateMachine> {
+    shell: MutexGuard<'l, Shell<'s, M>>,
+    signals: &'l Signals,
+    /// None if this is the deputy.
+    deputy: Option<&'l Thread>,
+    messages: Vec<DriverMessage<M>>,
+}
+
+/// Runs the driver until it has stopped or failed.
+pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Fault> {
+    let signals = &Signals::default();
+    let cpu = CpuClock::of_this_thread();
+    std::thread::scope(|scope| {
+        let deputy = std::thread::Builder::new()
+            .name("z4-deputy".into())
+            .spawn_scoped(scope, move || stand_by(shell, signals, cpu))
+            .map_err(|error| Fault {
+                kind: Kind::Internal,
+                what: format!("a thread cannot be started: {error}"),
+            })?;
+
+        let result = catch(|| Looper::new(shell.lock(), signals, Some(deputy.thread())).run());
+        signals.has_ended.store(true, SeqCst);
+        deputy.thread().unpark();
+        result
+    })
+}
+
+/// Even after a panic, callers must be answered and the host must learn that we have ended.
+fn catch(run: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
+        Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
+    })
+}
+
+/// The life of the deputy. `cpu` is the clock of the driver's thread.
+fn stand_by<M: StateMachine>(shell: &Mutex<Shell<'_, M>>, signals: &Signals, cpu: CpuClock) {
+    let mut seen = 0;
+    let mut seen_at_ns = 0;
+    let mut idle_looks = 0;
+    while !signals.has_ended.load(SeqCst) {
+        std::thread::park_timeout(LOOK_EVERY);
+        let turn = signals.turn.load(SeqCst);
+        if turn != seen {
+            seen = turn;
+            seen_at_ns = cpu.used_ns();
+            idle_looks = 0;
+        } else if turn.is_multiple_of(2) {
+            idle_looks += 1;
+        } else if cpu.used_ns() >= seen_at_ns + LONG_TURN_NS && signals.acted.lock().is_none() {
+            signals.is_acting.store(true, SeqCst);
+            if let Some(shell) = shell.try_lock().filter(|_| signals.turn.load(SeqCst) == turn) {
+                let mut looper = Looper::new(shell, signals, None);
+                let result = catch(|| looper.run_during(turn));
+                *signals.acted.lock() = Some((result, seen_at_ns));
+            }
+            signals.is_acting.store(false, SeqCst);
+        }
+
+        // The flag is set before the check. So a turn that begins now is either seen here, or wakes this thread.
+        if idle_looks >= IDLE_LOOKS {
+            signals.is_asleep.store(true, SeqCst);
+            if signals.turn.load(SeqCst) == seen && !signals.has_ended.load(SeqCst) {
+                std::thread::park();
+            }
+        }
+    }
+}
+
+impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
+    fn new(shell: MutexGuard<'l, Shell<'s, M>>, signals: &'l Signals, deputy: Option<&'l Thread>) -> Self {
+        let mut this = Self { shell, signals, deputy, messages: Vec::new() };
+        this.take_over();
+        this
+    }
+
+    /// Lets the inbox wake this thread, and measures the CPU time of this thread from now on.
+    fn take_over(&mut self) {
+        self.shell.shared.inbox.attach();
+        self.note_held();
+        self.shell.cpu = CpuClock::of_this_thread();
+        self.shell.held_since_ns = self.shell.cpu.used_ns();
+    }
+
+    /// Records how much CPU time has passed since the last look at the inbox.
+    fn note_held(&mut self) {
+        let used_ns = self.shell.cpu.used_ns();
+        let held_ns = used_ns.saturating_sub(std::mem::replace(&mut self.shell.held_since_ns, used_ns));
+        self.shell.shared.metrics.held.record_ns(held_ns);
+        self.shell.shared.metrics.held_ns_max.fetch_max(held_ns, Relaxed);
+    }
+
+    /// The loop of the driver's thread.
+    fn run(&mut self) -> Result<(), Fault> {
+        // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
+        // one.
+        self.passes()?;
+        while self.shell.driver.is_interrupted() && !self.shell.driver.is_writing() {
+            self.passes()?;
+        }
+
+        loop {
+            let is_idle = self.step()?;
+            if self.shell.may_end(is_idle) {
+                return self.shell.seal();
+            }
+            self.shell.sleep()?;
+        }
+    }
+
+    /// The loop of the deputy.
+    fn run_during(&mut self, turn: u64) -> Result<(), Fault> {
+        loop {
+            self.step()?;
+            if self.signals.turn.load(SeqCst) != turn {
+                return Ok(());
+            }
+            self.shell.sleep()?;
+        }
+    }
+
+    /// Reads the inbox, and does what follows from it. Returns whether nothing is in progress.
+    fn step(&mut self) -> Result<bool, Fault> {
+        self.note_held();
+        self.shell.shared.inbox.drain_into(&mut self.messages);
+        for message in self.messages.drain(..) {
+            self.shell.read(message)?;
+        }
+        self.shell.retry_held()?;
+
+        // After the passes, a slow shard may be lent again.
+        if self.shell.driver.has_slow_shards() && !self.shell.stopping {
+            self.shell.begin_checkpoint();
+        }
+        let is_idle = self.passes()?;
+        self.shell.begin_checkpoint();
+
+        self.shell.housekeep();
+        self.shell.shrink_log()?;
+        Ok(is_idle)
+    }
+
+    /// Runs passes until there is nothing more to do, a batch is being written, or it is time to read messages.
+    /// Returns whether nothing is in progress.
+    fn passes(&mut self) -> Result<bool, Fault> {
+        let shared = self.shell.shared;
+        loop {
+            let has_written = self.shell.prepare()?;
+
+            let started_ns = shared.clock.unmoved_ns();
+            let is_late = || shared.clock.unmoved_ns() >= started_ns + TURNS_NS;
+            while let Some(turn) = self.shell.driver.next_turn(is_late()) {
+                match self.deputy.filter(|_| !turn.is_long) {
+                    Some(deputy) => self.run_here(turn, deputy, &is_late)?,
+                    None => self.run_in_pool(turn),
+                }
+            }
+            let progress = self.shell.driver.apply()?;
+            if progress {
+                shared.metrics.apply.record_ns(shared.clock.unmoved_ns() - started_ns);
+            }
+
+            self.shell.hand_out_work();
+            if self.shell.driver.is_interrupted() {
+                return Ok(false);
+            }
+            if has_written || !progress {
+                return Ok(!has_written && !self.shell.driver.is_writing());
+            }
+        }
+    }
+
+    fn run_here(
+        &mut self,
+        mut turn: Turn<M>,
+        deputy: &Thread,
+        is_late: &dyn Fn() -> bool,
+    ) -> Result<(), Fault> {
+        let shared = self.shell.shared;
+        let signals = self.signals;
+        MutexGuard::unlocked(&mut self.shell, || {
+            signals.turn.fetch_add(1, SeqCst);
+            if signals.is_asleep.swap(false, SeqCst) {
+                deputy.unpark();
+            }
+
+            turn.run(is_late);
+
+            // Any message ends the deputy's sleep, and then it sees that we are back.
+            signals.turn.fetch_add(1, SeqCst);
+            if signals.is_acting.load(SeqCst) {
+                drop(shared.inbox.push(DriverMessage::Look(Box::new(|_| {}))));
+            }
+        });
+
+        let acted = signals.acted.lock().take();
+        if let Some((result, began_ns)) = acted {
+            result?;
+            self.take_over();
+            turn.is_long = true;
+            shared.metrics.long_turns.record_ns(self.shell.held_since_ns.saturating_sub(began_ns));
+        }
+        self.shell.driver.turn_done(turn)
+    }
+
+    fn run_in_pool(&self, mut turn: Turn<M>) {
+        let shared = self.shell.shared.clone();
+        let job = MachineJob::new(turn.shard(), &Arc::default(), move |_| {
+            let cpu = CpuClock::of_this_thread();
+            let began_ns = cpu.used_ns();
+            let until_ns = shared.clock.unmoved_ns() + TURNS_NS;
+            turn.run(&|| shared.clock.unmoved_ns() >= until_ns);
+
+            let used_ns = cpu.used_ns().saturating_sub(began_ns);
+            turn.is_long = used_ns >= LONG_TURN_NS;
+            if turn.is_long {
+                shared.metrics.long_turns.record_ns(used_ns);
+            }
+            drop(shared.inbox.push(DriverMessage::TurnDone(Box::new(turn))));
+            Done::Nothing
+        });
+        self.shell.pool.run(vec![job]);
+    }
+}
