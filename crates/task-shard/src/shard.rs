@@ -93,7 +93,7 @@ use z4_multiraft::{Admission, Fault, Refuse as _, Refused, StateMachine};
 use z4_store::ShardStore;
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
-use z4_tasks::{EntryBuilder, Machine, encode};
+use z4_tasks::{EntryBuilder, Machine, Shares, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
     BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
@@ -107,7 +107,7 @@ use owners::Owners;
 use rates::Activity;
 use results::Results;
 use room::{DELIVERY_OVERHEAD, metadata_weight};
-use z4_host::{Budget, Error, HostWrite, Permit, Reply};
+use z4_host::{Budget, Error, HostWrite, Reply};
 
 pub use delivery::{ConsumerId, Deliver};
 pub use metrics::TaskMetrics;
@@ -122,6 +122,9 @@ pub use watchers::{Bell, WatcherId};
 
 /// Tasks are read from the database in batches of this many. Each batch first gets memory reserved.
 const PIECE_TASKS: usize = 64;
+/// How many tasks of a command are probed for unknown damage, while all shards wait. A log entry also ends with the
+/// command that brings it to this many, because a short command can change many tasks.
+const PROBED_TASKS_MAX: usize = 1_024;
 
 /// A command that waits for the next log entry.
 struct Pending {
@@ -134,7 +137,7 @@ enum Waiter {
     Caller {
         due_now: Option<(QueueName, u32)>,
         reply: Reply<Outcome>,
-        _permit: Option<Arc<Permit>>,
+        _permit: Option<Arc<dyn Send + Sync>>,
     },
     Lease(Asked),
     /// Nobody waits: the command creates the task of a schedule.
@@ -149,6 +152,8 @@ pub struct TaskShard {
     shard: ShardId,
     machine: Machine,
     pub(crate) gate: VersionGate,
+    /// The queues that store far more than a quota allows. Their schedules are paused instead of fired (ADR-0050).
+    pub over_quota: std::collections::BTreeSet<z4_types::QueueName>,
     pending: VecDeque<Pending>,
     /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
     acks_held_until: Option<Millis>,
@@ -161,6 +166,7 @@ pub struct TaskShard {
     awaited_chunk: Option<(u64, Millis)>,
     consumers: Consumers,
     owners: Owners,
+    shares: Shares,
     outages: Outages,
     results: Results,
     watchers: Watchers,
@@ -212,12 +218,14 @@ impl TaskShard {
             pending: VecDeque::new(),
             acks_held_until: None,
             gate: Arc::new(Default::default),
+            over_quota: Default::default(),
             packed: Vec::new(),
             inflight: VecDeque::new(),
             freezes: VecDeque::new(),
             awaited_chunk: None,
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
+            shares: Shares::default(),
             outages: Outages::default(),
             results: Results::default(),
             watchers: Watchers::default(),
@@ -254,6 +262,12 @@ impl TaskShard {
         if proposal.grows && self.admission != Admission::All {
             return (proposal.reply)(Err(Error::DiskFull));
         }
+        if let Some(tenant) = &proposal.tenant
+            && let Err(refusal) = self.shares.admit(&self.machine, tenant, &proposal.encoded)
+        {
+            return (proposal.reply)(Err(Error::Failed(refusal.into())));
+        }
+
         if self.admission == Admission::BareOnly {
             proposal = spent::spare(proposal);
         }
@@ -281,7 +295,9 @@ impl TaskShard {
             slot.catch_up.0 += self.clock_moved.0;
             self.activity.watch(&slot.queue, &self.machine);
         }
-        for command in firing::firings(due, now) {
+        let (paused, due): (Vec<_>, _) =
+            due.into_iter().partition(|slot| self.over_quota.contains(&slot.queue));
+        for command in paused.into_iter().map(firing::pause_for_quota).chain(firing::firings(due, now)) {
             entry.push(&command);
             self.packed.push(Waiter::Slot);
             self.firing += 1;
@@ -382,7 +398,7 @@ impl StateMachine for TaskShard {
         let mut entry = EntryBuilder::new(now).with_version((self.gate)().0);
         self.courier.look(&self.machine, &rows)?;
         self.activity.advance(now.elapsed, &self.machine);
-        self.holds.retain(|(_, until)| now.elapsed < *until);
+        self.expire_holds(now.elapsed);
         self.advance(&rows, now, &mut entry)?;
         self.fire_slots(&rows, now.wall, &mut entry)?;
         self.end_leases_of_the_gone(&rows, now.elapsed)?;
@@ -395,14 +411,22 @@ impl StateMachine for TaskShard {
         }
         self.acks_held_until = None;
         let is_open = self.wait_for_copy(now.elapsed).is_none();
-        while is_open && let Some(next) = self.pending.front() {
+        let probed_max = if store.is_damaged() { usize::MAX } else { PROBED_TASKS_MAX };
+        let mut probed = 0;
+        while is_open
+            && probed < PROBED_TASKS_MAX
+            && let Some(next) = self.pending.front()
+        {
             if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
                 break;
             }
             let next = self.pending.pop_front().expect("looked at above");
-            if let Err(damage) = self.machine.probe(&rows, &next.encoded) {
-                next.waiter.fail(&Error::damaged(self.shard, &damage.what));
-                continue;
+            match self.machine.probe(&rows, &next.encoded, probed_max) {
+                Ok(tasks) => probed += tasks,
+                Err(damage) => {
+                    next.waiter.fail(&Error::damaged(self.shard, &damage.what));
+                    continue;
+                }
             }
             entry.push_encoded(&next.encoded);
             if let Waiter::Caller { due_now: Some((queue, due_now)), .. } = &next.waiter {

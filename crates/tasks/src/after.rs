@@ -98,12 +98,16 @@ pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, Malformed> {
 impl Bucket {
     /// Returns which tasks a new task has to wait for, without those that have ended, or the reason why the task
     /// cannot be created. `replaced` is a task that will be cancelled because the new one has the same key.
+    ///
+    /// `known_open` collects the tasks that this command has found open. Each lookup can read a payload, and all tasks
+    /// of a batch may wait for the same ones.
     pub(crate) fn blockers(
         &self,
         store: &dyn Store,
         item: &Item<'_>,
         replaced: Option<TaskId>,
         standings: &Standings,
+        known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
         let mut open: Vec<Blocker> = Vec::new();
         let Some(after) = &item.after else { return Ok(Ok(open)) };
@@ -125,6 +129,10 @@ impl Bucket {
             if id.counter() >= self.meta.next_counter {
                 return Ok(Err(Refusal::AfterFuture(id)));
             }
+            if known_open.contains(&id) && replaced != Some(id) {
+                open.push(Blocker { id, link: None });
+                continue;
+            }
             let Some(phase) = self.phase(store, id)? else {
                 return Ok(Err(Refusal::AfterUnknown(id)));
             };
@@ -132,6 +140,7 @@ impl Bucket {
                 _ if replaced == Some(id) => {}
                 TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
                 TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
+                    known_open.insert(id);
                     open.push(Blocker { id, link: None });
                     continue;
                 }
@@ -378,6 +387,11 @@ fn find_edge(
 
 /// Returns the tasks that a blocked task still waits for, in the order in which its creator listed them.
 pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, Fault> {
+    first_blockers(store, id, usize::MAX)
+}
+
+/// Returns the first `limit` tasks of [`blockers_of`], without looking for the others.
+pub(crate) fn first_blockers(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
     let value =
         store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
     let item = read_body(&value)?;
@@ -385,6 +399,9 @@ pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, F
     drop(value);
     let (mut open, mut seen) = (Vec::with_capacity(named.len()), BTreeSet::new());
     for predecessor in named {
+        if open.len() == limit {
+            break;
+        }
         if seen.insert(predecessor) && find_edge(store, id.bucket(), predecessor, id)?.is_some() {
             open.push(predecessor);
         }

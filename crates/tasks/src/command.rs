@@ -215,7 +215,8 @@ pub struct Import {
 /// What had become of a task when it was exported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Past {
-    pub(crate) id: TaskId,
+    /// The id that the task has had.
+    pub id: TaskId,
     pub(crate) state: z4_types::TaskState,
     /// When it is tried next, or when it has ended.
     pub(crate) at: z4_types::Millis,

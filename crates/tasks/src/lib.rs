@@ -138,6 +138,7 @@ mod rows;
 mod salvage;
 mod schedule;
 mod settings;
+mod shares;
 mod signature;
 mod slots;
 mod stats;
@@ -168,9 +169,9 @@ pub use reads::{
     Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo,
     ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
     ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due, buckets_with_followers,
-    by_key, coming_due, events, explain, explain_queue, export, export_by_id, failures, followers, get,
-    hydrate, is_exported_row, leases, leases_in, list, open_with_key, queue, queues, queues_from, queues_in,
-    result, schedule, schedule_history, schedules, schedules_in,
+    by_key, coming_due, events, explain, explain_queue, export, export_by_id, failures, followers, footprint,
+    get, hydrate, is_exported_row, leases, leases_in, list, open_with_key, queue, queue_numbers, queues,
+    queues_from, queues_in, result, schedule, schedule_count, schedule_history, schedules, schedules_in,
 };
 pub use regroup::{Outline, Regrouping};
 pub use salvage::{Surroundings, lost_tasks, salvage};
@@ -182,6 +183,7 @@ pub use settings::{
     Breaker, Effective, Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Rate, Retention,
     Settings, check_pattern,
 };
+pub use shares::{Scarce, Shares, Tenant};
 pub use stats::{DueCounts, QueueStats};
 pub use tally::Tally;
 pub use transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};

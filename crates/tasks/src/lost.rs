@@ -16,15 +16,19 @@ use crate::{Fault, Machine, Read};
 
 /// How many queues are named.
 const NAMED_MAX: usize = 5;
+/// In a probe, a task counts once more for each so many bytes. Reading them takes as long as finding it.
+const TASK_BYTES: usize = 8 << 10;
 
 impl Machine {
     /// Reads the tasks that an encoded command would change. An entry that meets lost rows stops the whole shard, so a
     /// leader tries this before it proposes a purge, a cancel, an import or a similar change.
     ///
+    /// Stops after `tasks_max` tasks, and returns how many it has read. A large task counts as several.
+    ///
     /// # Errors
     /// If storage fails.
-    pub fn probe(&self, store: &dyn Read, encoded: &[u8]) -> Result<(), Fault> {
-        let Some(command) = change_of_tasks(encoded) else { return Ok(()) };
+    pub fn probe(&self, store: &dyn Read, encoded: &[u8], tasks_max: usize) -> Result<usize, Fault> {
+        let Some(command) = change_of_tasks(encoded) else { return Ok(0) };
         let bucket = |queue| self.bucket(BucketId::of(queue));
         let ids = match &command {
             Command::Purge(purge) => {
@@ -32,9 +36,11 @@ impl Machine {
             }
             Command::Cancel(ids) => ids.clone(),
             Command::CancelIf(targets) | Command::PurgeIf(targets) | Command::RunNow(targets) => {
-                self.ids_of(store, targets)?
+                self.ids_of(store, targets.iter().take(tasks_max))?
             }
-            Command::Redrive(targets) => self.ids_of(store, targets.iter().map(|(target, _)| target))?,
+            Command::Redrive(targets) => {
+                self.ids_of(store, targets.iter().take(tasks_max).map(|(target, _)| target))?
+            }
             Command::UpdateTask(update) => self.ids_of(store, [&update.target])?,
             Command::Import(import) => {
                 let queue = bucket(&import.queue).and_then(|bucket| bucket.named(import.queue.as_str()));
@@ -45,11 +51,15 @@ impl Machine {
             _ => Vec::new(),
         };
 
+        let mut tasks = 0;
         for id in ids {
+            if tasks >= tasks_max {
+                break;
+            }
             state_row(store, id)?;
-            store.get(&key::body(id))?;
+            tasks += 1 + store.get(&key::body(id))?.map_or(0, |body| body.len() / TASK_BYTES);
         }
-        Ok(())
+        Ok(tasks)
     }
 
     fn ids_of<'t>(

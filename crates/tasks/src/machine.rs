@@ -213,7 +213,7 @@ impl Machine {
         Some(bucket)
     }
 
-    fn of(&self, queue: &QueueName) -> Option<&Bucket> {
+    pub(crate) fn of(&self, queue: &QueueName) -> Option<&Bucket> {
         self.bucket(BucketId::of(queue))
     }
 

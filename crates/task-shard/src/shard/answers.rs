@@ -132,14 +132,15 @@ impl TaskShard {
         &self,
         store: &ShardStore,
         own: &Arc<Budget>,
-        reserved: &mut Permit,
+        reserved: &mut z4_host::Permit,
         until: Millis,
         picks: &[Pick],
     ) -> Result<HandedOver, Fault> {
         let mut held = HandedOver { deliveries: Vec::with_capacity(picks.len()), ..HandedOver::default() };
         for piece in picks.chunks(PIECE_TASKS) {
             let alone = held.deliveries.is_empty() && self.outbox.used() == reserved.bytes();
-            let room = reserved.bytes().saturating_add(self.outbox.free());
+            // Tasks that are larger than we thought must not take a user beyond its share.
+            let room = reserved.bytes().saturating_add(self.outbox.free().saturating_sub(own.used_by_user()));
             let mut bytes = 0;
             let fitting = piece.iter().enumerate().take_while(|(at, pick)| {
                 bytes += pick.payload_bytes as usize + DELIVERY_OVERHEAD;

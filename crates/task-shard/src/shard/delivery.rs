@@ -163,7 +163,8 @@ impl Consumers {
         let joined = self.lines.get_mut(&line).expect("every name in the map has a line");
         joined.members.insert(id);
         joined.timers.is_disturbed = true;
-        let consumer = Waiting::new(line, name, lease, terms, self.outbox.part(), sink);
+        let outbox = self.outbox.part_for(&terms.origin.user);
+        let consumer = Waiting::new(line, name, lease, terms, outbox, sink);
         self.by_id.insert(id, consumer);
     }
 

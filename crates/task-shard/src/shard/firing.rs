@@ -13,8 +13,8 @@
 
 use z4_tasks::DueSlot;
 use z4_tasks::command::{Command, Fire, Firing, PauseSchedule};
-use z4_types::Millis;
 use z4_types::limits::ENTRY_BYTES_TARGET;
+use z4_types::{Millis, QueueName};
 
 use crate::times::{Times, delay};
 
@@ -32,7 +32,7 @@ const SLOTS_EACH: usize = 16;
 /// some milliseconds.
 const LATE_EACH: u64 = 1_000;
 
-/// Who is shown as the author if a schedule is paused because z4 cannot read it.
+/// Who is shown as the author if a schedule is paused by z4 itself.
 const AUTHOR: &str = "z4";
 
 /// Returns the commands that create the tasks of schedules for all times up to `now`, earliest first.
@@ -50,6 +50,26 @@ pub(super) fn firings(due: Vec<DueSlot>, now: Millis) -> Vec<Command> {
     commands
 }
 
+/// Returns the command that pauses a schedule whose queue is far above a quota.
+pub(super) fn pause_for_quota(DueSlot { queue, name, etag, .. }: DueSlot) -> Command {
+    tracing::warn!(%queue, schedule = name, "a schedule is paused, because its queue is far above a quota");
+    let note = "a user of this queue stores twice its quota; purge tasks or raise the quota, and then resume";
+    pause(queue, name, etag, note.to_owned())
+}
+
+fn pause(queue: QueueName, name: String, etag: u64, note: String) -> Command {
+    let author = AUTHOR.to_owned();
+    Command::PauseSchedule(PauseSchedule {
+        queue,
+        name,
+        etag: Some(etag),
+        paused: true,
+        note,
+        author,
+        next: None,
+    })
+}
+
 /// Adds the commands of a schedule: at least one, and as many as have tasks that fit in `room` bytes.
 fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
     let DueSlot { queue, name, etag, catch_up, jitter, template_bytes, .. } = due;
@@ -65,15 +85,7 @@ fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
         Err(error) => {
             tracing::warn!(%queue, schedule = name, %error, "a schedule cannot be read and is paused");
             let note = format!("this version cannot read it: {error}");
-            commands.push(Command::PauseSchedule(PauseSchedule {
-                queue,
-                name,
-                etag: Some(etag),
-                paused: true,
-                note,
-                author: AUTHOR.to_owned(),
-                next: None,
-            }));
+            commands.push(pause(queue, name, etag, note));
             return;
         }
     };
@@ -97,7 +109,7 @@ fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use z4_types::{Duration, QueueName};
+    use z4_types::Duration;
 
     fn due(cron: &str, slot: u64) -> DueSlot {
         DueSlot {

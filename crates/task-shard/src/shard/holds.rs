@@ -26,6 +26,15 @@ impl TaskShard {
         self.holds.extract_if(.., |(id, _)| *id == backup).count() > 0
     }
 
+    /// Ends the holds whose time is over at the elapsed time `now`.
+    pub(super) fn expire_holds(&mut self, now: Millis) {
+        self.holds.retain_mut(|(_, until)| {
+            // A new leader answers reads before other hosts have confirmed its clock, which may have been far ahead.
+            *until = (*until).min(now + HOLD_MAX);
+            now < *until
+        });
+    }
+
     pub(super) fn holds_back(&self, proposal: &TaskProposal) -> bool {
         !self.holds.is_empty()
             && z4_tasks::involves_other_shard(&proposal.encoded)

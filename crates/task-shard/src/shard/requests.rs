@@ -12,7 +12,7 @@ use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{
     Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Revocation, Start,
-    TaskInfo, Why, encode,
+    TaskInfo, Tenant, Why, encode,
 };
 use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, TaskId, Token};
 
@@ -31,17 +31,19 @@ pub struct TaskProposal {
     /// If the command creates tasks that are due now: their queue, and how many. Consumers that wait there can
     /// lease these tasks with the same log entry.
     pub due_now: Option<(QueueName, u32)>,
+    /// Whose share of queues and groups the command uses, if anybody's.
+    pub tenant: Option<Arc<Tenant>>,
     /// Receives the outcome of the command.
     pub reply: Reply<Outcome>,
     /// The memory that is reserved for the request. None for the few small commands of z4 itself.
-    pub permit: Option<Arc<Permit>>,
+    pub permit: Option<Arc<dyn Send + Sync>>,
 }
 
 impl TaskProposal {
     /// Returns the proposal for a command that creates no tasks that are due now.
     #[must_use]
-    pub fn new(command: &Command, reply: Reply<Outcome>, permit: Option<Arc<Permit>>) -> Self {
-        Self { encoded: encode(command), grows: command.grows(), due_now: None, reply, permit }
+    pub fn new(command: &Command, reply: Reply<Outcome>, permit: Option<Arc<dyn Send + Sync>>) -> Self {
+        Self { encoded: encode(command), grows: command.grows(), due_now: None, tenant: None, reply, permit }
     }
 }
 

@@ -94,6 +94,14 @@ pub(crate) fn metadata_weight(body: &Body) -> usize {
 /// the limit, which only a single task can exceed.
 pub(crate) fn room(outbox: &Budget, own: &Budget, one: usize, most: usize) -> Room {
     let (free, held) = (outbox.free(), own.used());
+
+    // Each consumer can have one task, so a user with many of them could take everything. As in a pool, a user gets
+    // half of what the others leave.
+    let of_user = own.used_by_user();
+    if of_user > 0 && of_user + one > free {
+        return Room::Sated;
+    }
+
     let share = share(free, outbox.limit()).min(most);
     if held > 0 {
         let left = share.saturating_sub(held);

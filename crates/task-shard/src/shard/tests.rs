@@ -81,9 +81,10 @@ impl Rig {
             self.write(Write::Propose(TaskProposal {
                 encoded,
                 grows: true,
+                tenant: None,
                 due_now,
                 reply,
-                permit: Some(permit.into()),
+                permit: Some(std::sync::Arc::new(permit)),
             }));
         }
     }
@@ -97,7 +98,7 @@ impl Rig {
         let permit = self.requests.take_always(0);
         let reply = Box::new(|answer: Result<Outcome, _>| assert!(answer.is_ok()));
         let command = Command::Settle(tasks.iter().map(word).collect());
-        self.write(Write::Propose(TaskProposal::new(&command, reply, Some(permit.into()))));
+        self.write(Write::Propose(TaskProposal::new(&command, reply, Some(std::sync::Arc::new(permit)))));
     }
 
     fn consume(&mut self, queue: &str, tasks: u32, bytes: u64) -> (ConsumerId, Receiver<Vec<Delivery>>) {
@@ -233,6 +234,20 @@ fn an_outbox_that_is_smaller_than_a_task_delivers_one_task_at_a_time() {
     let (_, mail) = rig.consume("mail", 10, 16 << 20);
     let (_, news) = rig.consume("news", 10, 16 << 20);
     assert_eq!(rig.drain(&[&mail, &news]).0, 10);
+}
+
+#[test]
+fn p18_a_user_with_many_consumers_that_do_not_read_does_not_block_others() {
+    let mut rig = Rig::new(8 << 20);
+    rig.create("slow", 20, &task(1 << 20));
+    let origin = crate::Origin { user: "deaf".into(), ..Default::default() };
+    let terms = Terms { origin, ..Terms::default() };
+    let _stuck: Vec<_> = (0..20).map(|_| rig.consume_on(terms.clone(), "slow", 1, 64 << 20)).collect();
+    rig.drain(&[]);
+
+    rig.create("fast", 5, &task(1 << 20));
+    let (_, fast) = rig.consume("fast", 5, 64 << 20);
+    assert_eq!(rig.drain(&[&fast]).0, 5);
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! first request created. A new task gets the queue's present settings for everything that it does not specify
 //! itself. Later changes of the settings do not affect it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
@@ -64,6 +65,7 @@ impl Bucket {
         let mut in_a_row = known.is_empty();
         let mut new = false;
         let mut queue = None;
+        let mut known_open = BTreeSet::new();
         while let Some(item) = items.next_item()? {
             if let Some(id) = known.get(created.len()).filter(|id| **id != REFUSED) {
                 created.push(Ok(Made::from(*id)));
@@ -94,14 +96,15 @@ impl Bucket {
                     (number, &found.1)
                 }
             };
-            let made = match self.create_or_find(store, number, effective, item, standings)? {
-                Ok(made) => made,
-                Err(refusal) => {
-                    created.push(Err(refusal));
-                    in_a_row = false;
-                    continue;
-                }
-            };
+            let made =
+                match self.create_or_find(store, number, effective, item, standings, &mut known_open)? {
+                    Ok(made) => made,
+                    Err(refusal) => {
+                        created.push(Err(refusal));
+                        in_a_row = false;
+                        continue;
+                    }
+                };
             if let Some(request) = item.request {
                 let id = made.id;
                 self.remember(store, Scope::Task, request, item_stale, std::iter::once(id), Some(id));
@@ -130,6 +133,7 @@ impl Bucket {
         effective: &Effective,
         item: Item<'_>,
         standings: &Standings,
+        known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let mut replaced = None;
         if let Some(key) = &item.key {
@@ -155,7 +159,7 @@ impl Bucket {
             }
         }
         let going = replaced.map(|(id, _)| id);
-        let blockers = match self.blockers(store, &item, going, standings)? {
+        let blockers = match self.blockers(store, &item, going, standings, known_open)? {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -164,6 +168,7 @@ impl Bucket {
             return Ok(Err(refusal));
         }
         if let Some((id, found)) = replaced {
+            known_open.remove(&id);
             self.end(store, id, &found, TaskState::Cancelled, None)?;
             self.queue_mut(number)?.stats.cancelled += 1;
         }

@@ -4,6 +4,7 @@
 //! that have stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps
 //! such tasks, and its end counts from now.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_types::{Millis, Reader, Renewal, TaskId, TaskState};
@@ -28,7 +29,11 @@ impl Bucket {
         }
         let queue = self.intern(store, import.queue.as_str());
         self.tune_events(queue)?;
-        let made = import.tasks.iter().map(|task| self.import_one(store, queue, task, &import.standings));
+        let mut known_open = BTreeSet::new();
+        let made = import
+            .tasks
+            .iter()
+            .map(|task| self.import_one(store, queue, task, &import.standings, &mut known_open));
         made.collect::<Result<_, _>>().map(Outcome::Created)
     }
 
@@ -38,6 +43,7 @@ impl Bucket {
         queue: u32,
         (task, past): &(NewTask, Past),
         standings: &Standings,
+        known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
         put_item(&mut bytes, task);
@@ -53,7 +59,7 @@ impl Bucket {
         {
             return Ok(Err(refusal));
         }
-        let blockers = match self.blockers(store, &item, None, standings)? {
+        let blockers = match self.blockers(store, &item, None, standings, known_open)? {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };

@@ -8,7 +8,7 @@
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{Duration, Millis, TaskId, TaskState, TaskStates};
 
-use crate::after::blockers_of;
+use crate::after::first_blockers;
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, put_item};
 use crate::command::{Due, Retry, Target, UpdateTask, Which};
@@ -186,7 +186,7 @@ impl Bucket {
 
     /// Returns the refusal for a change that is not possible while a task waits for others.
     fn blocked(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Refusal, Fault> {
-        let first = blockers_of(store, id)?.first().copied();
+        let first = first_blockers(store, id, 1)?.first().copied();
         let first =
             first.ok_or_else(|| Fault::corrupt(format!("task {id} is blocked, but waits for no task")))?;
         Ok(Refusal::TaskBlocked { id, blockers: state.blockers, first })

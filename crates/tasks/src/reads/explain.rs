@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
-use crate::after::{BLOCKERS_SHOWN_MAX, blockers_of};
+use crate::after::{BLOCKERS_SHOWN_MAX, first_blockers};
 use crate::bucket::Bucket;
 use crate::chunks::{self, GroupLine};
 use crate::fair::{AHEAD_COUNTED_MAX, Gate, Group, Groups, Number, Reason};
@@ -150,8 +150,7 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
             Some(Why::Leased { consumer: texts.consumer.to_owned(), until: time.wall_at(state.at) })
         }
         TaskState::Blocked if state.ttl_at > now => {
-            let mut first = blockers_of(store, id)?;
-            first.truncate(BLOCKERS_SHOWN_MAX);
+            let first = first_blockers(store, id, BLOCKERS_SHOWN_MAX)?;
             Some(Why::Blocked { blockers: state.blockers, first })
         }
         TaskState::Waiting | TaskState::Blocked if state.ttl_at <= now => {

@@ -17,8 +17,9 @@ use crate::{Fault, Read};
 /// A page ends with this many tasks, or when their bodies have this many bytes.
 const PAGE_TASKS: usize = 1_000;
 const PAGE_BYTES: usize = 256 << 10;
-/// A greater counter in an id would leave its bucket too few.
-const COUNTER_MAX: u64 = 1 << 47;
+/// A greater counter in an id would leave its bucket too few. In 0.1.0, an import could raise the counter of a bucket
+/// to 2^47, and the tasks that came after that must fit too.
+const COUNTER_MAX: u64 = 3 << 46;
 
 /// A task as it is exported. Times are in RFC 3339, and durations in milliseconds. Bytes that are not text are in
 /// base64.

@@ -86,6 +86,31 @@ pub fn schedules_in(
     Ok((page.found, page.has_more))
 }
 
+/// Returns how many schedules the queues in `buckets` have whose names are `wanted`. It reads all of those schedules.
+///
+/// # Errors
+/// If storage fails.
+pub fn schedule_count(
+    store: &dyn Read,
+    buckets: &BucketSet,
+    wanted: &dyn Fn(&str) -> bool,
+) -> Result<usize, Fault> {
+    let mut count = 0;
+    let mut next = 0;
+    while let Some(number) = next_with_schedules(store, next)? {
+        next = number + 1;
+        if buckets.contains(BucketId::of_queue(number)) && wanted(queue_record(store, number)?.name.as_str())
+        {
+            let [from, to] = key::schedules_of(number);
+            store.scan(&from, Some(&to), &mut |_, _| {
+                count += 1;
+                true
+            })?;
+        }
+    }
+    Ok(count)
+}
+
 /// Returns the lowest number of a queue that has schedules, beginning at `from`.
 fn next_with_schedules(store: &dyn Read, from: u32) -> Result<Option<u32>, Fault> {
     let ([from, _], mut next) = (key::schedules_of(from), None);

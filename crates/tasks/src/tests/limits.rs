@@ -6,9 +6,9 @@ use std::cell::Cell;
 use z4_types::limits::QUEUES_PER_SHARD_MAX;
 use z4_types::{Millis, QueueName, RequestId};
 
-use crate::command::{Command, NewTask};
+use crate::command::{Command, NewTask, Target};
 use crate::outcome::{Outcome, Refusal};
-use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, Visit, list};
+use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, Store, Visit, list};
 
 fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: Option<RequestId>) -> Outcome {
     let task = NewTask { payload: "x".into(), ..NewTask::default() };
@@ -106,4 +106,43 @@ fn listing_a_queue_with_groups_reads_few_rows_however_many_tasks_have_the_same_t
         let read = rows.1.take();
         assert!(read < 200, "{read} rows were read for {listed} tasks");
     }
+}
+
+impl Store for Counted {
+    fn insert(&mut self, key: &[u8], value: &[u8]) {
+        self.0.insert(key, value);
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.0.put(key, value);
+    }
+
+    fn delete(&mut self, key: &[u8]) {
+        self.0.delete(key);
+    }
+}
+
+#[test]
+fn commands_on_many_tasks_that_wait_for_many_do_not_read_each_pair() {
+    let mut rows = Counted(MemoryStore::default(), Cell::new(0));
+    let mut machine = Machine::open(&rows).expect("an empty shard opens");
+    let mut run = |command: Command| {
+        let mut entry = EntryBuilder::new(Millis(1_000));
+        entry.push(&command);
+        let outcome = machine.apply(&mut rows, &entry.finish()).expect("storage does not fail").remove(0);
+        let read = rows.1.take();
+        assert!(read < 1_000, "{read} rows were read for 100 tasks");
+        outcome
+    };
+
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        let queue = QueueName::new("steps").expect("a valid name");
+        let tasks = vec![NewTask { after: ids, ..NewTask::default() }; 100];
+        let Outcome::Created(made) = run(Command::Create { queue, request: None, tasks }) else {
+            panic!("a create")
+        };
+        ids = made.into_iter().map(|made| made.expect("is created").id).collect();
+    }
+    run(Command::RunNow(ids.into_iter().map(|id| Target::id(id, None)).collect()));
 }

@@ -18,7 +18,7 @@ impl Rig {
         let (sender, answer) = channel();
         let permit = self.requests.take_always(0);
         let reply = Box::new(move |outcome| drop(sender.send(outcome)));
-        self.write(Write::Propose(TaskProposal::new(command, reply, Some(permit.into()))));
+        self.write(Write::Propose(TaskProposal::new(command, reply, Some(std::sync::Arc::new(permit)))));
         self.rest();
         answer.try_recv().expect("is answered")
     }
