@@ -124,12 +124,15 @@ impl Transport {
             }
             removed
         };
+
+        // A host that hears `Removed` stops serving for good, so only the handler says that. The set can also shrink
+        // because our knowledge of the cluster has gone back for a moment.
         self.shared.inbound.end_lanes(|identity, lane| {
-            if removed.contains(&identity.host) {
-                let text = format!("host {} is no longer one of the hosts of this cluster", identity.host);
-                return Some(Refusal::new(Reason::Removed, text));
-            }
-            self.shared.handler.admit(identity, Purpose::Lane(lane)).err()
+            let unlisted = removed.contains(&identity.host).then(|| {
+                let text = format!("host {} is no longer one of the hosts that we know", identity.host);
+                Refusal::new(Reason::UnknownHost, text)
+            });
+            self.shared.handler.admit(identity, Purpose::Lane(lane)).err().or(unlisted)
         });
         self.calls.retain(|host| addresses.contains_key(host));
         self.shared.inbound.forget(|host| !addresses.contains_key(host));

@@ -208,7 +208,12 @@ impl Cluster {
         let Ok(shown) = read_registry(&shown) else { return };
         if shown.admit(&peer.host, peer.instance).is_ok() && shown.continues(&self.registry()) {
             tracing::info!(host = %peer.host, "an unknown host has shown a newer registry, which lists it as a member");
-            *self.unknown_peers.shown.write() = Some(Arc::new(shown));
+
+            // Hosts that join at the same time show us different states, in any order.
+            let mut newest = self.unknown_peers.shown.write();
+            if newest.as_ref().is_none_or(|newest| !newest.continues(&shown)) {
+                *newest = Some(Arc::new(shown));
+            }
         }
     }
 }
