@@ -1,15 +1,18 @@
-//! Limits the memory that a host uses for requests until they are answered, and for tasks until they are delivered
-//! (P10).
+//! Limits the memory that a host uses for tasks until they are delivered (P10).
 //!
 //! Whoever needs memory takes a [`Permit`] for it. When the permit is dropped, the memory counts as free again, so
-//! it cannot be forgotten. Acks may use a little more than new tasks: they free memory, so they must get through
-//! even if new tasks use up everything else.
+//! it cannot be forgotten. A budget can be a part of another one. Each user has a budget within that of the host, and
+//! each consumer within that of its user, so that the driver knows what each of them holds.
 //!
-//! A budget can be a part of another one. Each consumer has a budget within the one of the host, so that its use
-//! is known.
+//! # Not here
+//! - What callers ask for themselves, and may be refused: `pool.rs`. The simulator has no users, so a budget also
+//!   stands for its inbox.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 /// How much of a memory budget is reserved for acks and cancels, in percent.
 const RESERVED_PERCENT: usize = 15;
@@ -21,6 +24,8 @@ pub struct Budget {
     limit: usize,
     /// The larger budget that this one is a part of. Memory that is in use here counts in both.
     whole: Option<Arc<Budget>>,
+    /// The parts of users, by their names. Those that have ended are removed when another is added.
+    users: Mutex<BTreeMap<String, Weak<Budget>>>,
 }
 
 /// Memory of a [`Budget`] that is in use until this value is dropped.
@@ -34,13 +39,40 @@ impl Budget {
     /// Returns a budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), limit, whole: None })
+        Arc::new(Self { used: AtomicUsize::new(0), limit, whole: None, users: Mutex::default() })
     }
 
     /// Returns a budget that is a part of this one. It has the same limit, and what is taken from it counts in both.
     #[must_use]
     pub fn part(self: &Arc<Self>) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), limit: self.limit, whole: Some(Arc::clone(self)) })
+        Arc::new(Self {
+            used: AtomicUsize::new(0),
+            limit: self.limit,
+            whole: Some(Arc::clone(self)),
+            users: Mutex::default(),
+        })
+    }
+
+    /// Returns a part within the part of `user`. Without a name, it is the same as [`Budget::part`].
+    #[must_use]
+    pub fn part_for(self: &Arc<Self>, user: &str) -> Arc<Self> {
+        if user.is_empty() {
+            return self.part();
+        }
+        let mut users = self.users.lock();
+        if let Some(of_user) = users.get(user).and_then(Weak::upgrade) {
+            return of_user.part();
+        }
+        let of_user = self.part();
+        users.retain(|_, part| part.strong_count() > 0);
+        users.insert(user.to_owned(), Arc::downgrade(&of_user));
+        of_user.part()
+    }
+
+    /// Returns what all parts of this part's user hold together, or 0 if it has no user.
+    #[must_use]
+    pub fn used_by_user(&self) -> usize {
+        self.whole.as_ref().filter(|of_user| of_user.whole.is_some()).map_or(0, |of_user| of_user.used())
     }
 
     /// Takes `bytes` for work that adds data, such as new tasks. None if the budget is used up.
