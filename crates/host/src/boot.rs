@@ -9,6 +9,7 @@
 //! - Creating directories: `boot/form.rs`. Opening a replica: `open.rs`.
 
 mod form;
+mod secured;
 
 pub use form::erase;
 
@@ -148,6 +149,7 @@ pub(crate) fn boot_as(
     }
 
     check_registry(config, &identity, &records, &metas, &published)?;
+    secured::check(config, &*disk, &published.read())?;
     // A single voter elects itself at once, so it has to know now that there are other clocks to wait for.
     let hosts = crate::clocks::counted(&published.read(), &config.host);
     driver.hear_clocks(Vec::new(), hosts);

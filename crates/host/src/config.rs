@@ -9,7 +9,6 @@ use z4_multiraft::{LogMode, Reserve, Settings};
 use z4_net::Tls;
 use z4_registry::{Layout, Registry, Tags, voters_for};
 use z4_types::HostId;
-use z4_types::limits::{INBOX_BYTES_MAX, OUTBOX_BYTES_MAX};
 
 use crate::error::BootError;
 use crate::machines::Machines;
@@ -64,11 +63,15 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
     /// If set, every port speaks TLS, and every call needs a user. See [`Config::with_secret`].
     pub tls: Option<Tls>,
+    /// Lets the host start without `tls` although it has been secured before.
+    pub may_drop_security: bool,
 }
 
 /// Limits for memory and disk.
 #[derive(Debug, Clone)]
 pub struct Sizes {
+    /// The memory from which the sizes of the pools follow, bytes. See [`Sizes::with_memory`].
+    pub memory_bytes: usize,
     /// The size of a log file (a segment), bytes.
     pub segment_bytes: u64,
     /// How many log files are created in advance.
@@ -108,14 +111,15 @@ const HALVINGS_MAX: u32 = 3;
 impl Default for Sizes {
     fn default() -> Self {
         Self {
+            memory_bytes: 1 << 30,
             segment_bytes: 32 << 20,
             spare_segments: 2,
             log_segments_max: 8,
             cache_bytes: 48 << 20,
             section_bytes: 16 << 20,
             scrub_rate: 8 << 20,
-            inbox_bytes: INBOX_BYTES_MAX,
-            outbox_bytes: OUTBOX_BYTES_MAX,
+            inbox_bytes: 48 << 20,
+            outbox_bytes: 48 << 20,
             driver: Settings::default(),
             reserve: Reserve { log: 64 << 20, base: 256 << 20 },
         }
@@ -123,6 +127,28 @@ impl Default for Sizes {
 }
 
 impl Sizes {
+    /// Sets the memory of the host, and the cache, the inbox and the outbox to match it. The default is 1 GiB.
+    #[must_use]
+    pub fn with_memory(mut self, bytes: usize) -> Self {
+        let usual = Self::default();
+        self.memory_bytes = bytes;
+        self.cache_bytes = self.per_gib(usual.cache_bytes);
+        self.inbox_bytes = self.buffer(usual.inbox_bytes);
+        self.outbox_bytes = self.buffer(usual.outbox_bytes);
+        self
+    }
+
+    /// Returns `amount` for each GiB of memory.
+    pub(crate) fn per_gib(&self, amount: usize) -> usize {
+        amount.saturating_mul(self.memory_bytes >> 20) >> 10
+    }
+
+    /// Returns the size of a buffer that needs at least `bytes` for the largest requests. It grows from 16 GiB on.
+    #[must_use]
+    pub fn buffer(&self, bytes: usize) -> usize {
+        bytes.max(self.per_gib(bytes) / 16)
+    }
+
     /// Adapts the sizes to a disk with this many `bytes`: halves what is created in advance and what is reserved, as
     /// often as needed. The default sizes need about 650 MiB, which would leave nothing of a small disk. Checkpoints
     /// become smaller and more frequent.
@@ -173,6 +199,7 @@ impl Config {
             disk: Arc::new(RealDisk),
             clock: Arc::new(RealClock::new()),
             tls: None,
+            may_drop_security: false,
         }
     }
 

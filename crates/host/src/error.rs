@@ -228,6 +228,13 @@ pub enum BootError {
     /// The cluster secret cannot be used.
     #[error(transparent)]
     Secret(#[from] z4_net::Invalid),
+    /// The host has been secured before, and now has neither a secret nor a certificate.
+    #[error(
+        "{} has the data of a secured host, and without the cluster secret everybody could read it; set \
+         Z4_CLUSTER_SECRET_FILE. To turn security off on purpose, set Z4_ALLOW_ANONYMOUS=true",
+        .0.display()
+    )]
+    SecretMissing(PathBuf),
     /// Another process uses the directory.
     #[error("{} is in use by another z4 server; stop that one, or choose another directory", .0.display())]
     Locked(PathBuf),

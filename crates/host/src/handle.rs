@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
 use z4_net::Tls;
 use z4_registry::{Command, Registry};
-use z4_types::Millis;
+use z4_types::{HostId, Millis};
 
 use crate::call_counts::CallCounts;
 use crate::cluster::Cluster;
@@ -32,6 +32,7 @@ use crate::error::Error;
 use crate::identity::Identity;
 use crate::machine::NativeKind;
 use crate::open::Opener;
+use crate::pools::Pools;
 use crate::routing::Router;
 
 pub use changes::Changes;
@@ -103,6 +104,18 @@ impl Handle {
     #[must_use]
     pub fn router(&self) -> &Arc<Router> {
         &self.shared.router
+    }
+
+    /// Returns the pools that the users of this host share.
+    #[must_use]
+    pub fn pools(&self) -> &Pools {
+        &self.router().local.pools
+    }
+
+    /// Returns whether another host has said that it has little room for more clients.
+    #[must_use]
+    pub fn is_nearly_full(&self, host: &HostId) -> bool {
+        self.router().nearly_full.read().contains(host)
     }
 
     /// Returns what the native machines of type `K` share on this host, if the program has them.

@@ -33,6 +33,8 @@ mod local;
 mod machine;
 mod machines;
 mod open;
+mod pool;
+mod pools;
 mod questions;
 mod records;
 mod registry_shard;
@@ -59,13 +61,14 @@ pub use machine::{
 };
 pub use machines::Machines;
 pub use open::Opener;
+pub use pool::{Claim, Held, Pool, Purpose};
+pub use pools::{PoolKind, PoolRules, Pools};
 pub use records::{Fenced, Origin, ReplicaRecord, ReplicaRecords};
 pub use registry_shard::{Published, change_registry};
 pub use request::Request;
 pub use rescue::{Fate, Sighting, Survivor};
 pub use routing::{
-    AnswerStream, Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, Waiting,
-    WaitingRoom,
+    AnswerStream, Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, WaitingRoom,
 };
 pub use running::{Host, Network};
 pub use z4_consensus::Takeover;

@@ -4,7 +4,7 @@
 //! one of ours says that a question takes long, it is answered here, from a frozen view.
 //!
 //! # Invariants
-//! - At most [`VIEWS_MAX`] views exist at a time.
+//! - Each view that is read here has a place in the pool `views`, because it keeps old rows in memory.
 //!
 //! # Not here
 //! - Finding the leader, and trying again: `routing.rs`.
@@ -13,11 +13,11 @@ mod serving;
 mod streams;
 mod views;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 use z4_env::Clock;
 use z4_machine::LongQuery;
 use z4_multiraft::{
@@ -28,19 +28,16 @@ use z4_registry::Registry;
 use z4_store::{ShardStore, View};
 use z4_types::{Index, Kind, RequestId, ShardId, Time};
 
-use crate::budget::{Budget, Permit};
 use crate::config::Config;
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine::{HostMachine, HostRead, HostWrite};
 use crate::machines::{Check, Machines};
+use crate::pool::{Claim, Held, Pool};
+use crate::pools::{PoolKind, Pools};
 use crate::registry_shard::{Published, RegistryMachine, SHARD};
 use crate::request::Request;
 pub(crate) use serving::EVENTS_WAIT;
 pub use views::{Freshness, applied};
-
-/// How many frozen views of shards can exist at a time; more readers wait. A view keeps old pages of the database
-/// and old rows in memory.
-const VIEWS_MAX: usize = 16;
 
 /// The memory that is counted for a request besides its payload, bytes.
 const REQUEST_OVERHEAD: usize = 512;
@@ -53,10 +50,8 @@ pub struct LocalReplicas {
     registry: Published,
     /// The leader's copy, while our replica is stuck behind it (`routing/fetched_registry.rs`).
     pub(crate) fetched_registry: Arc<parking_lot::RwLock<Option<Arc<Registry>>>>,
-    /// The memory for requests that are not answered yet.
-    budget: Arc<Budget>,
+    pub(crate) pools: Pools,
     pub(crate) streams: Arc<streams::Streams>,
-    views: Arc<Semaphore>,
     /// A random number in front of each request id, so that no two processes use the same ids.
     process: u64,
     next_request: AtomicU64,
@@ -72,12 +67,12 @@ enum Looked {
         index: Index,
         reads: Vec<LongQuery>,
         view: View,
-        permit: OwnedSemaphorePermit,
+        permit: Held,
     },
 }
 
 impl LocalReplicas {
-    /// `process` must be a random number; it becomes part of each request id.
+    /// `process` must be a random number that no client can learn; it becomes part of each request id.
     pub(crate) fn new(
         config: &Config,
         runner: Arc<Runner<HostMachine>>,
@@ -90,9 +85,8 @@ impl LocalReplicas {
             machines: config.machines.clone(),
             registry,
             fetched_registry: Arc::default(),
-            budget: Budget::new(config.sizes.inbox_bytes),
+            pools: Pools::new(&config.sizes),
             streams: streams::Streams::new(process),
-            views: Arc::new(Semaphore::new(VIEWS_MAX)),
             process,
             next_request: AtomicU64::new(0),
         }
@@ -140,21 +134,23 @@ impl LocalReplicas {
         self.impairment().is_some_and(|own| own.is_outlier && own.cause == Cause::Driver)
     }
 
-    /// Returns the memory for requests that are not answered yet.
-    #[must_use]
-    pub fn budget(&self) -> &Arc<Budget> {
-        &self.budget
-    }
-
-    /// Reserves memory for a request with `bytes` of payload. One that `frees` data may use the reserve. The permit
-    /// belongs to the request and not to its caller: keep it until the answer is there, even if nobody waits any more.
+    /// Reserves memory for a request with `bytes` of payload. It belongs to the request and not to its caller: keep it
+    /// until the answer is there, even if nobody waits any more.
     ///
     /// # Errors
     /// `Overloaded`.
-    pub fn reserve(&self, bytes: usize, frees: bool) -> Result<Arc<Permit>, Error> {
+    pub fn reserve(&self, claim: Claim, bytes: usize) -> Result<Arc<Held>, Error> {
+        let inbox = &self.pools[PoolKind::Inbox];
         let bytes = bytes + REQUEST_OVERHEAD;
-        let permit = if frees { self.budget.take_freeing(bytes) } else { self.budget.take(bytes) };
-        permit.map(Arc::new).ok_or(Error::Overloaded(RETRY_AFTER))
+
+        // Even a small inbox must accept the largest request. Other code limits that.
+        let asked = bytes.min(inbox.size() / 3 * 2);
+        let mut held = inbox.take(claim, asked).map_err(|refusal| match claim.user {
+            0 => Error::Overloaded(RETRY_AFTER),
+            _ => refusal.into(),
+        })?;
+        held.force(bytes - asked);
+        Ok(Arc::new(held))
     }
 
     /// Sends a write to a replica. It is refused unless the replica leads.
@@ -180,6 +176,25 @@ impl LocalReplicas {
         answer.await.map_err(|_| Error::Stopping)
     }
 
+    /// Does the same as [`LocalReplicas::look`] at a moment when the driver has the machine and the rows of `shard`.
+    /// Long work takes them to another thread.
+    ///
+    /// # Errors
+    /// `Stopping`.
+    pub async fn look_at<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        look: impl FnOnce(&mut Driver<HostMachine>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let (reply, answer) = oneshot::channel();
+        let look = move |driver: &mut Driver<HostMachine>| {
+            drop(reply.send(look(driver)));
+            Ok(())
+        };
+        self.runner.look(move |driver| drop(driver.between_turns(shard, look)));
+        answer.await.map_err(|_| Error::Stopping)
+    }
+
     /// Returns a new request id.
     pub fn request_id(&self) -> RequestId {
         let number = self.next_request.fetch_add(1, Relaxed);
@@ -193,7 +208,7 @@ impl LocalReplicas {
         mode: Mode,
         shard: ShardId,
         request: Request,
-        held: Option<Arc<Permit>>,
+        held: Option<Arc<Held>>,
     ) -> Result<Answer, Error> {
         self.check(shard, &request.command, mode.batch)?;
         let (sender, answer) = oneshot::channel();
@@ -261,19 +276,29 @@ impl LocalReplicas {
         shard: ShardId,
         questions: Vec<Bytes>,
         stale: Option<Index>,
-        held: Option<Arc<Permit>>,
+        held: Option<Arc<Held>>,
     ) -> Result<(Index, Vec<Bytes>), Error> {
+        let claim = held.as_ref().map_or(Claim::NO_USER, |held| held.claim());
+        // This is dropped with the future, which ends the reads on other threads.
+        let waiting = Arc::new(());
         let mut permit = None;
         let mut is_retry = false;
         loop {
             let (reply, found) = oneshot::channel();
-            let views = Arc::clone(&self.views);
-            let asking = Asking { shard, questions: questions.clone(), permit: permit.take(), views, reply };
+            let views = self.pools[PoolKind::Views].clone();
+            let caller = Arc::downgrade(&waiting);
+            let asking = Asking {
+                shard,
+                questions: questions.clone(),
+                permit: permit.take(),
+                views,
+                claim,
+                caller,
+                reply,
+            };
             if let Some(at_least) = stale {
-                self.runner.look(move |driver| {
-                    // The caller is told about a fault. A stale read does not stop the host.
-                    drop(asking.ask(applied(driver, shard, at_least).map(|(_, shown)| shown)));
-                });
+                // The caller is told about a fault. A stale read does not stop the host.
+                self.send_stale(shard, at_least, move |shown| drop(asking.ask(shown)));
             } else {
                 let refused = move |why| Error::from_refused(why, shard);
                 self.runner
@@ -285,14 +310,14 @@ impl LocalReplicas {
             let (index, reads, view, held_by_view) = match found.await.unwrap_or(Err(Error::Stopping))? {
                 Looked::Answers(index, answers) => return Ok((index, answers)),
                 Looked::Busy => {
-                    let free = Arc::clone(&self.views).acquire_owned().await;
-                    permit = Some(free.map_err(|_| Error::Stopping)?);
+                    permit = Some(self.pools[PoolKind::Views].turn(claim).await);
                     continue;
                 }
                 Looked::View { index, reads, view, permit } => (index, reads, view, (permit, held.clone())),
             };
 
             // Reading a view can block on the disk.
+            let view = view.for_caller(Arc::downgrade(&waiting));
             let answer = tokio::task::spawn_blocking(move || {
                 let answer: Result<_, _> = reads.into_iter().map(|read| read(&MachineRows(&view))).collect();
                 // Even if the caller has stopped waiting, the view counts until it is gone.
@@ -313,22 +338,26 @@ impl LocalReplicas {
 struct Asking {
     shard: ShardId,
     questions: Vec<Bytes>,
-    permit: Option<OwnedSemaphorePermit>,
-    views: Arc<Semaphore>,
+    permit: Option<Held>,
+    views: Pool,
+    claim: Claim,
+    caller: Weak<()>,
     reply: oneshot::Sender<Result<Looked, Error>>,
 }
 
 impl Asking {
     /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
     fn ask(self, shown: Result<Applied<'_, HostMachine>, Error>) -> Result<(), Fault> {
-        let Self { shard, questions, permit, views, reply } = self;
+        let Self { shard, questions, permit, views, claim, caller, reply } = self;
+        if reply.is_closed() {
+            return Ok(());
+        }
         let Ok(Applied { machine: HostMachine::Other(machine), store, now }) = shown else {
             drop(reply.send(Err(shown.err().unwrap_or(Error::NoSuchShard(shard)))));
             return Ok(());
         };
         if machine.is_inline() {
-            let found =
-                find(machine, store, now, &questions, || permit.or_else(|| views.try_acquire_owned().ok()));
+            let found = find(machine, store, now, &questions, || permit.or_else(|| views.try_turn(claim)));
             let fault = found.as_ref().err().cloned();
             drop(reply.send(found.map_err(Error::from)));
             return fault.map_or(Ok(()), Err);
@@ -339,7 +368,7 @@ impl Asking {
                 Err(why) => Err(Error::from_unasked(why, shard)),
             }));
         };
-        machine.ask(store, now, questions, Box::new(answer));
+        machine.ask_for_caller(questions, caller, Box::new(answer));
         Ok(())
     }
 }
@@ -350,7 +379,7 @@ fn find(
     store: &mut ShardStore,
     now: Time,
     questions: &[Bytes],
-    permit: impl FnOnce() -> Option<OwnedSemaphorePermit>,
+    permit: impl FnOnce() -> Option<Held>,
 ) -> Result<Looked, Fault> {
     let index = store.meta().applied;
     if let [question] = questions

@@ -88,7 +88,8 @@ impl Machines {
     }
 
     /// Adds a state machine that runs on the thread that all shards share, as z4's key-value store does. This saves two
-    /// switches between threads for each call. But all shards wait for the machine, and if it fails, the host stops.
+    /// switches between threads for each call. But all shards wait if the machine blocks, and if it fails, the host
+    /// stops.
     ///
     /// A kind must be added in the same way on all hosts, and for as long as it has shards.
     ///

@@ -15,6 +15,7 @@ use z4_registry::Registry;
 use z4_types::{BucketId, Failure, Kind, ShardId, TaskId, reason};
 
 use crate::error::Error;
+use crate::pool::Claim;
 
 /// A question from one host to another.
 #[derive(Clone, PartialEq, Oneof)]
@@ -59,6 +60,23 @@ pub(crate) struct MachineCall {
     pub(crate) shard: u32,
     #[prost(oneof = "Wanted", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub(crate) wanted: Option<Wanted>,
+    #[prost(message, optional, tag = "15")]
+    pub(crate) payer: Option<Payer>,
+}
+
+/// The user whose shares a call uses. It gives no rights. Hosts send it from cluster version 2 on.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Payer {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) user: u64,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_admin: bool,
+}
+
+impl Payer {
+    pub(crate) fn claim(payer: Option<Self>) -> Claim {
+        payer.map_or(Claim::NO_USER, |Self { user, is_admin }| Claim { user, is_admin, ..Claim::NO_USER })
+    }
 }
 
 /// What a caller wants from a state machine.
@@ -128,6 +146,8 @@ pub(crate) struct ServiceCall {
     pub(crate) shard: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) arguments: Bytes,
+    #[prost(message, optional, tag = "15")]
+    pub(crate) payer: Option<Payer>,
 }
 
 /// An answer to another host's [`Question`].
@@ -204,6 +224,9 @@ pub(crate) struct DiskReport {
     /// Missing if the host is well, and from 0.1.0.
     #[prost(message, optional, tag = "4")]
     pub(crate) impairment: Option<ImpairmentReport>,
+    /// See [`crate::Pools::nearly_full`]. 0.1.0 neither sends nor reads it.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_nearly_full: bool,
 }
 
 /// The fields of an [`Impairment`].

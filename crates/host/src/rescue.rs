@@ -66,8 +66,7 @@ pub enum Sighting {
 impl Survivor {
     /// Describes the replicas of `host`.
     pub fn all(host: &HostId, driver: &mut z4_multiraft::Driver<crate::HostMachine>) -> Vec<Self> {
-        let mut times = Vec::new();
-        driver.for_each(|_, machine, _| times.push(z4_multiraft::StateMachine::time(machine).wall));
+        let times = driver.applied_times().map(|time| time.wall);
         let describe = |(status, changed_at): (ReplicaStatus, Millis)| {
             let mut history = Vec::new();
             status.history.put(&mut history);

@@ -23,7 +23,7 @@ mod routes;
 mod streams;
 mod waiting;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -40,13 +40,14 @@ use crate::error::Error;
 use crate::failures::{ELECTION_WAIT, not_leader};
 use crate::first_calls::FirstCalls;
 use crate::local::LocalReplicas;
+use crate::pool::Claim;
 use failover::Failover;
 pub use machines::Answered;
 use peers::Offered;
 pub use retries::{Repeat, Retries};
 use routes::Routes;
 pub use streams::AnswerStream;
-pub use waiting::{Pauses, Waiting, WaitingRoom};
+pub use waiting::{Pauses, WaitingRoom};
 
 /// How long a replica has for a stale read while there are others to ask.
 const STALE_ANSWER: Duration = Duration::from_secs(2);
@@ -78,6 +79,8 @@ pub struct Route<'a> {
     pub deadline: Instant,
     /// Where the call waits, if it is a client's.
     pub room: Option<&'a WaitingRoom>,
+    /// Whose shares the call uses, here and on the host that answers it.
+    pub claim: Claim,
     who: Who,
 }
 
@@ -115,6 +118,8 @@ pub struct Router {
     pub(crate) found: RwLock<BTreeMap<HostId, String>>,
     /// How full the disks of the hosts were at the last pass of the controller.
     pub(crate) disks: RwLock<BTreeMap<HostId, HostDisk>>,
+    /// The hosts to which no more clients should be sent.
+    pub(crate) nearly_full: RwLock<BTreeSet<HostId>>,
     /// The functions that other hosts can call, by name.
     offered: RwLock<BTreeMap<String, Offered>>,
     pub(crate) first_calls: FirstCalls,
@@ -158,7 +163,7 @@ impl Route<'_> {
 
     /// Returns the way to the leader, for a call with this deadline.
     pub fn until(to: impl Into<Destination>, repeat: Repeat, deadline: Instant) -> Self {
-        Self { to: to.into(), repeat, deadline, room: None, who: Who::Leader }
+        Self { to: to.into(), repeat, deadline, room: None, claim: Claim::NO_USER, who: Who::Leader }
     }
 
     /// Lets any replica answer. That works without a leader.
@@ -182,6 +187,7 @@ impl Router {
             first_calls: FirstCalls::default(),
             found: RwLock::default(),
             disks: RwLock::default(),
+            nearly_full: RwLock::default(),
             stopping: AtomicBool::new(false),
             removed: AtomicBool::new(false),
         }
@@ -359,7 +365,7 @@ impl Router {
         if route.who == Who::Leader && !trusts_replica {
             self.search_leader(&registry, shard);
         }
-        Ok(pauses.wait(route.deadline, route.room).await?)
+        Ok(pauses.wait(route.deadline, route.room.map(|room| (room, route.claim))).await?)
     }
 
     /// Returns the error of a call that has found nobody to answer it. `last` is that of its last attempt.
@@ -413,6 +419,14 @@ impl Router {
     /// Returns the address of a member's peer port.
     pub(crate) fn address(&self, host: &Host) -> String {
         self.found.read().get(&host.id).unwrap_or(&host.address).clone()
+    }
+
+    pub(crate) fn note_room(&self, host: &HostId, is_nearly_full: bool) {
+        if is_nearly_full {
+            self.nearly_full.write().insert(host.clone());
+        } else {
+            self.nearly_full.write().remove(host);
+        }
     }
 
     pub(crate) fn found(&self) -> BTreeMap<HostId, String> {

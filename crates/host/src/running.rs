@@ -105,6 +105,8 @@ impl Host {
         }
         let io = |error| BootError::Io { path: "/dev/urandom".into(), error };
         let draw = u128::from_le_bytes(entropy().map_err(io)?);
+        // Clients see the id of the cluster, which comes from `draw`. They must not learn our request ids from it.
+        let process = u128::from_le_bytes(entropy().map_err(io)?) as u64;
         let first_registry =
             if config.initial_peers.is_empty() { None } else { Some(config.first_registry()?) };
 
@@ -164,7 +166,7 @@ impl Host {
             .map_err(|error| BootError::Io { path: "threads".into(), error })?;
         let runner = Arc::new(runner);
 
-        let local = LocalReplicas::new(config, Arc::clone(&runner), boot.registry, (draw >> 64) as u64);
+        let local = LocalReplicas::new(config, Arc::clone(&runner), boot.registry, process);
         let (transport, connected) = connected.unzip();
         let router = Arc::new(Router::new(local, config.host.clone(), transport));
         let cluster = connected.map(|(runtime, speaks)| {

@@ -12,8 +12,8 @@ use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::first_calls::CallName;
 use crate::questions::{
-    DiskReport, Elsewhere, Greeting, ImpairmentReport, Leaders, MachineCall, OfShard, PeerAnswer, Question,
-    read_registry,
+    DiskReport, Elsewhere, Greeting, ImpairmentReport, Leaders, MachineCall, OfShard, Payer, PeerAnswer,
+    Question, read_registry,
 };
 use crate::registry_shard::SHARD;
 
@@ -94,7 +94,7 @@ impl Cluster {
         let question = Question::read(question)?;
         let name = CallName::of(&question);
         let answer = match question {
-            Question::Greet(()) => Ok(self.greet(&from)),
+            Question::Greet(()) => self.require_replayed(&from).await.map(|()| self.greet(&from)),
             Question::Adopt(registry) => self.be_adopted(read_registry(&registry)?).await,
             Question::Join(address) => Box::pin(self.let_join(&from, address)).await,
             Question::Clock(()) => Ok(PeerAnswer::Clock(self.clock.wall().0)),
@@ -106,6 +106,7 @@ impl Cluster {
                     left_bytes: disk.left,
                     hanging,
                     impairment: self.router.local.impairment().map(ImpairmentReport::of),
+                    is_nearly_full: self.router.local.pools.nearly_full().is_some(),
                 }))
             }
             Question::Leaders(()) if self.router.local.has_outdated_leaders() => {
@@ -142,8 +143,8 @@ impl Cluster {
             Question::HandOver(OfShard { shard, number }) => self.hand_over(ShardId(shard), number),
             Question::Leads(shard) if self.leads(ShardId(shard)) => Ok(PeerAnswer::Done(())),
             Question::Leads(_) => Ok(PeerAnswer::Elsewhere(Elsewhere::default())),
-            Question::Machine(MachineCall { shard, wanted: Some(wanted) }) => {
-                let held = self.router.local.reserve_for(ShardId(shard), &wanted)?;
+            Question::Machine(MachineCall { shard, wanted: Some(wanted), payer }) => {
+                let held = self.router.local.reserve_for(Payer::claim(payer), ShardId(shard), &wanted)?;
                 self.router.local.serve(ShardId(shard), wanted, held).await.map(PeerAnswer::Machine)
             }
             Question::Service(call) => self.router.answer(call).await.map(PeerAnswer::Service),
@@ -174,6 +175,21 @@ impl Cluster {
 
     fn tell_registry(&self) -> PeerAnswer {
         PeerAnswer::Registry(self.registry().encode().into())
+    }
+
+    /// Refuses to say that we know no disk of `from` while our log may still tell of one. A host that has lost its disk
+    /// would take that for a new cluster, and vote under its old replica ids.
+    async fn require_replayed(&self, from: &Identity) -> Result<(), Error> {
+        let seems_new = self.registry().host(&from.host).is_some_and(|host| host.instance == 0);
+        if !seems_new || self.router.local.elected(SHARD).is_some() {
+            return Ok(());
+        }
+
+        let replicas = self.router.local.look(|driver| driver.status()).await?;
+        if replicas.iter().any(|replica| replica.shard == SHARD && replica.applied < replica.commit) {
+            return Err(Error::Peer(Kind::Unavailable, "the host still replays its log".into()));
+        }
+        Ok(())
     }
 
     fn greet(&self, from: &Identity) -> PeerAnswer {
@@ -223,7 +239,7 @@ impl Cluster {
 
         // If the caller and another host have just lost their disks, we still lead for a second. Our entry would then
         // wait in the log, and change the members in the middle of the rescue.
-        self.router.local.read_view(SHARD, None, |_, _| Ok(())).await?;
+        self.router.local.read_view(crate::Claim::NO_USER, SHARD, None, |_, _| Ok(())).await?;
 
         let greeting = self.reach(from, &address).await.map_err(|why| Error::Peer(Kind::Invalid, why))?;
         let command = Box::new(self.admission(from, greeting, address)?);

@@ -149,7 +149,7 @@ impl Cluster {
 
     fn offer_standby_calls(self: &Arc<Self>) {
         let this = Arc::downgrade(self);
-        self.router.offer(POSITIONS, move |_, arguments| {
+        self.router.offer(POSITIONS, move |_, _, arguments| {
             let this = this.upgrade().ok_or(Error::Stopping);
             async move {
                 let asker = Asker::decode(arguments).map_err(|_| Error::unreadable())?;
@@ -158,7 +158,7 @@ impl Cluster {
         });
 
         let this = Arc::downgrade(self);
-        self.router.offer(CATCH_UP, move |shard, _| {
+        self.router.offer(CATCH_UP, move |_, shard, _| {
             let this = this.upgrade().ok_or(Error::Stopping);
             async move { this?.catch_up(Some(shard)).await.map(|_| Bytes::new()) }
         });

@@ -49,7 +49,12 @@ impl Handle {
     /// # Errors
     /// `Stopping`.
     pub async fn caught_up(&self) -> Result<(), Error> {
-        while self.router().local.look(|driver| driver.is_writing() || driver.idle_ns() == 0).await? {
+        while self
+            .router()
+            .local
+            .look(|driver| driver.is_writing() || driver.awaits_turns() || driver.idle_ns() == 0)
+            .await?
+        {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())

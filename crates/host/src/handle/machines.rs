@@ -66,7 +66,7 @@ impl Handle {
     ) -> Result<Answer, Error> {
         self.refuse_if_idle()?;
         let (local, question) = (&self.router().local, question.into());
-        let held = local.reserve(question.len(), false)?;
+        let held = local.reserve(crate::Claim::NO_USER, question.len())?;
         let (index, mut answers) = local.query(shard, vec![question], Some(at_least), Some(held)).await?;
         Ok(Answer { index, bytes: answers.pop().expect("each question has an answer") })
     }
@@ -81,11 +81,12 @@ impl Handle {
     /// `NoReplica`, `NoSuchShard`, `Overloaded`, `Stopping`, `NotJoined`, `Removed`.
     pub async fn watch(&self, shard: ShardId, heard: Option<Index>) -> Result<Watch, Error> {
         self.refuse_if_idle()?;
-        let feed =
-            self.router().local.look(move |driver| match applied(driver, shard, Index(0))?.1.machine {
+        let feed = self.router().local.look_at(shard, move |driver| {
+            match applied(driver, shard, Index(0))?.1.machine {
                 HostMachine::Other(machine) => Ok(Arc::clone(machine.feed())),
                 HostMachine::Native(_) => Err(Error::NoSuchShard(shard)),
-            });
+            }
+        });
         let feed = feed.await??;
         let counted = Arc::clone(&self.shared.watchers)
             .try_acquire_owned()

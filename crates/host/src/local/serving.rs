@@ -11,9 +11,9 @@ use z4_multiraft::{FeedCursor, Mode, News};
 use z4_types::{Index, RequestId, ShardId};
 
 use super::{LocalReplicas, applied};
-use crate::budget::Permit;
 use crate::error::Error;
 use crate::machine::HostMachine;
+use crate::pool::{Claim, Held, Purpose};
 use crate::questions::{EntryEvents, MachineAnswer, Propose, Query, Wanted};
 use crate::request::Request;
 
@@ -31,14 +31,22 @@ const BEHIND_PAUSES_MS: [u64; 8] = [1, 1, 2, 4, 8, 16, 32, 64];
 impl LocalReplicas {
     /// Reserves the memory for a call. Changes of the registry need none, because they must work however busy a host
     /// is.
-    pub(crate) fn reserve_for(&self, shard: ShardId, wanted: &Wanted) -> Result<Option<Arc<Permit>>, Error> {
+    pub(crate) fn reserve_for(
+        &self,
+        claim: Claim,
+        shard: ShardId,
+        wanted: &Wanted,
+    ) -> Result<Option<Arc<Held>>, Error> {
         match wanted {
             Wanted::Propose(_) if shard == ShardId(0) => Ok(None),
-            Wanted::Propose(propose) => self.reserve(propose.command.len(), !propose.grows).map(Some),
-            Wanted::Query(query) | Wanted::OpenStream(query) => {
-                self.reserve(query.questions.iter().map(Bytes::len).sum(), false).map(Some)
+            Wanted::Propose(propose) => {
+                let purpose = if propose.grows { Purpose::Load } else { Purpose::Ack };
+                self.reserve(claim.to(purpose), propose.command.len()).map(Some)
             }
-            Wanted::Events(_) => self.reserve(0, false).map(Some),
+            Wanted::Query(query) | Wanted::OpenStream(query) => {
+                self.reserve(claim, query.questions.iter().map(Bytes::len).sum()).map(Some)
+            }
+            Wanted::Events(_) => self.reserve(claim, 0).map(Some),
             // Open streams have limits of their own.
             Wanted::ReadStream(_) | Wanted::KeepStream(_) | Wanted::CloseStream(_) => Ok(None),
         }
@@ -49,7 +57,7 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         wanted: Wanted,
-        held: Option<Arc<Permit>>,
+        held: Option<Arc<Held>>,
     ) -> Result<MachineAnswer, Error> {
         let (index, answers, entries) = match wanted {
             Wanted::Propose(Propose { command, grows, id_high, id_low, batch, at_commit }) => {
@@ -83,7 +91,7 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         Query { questions, stale }: Query,
-        held: Option<Arc<Permit>>,
+        held: Option<Arc<Held>>,
     ) -> Result<(Index, Vec<Bytes>), Error> {
         let mut pauses = BEHIND_PAUSES_MS.into_iter();
         let (index, answers) = loop {
@@ -145,7 +153,7 @@ impl LocalReplicas {
             let HostMachine::Other(machine) = shown.machine else { return Err(Error::NoReplica(shard)) };
             look(machine, shown.store)
         };
-        self.look(look).await?
+        self.look_at(shard, look).await?
     }
 }
 

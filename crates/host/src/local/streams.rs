@@ -29,7 +29,7 @@ use z4_multiraft::{Applied, Fault, StreamSink};
 use z4_store::View;
 use z4_types::{Index, Kind, ShardId};
 
-use super::{LocalReplicas, applied};
+use super::LocalReplicas;
 use crate::error::{Error, RETRY_AFTER};
 use crate::machine::HostMachine;
 use crate::questions::{MachineAnswer, Query, StreamPlace};
@@ -110,7 +110,7 @@ impl LocalReplicas {
 
         match query.stale.map(Index) {
             Some(at_least) => {
-                self.runner.look(move |driver| ask(applied(driver, shard, at_least).map(|(_, shown)| shown)));
+                self.send_stale(shard, at_least, ask);
             }
             None => self.read(
                 shard,

@@ -12,13 +12,16 @@
 
 use std::sync::Arc;
 
-use z4_multiraft::{Applied, Driver, StateMachine as _};
+use tokio::sync::oneshot;
+use z4_multiraft::{Applied, Driver, Refused, StateMachine as _};
 use z4_store::View;
 use z4_types::{Index, Millis, ShardId};
 
 use super::LocalReplicas;
 use crate::error::Error;
-use crate::machine::{HostMachine, read, reply};
+use crate::machine::{HostMachine, HostRead, read, reply};
+use crate::pool::Claim;
+use crate::pools::PoolKind;
 
 /// Which state of the shard a read has returned, and how old it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,8 +41,13 @@ impl LocalReplicas {
     ///
     /// # Errors
     /// `NotLeader`, or for a stale view `NoReplica` and `Behind`. `Overloaded`, `Stopping`, `Storage`.
-    pub async fn view(&self, shard: ShardId, stale: Option<Index>) -> Result<(Freshness, View), Error> {
-        let permit = self.reserve(0, false)?;
+    pub async fn view(
+        &self,
+        claim: Claim,
+        shard: ShardId,
+        stale: Option<Index>,
+    ) -> Result<(Freshness, View), Error> {
+        let permit = self.reserve(claim, 0)?;
         let take = move |shown: Applied<'_, HostMachine>| {
             drop(permit);
             Ok((Freshness::of(&shown), shown.store.view()?))
@@ -49,22 +57,63 @@ impl LocalReplicas {
             self.read(shard, read(shard, reply, |shown| take(shown).map(Ok)));
             return answer.await.unwrap_or(Err(Error::Stopping));
         };
-        self.look(move |driver| Ok(take(applied(driver, shard, at_least)?.1)?)).await?
+        self.read_stale(shard, at_least, move |_, shown| Ok(take(shown)?)).await
     }
 
-    /// Takes a [`LocalReplicas::view`], and gives it to `read` on another thread.
+    /// Calls `read` with what the replica has applied, in the next turn of its shard, unless the caller has gone by
+    /// then. The shard waits meanwhile.
+    ///
+    /// # Errors
+    /// Those of [`applied`] and of `read`, and `Stopping`.
+    pub async fn read_stale<T: Send + 'static>(
+        &self,
+        shard: ShardId,
+        at_least: Index,
+        read: impl FnOnce(Freshness, Applied<'_, HostMachine>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (reply, answer) = oneshot::channel();
+        self.send_stale(shard, at_least, move |shown| {
+            if !reply.is_closed() {
+                drop(reply.send(shown.and_then(|shown| read(Freshness::of(&shown), shown))));
+            }
+        });
+        answer.await.unwrap_or(Err(Error::Stopping))
+    }
+
+    pub(super) fn send_stale(
+        &self,
+        shard: ShardId,
+        at_least: Index,
+        read: impl FnOnce(Result<Applied<'_, HostMachine>, Error>) + Send + 'static,
+    ) {
+        let read: HostRead = Box::new(move |shown| {
+            read(match shown {
+                Ok(shown) => not_behind(shown, at_least),
+                Err(Refused::Stopped) => Err(Error::ReplicaStopped(shard)),
+                Err(_) => Err(Error::NoReplica(shard)),
+            });
+            Ok(())
+        });
+        self.runner.look(move |driver| driver.read_stale(shard, read));
+    }
+
+    /// Takes a [`LocalReplicas::view`], and gives it to `read` on another thread. If this future is dropped, the
+    /// reads of the view fail, so that `read` ends soon.
     ///
     /// # Errors
     /// Those of the view, and of `read`.
     pub async fn read_view<T: Send + 'static>(
         &self,
+        claim: Claim,
         shard: ShardId,
         stale: Option<Index>,
         read: impl FnOnce(Freshness, &View) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = self.reserve(0, false)?;
-        let turn = Arc::clone(&self.views).acquire_owned().await.map_err(|_| Error::Stopping)?;
-        let (freshness, view) = self.view(shard, stale).await?;
+        let permit = self.reserve(claim, 0)?;
+        let turn = self.pools[PoolKind::Views].turn(claim).await;
+        let (freshness, view) = self.view(claim, shard, stale).await?;
+        let waiting = Arc::new(());
+        let view = view.for_caller(Arc::downgrade(&waiting));
         let reading = tokio::task::spawn_blocking(move || {
             // The thread keeps these while it reads, even if the caller has stopped waiting.
             let _held = (permit, turn);
@@ -80,7 +129,8 @@ impl Freshness {
     }
 }
 
-/// Returns the state that this host's replica of `shard` has applied, and how fresh it is.
+/// Returns the state that this host's replica of `shard` has applied, and how fresh it is. Call it in
+/// [`LocalReplicas::look_at`].
 ///
 /// # Errors
 /// `NoReplica`, `ReplicaStopped`, or `Behind` if the replica has not applied `at_least`.
@@ -92,10 +142,14 @@ pub fn applied(
     if driver.is_stopped(shard) {
         return Err(Error::ReplicaStopped(shard));
     }
-    let shown = driver.applied(shard).ok_or(Error::NoReplica(shard))?;
+    let shown = not_behind(driver.applied(shard).ok_or(Error::NoReplica(shard))?, at_least)?;
+    Ok((Freshness::of(&shown), shown))
+}
+
+fn not_behind(shown: Applied<'_, HostMachine>, at_least: Index) -> Result<Applied<'_, HostMachine>, Error> {
     let applied = shown.store.meta().applied;
     if applied < at_least {
-        return Err(Error::Behind { shard, applied, at_least });
+        return Err(Error::Behind { shard: shown.store.id(), applied, at_least });
     }
-    Ok((Freshness::of(&shown), shown))
+    Ok(shown)
 }

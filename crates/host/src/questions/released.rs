@@ -15,7 +15,7 @@ const OF_SHARD: OfShard = OfShard { shard: 1, number: 2 };
 
 #[test]
 fn questions_have_the_released_bytes() {
-    let machine = |wanted| Question::Machine(MachineCall { shard: 1, wanted: Some(wanted) });
+    let machine = |wanted| Question::Machine(MachineCall { shard: 1, wanted: Some(wanted), payer: None });
     let questions = [
         Question::Greet(()),
         Question::Adopt("a".into()),
@@ -28,7 +28,12 @@ fn questions_have_the_released_bytes() {
         Question::Leads(1),
         machine(Wanted::Query(Query { questions: vec!["a".into()], stale: Some(0) })),
         machine(Wanted::Events(2)),
-        Question::Service(ServiceCall { name: "tasks.get".into(), shard: 1, arguments: "a".into() }),
+        Question::Service(ServiceCall {
+            name: "tasks.get".into(),
+            shard: 1,
+            arguments: "a".into(),
+            payer: None,
+        }),
     ];
     let mut facts = Facts::new();
     for question in questions {
@@ -64,6 +69,7 @@ fn answers_have_the_released_bytes() {
     add(
         "disk",
         PeerAnswer::Disk(DiskReport {
+            is_nearly_full: false,
             fullness: 1,
             left_bytes: 2,
             hanging: vec![OF_SHARD],

@@ -138,8 +138,10 @@ impl Router {
         wanted: Wanted,
     ) -> Result<(MachineAnswer, Attempt), Error> {
         self.refuse_if_idle()?;
-        let (wanted, held) =
-            (&wanted, &self.local.reserve_for(route.to.shard(&self.local.registry())?, &wanted)?);
+        let (wanted, held) = (
+            &wanted,
+            &self.local.reserve_for(route.claim, route.to.shard(&self.local.registry())?, &wanted)?,
+        );
         let attempt = |Attempt { shard, host }| async move {
             let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
             if let Wanted::Propose(propose) = wanted {
@@ -148,7 +150,11 @@ impl Router {
             if let Wanted::OpenStream(_) = wanted {
                 self.require_streams()?;
             }
-            let question = Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()) });
+            let payer = self.payer(route.claim);
+            let _forwarded =
+                held.as_ref().map(|held| self.count_forwarded(held.claim(), held.amount())).transpose()?;
+            let question =
+                Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()), payer });
             let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
                 return Err(Error::unreadable());
             };

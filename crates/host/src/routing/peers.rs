@@ -6,18 +6,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_registry::{Refusal, Registry};
 use z4_transport::{Boxed, Transport};
-use z4_types::{HostId, Kind, ShardId};
+use z4_types::{ClusterVersion, HostId, Kind, ShardId};
 
 use super::Router;
 use crate::error::Error;
 use crate::first_calls::CallName;
-use crate::questions::{PeerAnswer, Question, ServiceCall};
+use crate::pool::{Claim, Held, Purpose};
+use crate::pools::PoolKind;
+use crate::questions::{Payer, PeerAnswer, Question, ServiceCall};
 
 /// How long a replica has to say whether it leads.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 
+/// What a forwarded call counts besides its bytes. The other host counts 2 KiB, and a consumer has two open calls.
+const FORWARDED_OVERHEAD: usize = 4_352;
+
 /// A function that other hosts can call.
-pub(super) type Offered = Arc<dyn Fn(ShardId, Bytes) -> Boxed<'static, Result<Bytes, Error>> + Send + Sync>;
+pub(super) type Offered =
+    Arc<dyn Fn(Claim, ShardId, Bytes) -> Boxed<'static, Result<Bytes, Error>> + Send + Sync>;
 
 impl Router {
     /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order,
@@ -25,9 +31,10 @@ impl Router {
     pub fn offer<Called: Future<Output = Result<Bytes, Error>> + Send + 'static>(
         &self,
         name: &str,
-        function: impl Fn(ShardId, Bytes) -> Called + Send + Sync + 'static,
+        function: impl Fn(Claim, ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) {
-        let function: Offered = Arc::new(move |shard, arguments| Box::pin(function(shard, arguments)));
+        let function: Offered =
+            Arc::new(move |claim, shard, arguments| Box::pin(function(claim, shard, arguments)));
         self.offered.write().insert(name.to_owned(), function);
     }
 
@@ -43,12 +50,44 @@ impl Router {
         shard: ShardId,
         arguments: Bytes,
     ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
-        let question = Question::Service(ServiceCall { name: name.to_owned(), shard: shard.0, arguments });
-        let answer = self.ask(host, shard, question);
+        self.call_for(Claim::NO_USER, host, name, shard, arguments)
+    }
+
+    /// Does the same as [`Router::call`] within the shares of a user, on both hosts.
+    ///
+    /// # Errors
+    /// Also `Overloaded`.
+    pub fn call_for(
+        self: &Arc<Self>,
+        claim: Claim,
+        host: &HostId,
+        name: &str,
+        shard: ShardId,
+        arguments: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
+        let sent = self.count_forwarded(claim, arguments.len()).map(|held| {
+            let call =
+                ServiceCall { name: name.to_owned(), shard: shard.0, arguments, payer: self.payer(claim) };
+            (held, self.ask(host, shard, Question::Service(call)))
+        });
         async {
+            let (_held, answer) = sent?;
             let PeerAnswer::Service(answer) = answer.await? else { return Err(Error::unreadable()) };
             Ok(answer)
         }
+    }
+
+    /// Keeps a user from filling the connection to another host, whose own limit is the same for all calls.
+    pub(super) fn count_forwarded(&self, claim: Claim, bytes: usize) -> Result<Held, Error> {
+        // The pushes and workers of an open cluster count too, so that they leave room for its acks.
+        let is_free = claim.user == 0 && claim.purpose != Purpose::Load;
+        let bytes = if is_free { 0 } else { bytes + FORWARDED_OVERHEAD };
+        Ok(self.local.pools[PoolKind::Forwarded].take(claim, bytes)?)
+    }
+
+    pub(super) fn payer(&self, Claim { user, is_admin, .. }: Claim) -> Option<Payer> {
+        let is_sent = user != 0 && self.local.registry().has_version(ClusterVersion::SECOND);
+        is_sent.then_some(Payer { user, is_admin })
     }
 
     /// Answers another member's call to a function.
@@ -62,7 +101,7 @@ impl Router {
             );
             Error::Peer(Kind::Unavailable, what)
         })?;
-        function(ShardId(call.shard), call.arguments).await
+        function(Payer::claim(call.payer), ShardId(call.shard), call.arguments).await
     }
 
     /// Asks another member about `shard`. If it names another leader, that one is tried next.

@@ -110,7 +110,8 @@ impl Router {
 
     async fn call_stream(self: &Arc<Self>, at: &Attempt, wanted: Wanted) -> Result<MachineAnswer, Error> {
         let Some(host) = &at.host else { return self.local.serve(at.shard, wanted, None).await };
-        let question = Question::Machine(MachineCall { shard: at.shard.0, wanted: Some(wanted) });
+        let question =
+            Question::Machine(MachineCall { shard: at.shard.0, wanted: Some(wanted), payer: None });
         let attempts = async {
             loop {
                 match self.ask(host, at.shard, question.clone()).await {

@@ -1,17 +1,15 @@
-//! Calls that wait: for a leader, for a bucket that moves, for a task or an event.
+//! Calls that wait for a leader, or for a bucket that moves.
 //!
 //! Most calls end within milliseconds. Those that wait may use only a part of a host's places, so that there is always
 //! room for short ones, even while a shard has no leader.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use z4_types::{Failure, Kind, reason};
+use z4_types::Failure;
 
-/// How many calls and streams can wait at the same time. A port has a third more places than this.
-const WAITING_MAX: usize = 6_144;
+use crate::pool::{Claim, Held, Pool};
 
 /// The first pause before a call is tried again. A new leader usually announces itself within this time.
 const PAUSE_FIRST: Duration = Duration::from_millis(5);
@@ -26,15 +24,9 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// The places for clients' calls that wait. It closes when the host begins to stop. Clones share the places.
 #[derive(Debug, Clone)]
 pub struct WaitingRoom {
-    places: Arc<Semaphore>,
+    places: Pool,
     closed: watch::Receiver<bool>,
 }
-
-/// A place in the [`WaitingRoom`]. Dropping this value frees it.
-#[derive(Debug)]
-pub struct Waiting(
-    #[expect(dead_code, reason = "gives the place back when it is dropped")] OwnedSemaphorePermit,
-);
 
 /// The pauses of a call that cannot be answered yet.
 #[derive(Debug, Default)]
@@ -42,33 +34,14 @@ pub struct Pauses {
     last: Duration,
     /// The sum of all pauses so far.
     pub(super) total: Duration,
-    place: Option<Waiting>,
+    place: Option<Held>,
 }
 
 impl WaitingRoom {
     /// Returns a room that closes when `closed` becomes true.
     #[must_use]
-    pub fn new(closed: watch::Receiver<bool>) -> Self {
-        Self { places: Arc::new(Semaphore::new(WAITING_MAX)), closed }
-    }
-
-    /// Takes a place. Keep it while the call waits.
-    ///
-    /// # Errors
-    /// `Overloaded` if all places are taken.
-    pub fn enter(&self) -> Result<Waiting, Failure> {
-        Arc::clone(&self.places).try_acquire_owned().map(Waiting).map_err(|_| {
-            let what = format!(
-                "{WAITING_MAX} calls and streams are waiting on this host, the limit; use another host, or try again later"
-            );
-            Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(Duration::from_millis(100))
-        })
-    }
-
-    /// Returns how many places are taken.
-    #[must_use]
-    pub fn taken(&self) -> usize {
-        WAITING_MAX - self.places.available_permits()
+    pub fn new(places: Pool, closed: watch::Receiver<bool>) -> Self {
+        Self { places, closed }
     }
 
     /// Returns whether the host is stopping, so that calls should not wait any longer.
@@ -91,33 +64,23 @@ impl Pauses {
     ///
     /// # Errors
     /// `Overloaded` if the room has no place.
-    pub async fn wait(&mut self, deadline: Instant, room: Option<&WaitingRoom>) -> Result<bool, Failure> {
+    pub async fn wait(
+        &mut self,
+        deadline: Instant,
+        room: Option<(&WaitingRoom, Claim)>,
+    ) -> Result<bool, Failure> {
         self.last = (self.last * 2).clamp(PAUSE_FIRST, PAUSE_MAX);
         self.total += self.last;
         if Instant::now() + self.last + ATTEMPT_MIN >= deadline {
             return Ok(false);
         }
-        let Some(room) = room else {
+        let Some((room, claim)) = room else {
             sleep(self.last).await;
             return Ok(true);
         };
         if self.place.is_none() {
-            self.place = Some(room.enter()?);
+            self.place = Some(room.places.take(claim, 1)?);
         }
         Ok(tokio::time::timeout(self.last, room.closed()).await.is_err())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_full_room_refuses_until_somebody_leaves() {
-        let room = WaitingRoom::new(watch::channel(false).1);
-        let mut waiting: Vec<_> = std::iter::from_fn(|| room.enter().ok()).collect();
-        assert_eq!((waiting.len(), room.enter().expect_err("is full").kind), (WAITING_MAX, Kind::Overloaded));
-        waiting.pop();
-        assert!(room.enter().is_ok());
     }
 }
