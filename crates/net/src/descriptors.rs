@@ -21,6 +21,9 @@ pub(crate) const RESERVE_FROM_CLIENTS: usize = 8;
 /// Other hosts may use half of that reserve.
 pub(crate) const RESERVE_FROM_HOSTS: usize = 16;
 
+/// Only the service port needs ever more descriptors. So beyond this many, the others get their parts of an eighth.
+const DIVIDED_MIN: usize = 4_096;
+
 static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 static SHED: AtomicU64 = AtomicU64::new(0);
 
@@ -35,7 +38,7 @@ pub fn connections_shed() -> u64 {
     SHED.load(Relaxed)
 }
 
-/// A kind of connections. Together they get 71% of the descriptors. From 8,192 on, the ports' own limits come first.
+/// A kind of connections. From 65,536 descriptors on, only the service port can be short of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Share {
     /// Connections to the service port.
@@ -54,13 +57,14 @@ impl Share {
     /// Returns how many connections of this kind there are descriptors for.
     #[must_use]
     pub fn places(self) -> usize {
+        let limit = LIMIT.load(Relaxed);
         let parts = match self {
-            Self::Service => 3,
+            Self::Service => return limit - divided(limit) / 3 * 2,
             Self::Sql => 4,
             Self::SqlLogins => 16,
             Self::Http | Self::Handshakes => 32,
         };
-        LIMIT.load(Relaxed).div_ceil(parts)
+        divided(limit).div_ceil(parts)
     }
 
     /// Returns whether a port with `open` connections must close or refuse one when another arrives. `max` is its own
@@ -74,7 +78,12 @@ impl Share {
 /// Returns whether a new socket has one of the last descriptors, of which one in `parts` must stay free.
 pub(crate) fn is_reserved(descriptor: usize, parts: usize) -> bool {
     let limit = LIMIT.load(Relaxed);
-    count_if(descriptor >= limit - limit / parts)
+    count_if(descriptor >= limit - divided(limit) / parts)
+}
+
+/// Returns how many descriptors are divided among all ports and the files. The rest is for the service port.
+fn divided(limit: usize) -> usize {
+    limit.min(DIVIDED_MIN).max(limit / 8)
 }
 
 fn count_if(is_shed: bool) -> bool {

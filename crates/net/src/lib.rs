@@ -27,6 +27,7 @@ mod dial;
 mod error;
 mod listener;
 mod material;
+mod read_ahead;
 mod resolver;
 mod secret;
 mod source;

@@ -23,7 +23,7 @@ impl Listener {
     /// # Errors
     /// If the address is not valid, is in use, or may not be used.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        TcpListener::bind(address).await.map(Self)
+        TcpListener::bind(address).await.and_then(with_long_backlog).map(Self)
     }
 
     /// Returns the address of the port.
@@ -64,6 +64,19 @@ impl Listener {
             }
         }
     }
+}
+
+/// The system drops a connection that does not fit into the backlog, and its client tries again only after a second.
+/// The default of 128 is too short for a fleet. With many more, clients would give up before it is their turn.
+#[cfg(unix)]
+fn with_long_backlog(listener: TcpListener) -> io::Result<TcpListener> {
+    let socket = std::os::fd::OwnedFd::from(listener.into_std()?);
+    tokio::net::TcpSocket::from_std_stream(socket.into()).listen(1_024)
+}
+
+#[cfg(not(unix))]
+fn with_long_backlog(listener: TcpListener) -> io::Result<TcpListener> {
+    Ok(listener)
 }
 
 #[cfg(unix)]

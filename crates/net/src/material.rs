@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use rustls::ClientConfig;
 use rustls::pki_types::UnixTime;
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, ServerConfig};
 
 use crate::certificate::{Certificate, Facts, read_certificates, read_identity, roots};
 use crate::error::{Invalid, explain};
 use crate::secret::Secret;
 use crate::source::Source;
 use crate::trust::Trust;
-use crate::verifier::{Verifier, verify_server};
+use crate::verifier::{Acceptor, Verifier, verify_server};
 
 /// The name of the protocol between hosts in a TLS handshake.
-const PEER_PROTOCOL: &[u8] = b"z4-peer";
+pub(crate) const PEER_PROTOCOL: &[u8] = b"z4-peer";
 /// A host signs a new certificate when its clock has moved this far, in either direction.
 const RENEW_SECONDS: u64 = 86_400;
 
@@ -61,8 +61,8 @@ pub(crate) struct Material {
     contents: Contents,
     made_at: UnixTime,
     pub(crate) trust: Arc<Trust>,
-    pub(crate) for_clients: Arc<ServerConfig>,
-    pub(crate) for_hosts: Arc<ServerConfig>,
+    pub(crate) for_clients: Acceptor,
+    pub(crate) for_hosts: Acceptor,
     pub(crate) to_hosts: Arc<ClientConfig>,
     /// The CAs that clients should trust. Empty if the certificate is from a CA that we were not given.
     pub(crate) public_cas: Vec<Certificate>,
@@ -131,8 +131,8 @@ impl Material {
         let as_host = signed.unwrap_or_else(|| Arc::clone(&shown));
         Self {
             not_after: Facts::of(&shown.cert[0]).map_or(now, |facts| facts.not_after),
-            for_clients: anybody.into_server(shown, &[]),
-            for_hosts: hosts().into_server(Arc::clone(&as_host), &[PEER_PROTOCOL]),
+            for_clients: anybody.into_server(shown),
+            for_hosts: hosts().into_server(Arc::clone(&as_host)),
             to_hosts: hosts().into_client(Some(as_host), &[PEER_PROTOCOL]),
             trust,
             public_cas,

@@ -157,8 +157,9 @@ pub(crate) fn is_ca_of_secret(ca: &[u8]) -> bool {
     Facts::of(ca).is_ok_and(|facts| facts.common_name.starts_with(CA_NAME))
 }
 
+/// The default of rcgen is P-384, which makes each handshake several times as expensive.
 fn new_key() -> KeyPair {
-    KeyPair::generate().expect("the system has random numbers")
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("the system has random numbers")
 }
 
 fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {

@@ -49,5 +49,7 @@ impl fmt::Debug for Source {
 /// Returns whether `text` has a cluster secret, a token or a key in it, and so must not be shown.
 #[must_use]
 pub fn is_secret(text: &str) -> bool {
-    [crate::secret::PREFIX, "z4token_", "PRIVATE KEY"].iter().any(|mark| text.contains(mark))
+    // The second part of a JWT is a JSON object in base64.
+    const JWT: &str = ".eyJ";
+    [crate::secret::PREFIX, "z4token_", JWT, "PRIVATE KEY"].iter().any(|mark| text.contains(mark))
 }

@@ -1,26 +1,25 @@
 //! The bytes of one connection, in both directions, with or without TLS.
 
-use std::io::{self, Cursor, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ServerConfig};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader, Chain, Join, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
 use crate::certificate::Certificate;
 use crate::dial::machine;
 use crate::error::advice;
+use crate::read_ahead::ReadAhead;
 use crate::tls::Tls;
+use crate::verifier::Acceptor;
 
-/// rustls reads 4 KiB at a time. With a buffer of this size in between, a large batch needs an eighth of the system
-/// calls.
-const READ_BYTES: usize = 32 << 10;
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
@@ -42,7 +41,7 @@ enum Wire {
 }
 
 /// A socket, and in front of it the bytes that were read before TLS began.
-type Buffered = Join<Chain<Cursor<Vec<u8>>, BufReader<OwnedReadHalf>>, OwnedWriteHalf>;
+type Buffered = Join<ReadAhead, OwnedWriteHalf>;
 
 /// The other side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,9 +138,21 @@ impl Stream {
     }
 
     /// Does the server's part of a handshake. `read` is what was already read of it.
-    pub(crate) async fn accept(self, config: Arc<ServerConfig>, read: Vec<u8>) -> io::Result<Self> {
+    pub(crate) async fn accept(
+        self,
+        acceptor: &Acceptor,
+        protocols: &[&[u8]],
+        read: Vec<u8>,
+    ) -> io::Result<Self> {
         let address = self.remote.address;
-        Ok(Self::encrypted(TlsAcceptor::from(config).accept(self.buffered(read)?).await?.into(), address))
+        let handshake = async {
+            let begun =
+                LazyConfigAcceptor::new(rustls::server::Acceptor::default(), self.buffered(read)?).await?;
+            let config = acceptor.config_for(&begun.client_hello(), protocols);
+            begun.into_stream(config).await
+        };
+        // Its state has several kB, which the task of the connection would otherwise keep until its end.
+        Ok(Self::encrypted(Box::pin(handshake).await?.into(), address))
     }
 
     /// Does the client's part of a handshake.
@@ -155,7 +166,7 @@ impl Stream {
     fn buffered(self, read: Vec<u8>) -> io::Result<Buffered> {
         let Wire::Plain(socket) = self.wire else { return Err(io::Error::other("TLS has begun already")) };
         let (reader, writer) = socket.into_split();
-        Ok(tokio::io::join(Cursor::new(read).chain(BufReader::with_capacity(READ_BYTES, reader)), writer))
+        Ok(tokio::io::join(ReadAhead::new(read, reader), writer))
     }
 
     fn encrypted(socket: TlsStream<Buffered>, address: SocketAddr) -> Self {

@@ -12,15 +12,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::certificate::{CaHash, Certificate, pem};
 use crate::dial::{connect, within};
 use crate::error::{Error, Invalid, explain};
-use crate::material::{Contents, Material, TlsConfig};
+use crate::material::{Contents, Material, PEER_PROTOCOL, TlsConfig};
 use crate::stream::{Proof, Stream, TrustCheck};
+use crate::verifier::Acceptor;
 
 /// How long a client may take for its handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -159,10 +159,9 @@ impl Tls {
             if !stream.begins_with_tls().await? {
                 return Ok(stream);
             }
-            let mut config = ServerConfig::clone(&self.material().for_clients);
-            config.alpn_protocols.extend((protocol == Protocol::Http).then(|| b"h2".to_vec()));
-            config.alpn_protocols.push(b"http/1.1".to_vec());
-            self.accept(stream, Vec::new(), Arc::new(config)).await
+            let protocols: &[&[u8]] =
+                if protocol == Protocol::Http { &[b"h2", b"http/1.1"] } else { &[b"http/1.1"] };
+            self.accept(stream, Vec::new(), &self.material().for_clients, protocols).await
         })
         .await
     }
@@ -173,7 +172,7 @@ impl Tls {
     /// # Errors
     /// As [`Tls::accept_client`].
     pub async fn upgrade(&self, stream: Stream, read: Vec<u8>) -> io::Result<Stream> {
-        within(HANDSHAKE_MAX, self.accept(stream, read, Arc::clone(&self.material().for_clients))).await
+        within(HANDSHAKE_MAX, self.accept(stream, read, &self.material().for_clients, &[])).await
     }
 
     /// Does the handshake with a host that has just connected. The caller must limit the time.
@@ -182,7 +181,7 @@ impl Tls {
     /// If the other side does not prove that it is a host, unless it may speak without TLS.
     pub async fn accept_host(&self, mut stream: Stream) -> io::Result<Stream> {
         if stream.begins_with_tls().await? {
-            return self.accept(stream, Vec::new(), Arc::clone(&self.material().for_hosts)).await;
+            return self.accept(stream, Vec::new(), &self.material().for_hosts, &[PEER_PROTOCOL]).await;
         }
         if self.0.allows_plain_hosts.load(Relaxed) {
             return self.vouch(stream);
@@ -222,9 +221,15 @@ impl Tls {
         self.vouch(stream).map_err(|error| Error::Untrusted(error.to_string()))
     }
 
-    async fn accept(&self, stream: Stream, read: Vec<u8>, config: Arc<ServerConfig>) -> io::Result<Stream> {
+    async fn accept(
+        &self,
+        stream: Stream,
+        read: Vec<u8>,
+        acceptor: &Acceptor,
+        protocols: &[&[u8]],
+    ) -> io::Result<Stream> {
         let from = stream.remote().address;
-        match stream.accept(config, read).await {
+        match stream.accept(acceptor, protocols, read).await {
             Ok(stream) if stream.certificates().is_empty() => Ok(stream),
             Ok(stream) => self.vouch(stream),
             Err(error) => Err(crate::error::advice(&error).map_or(error, |why| self.refuse(from, &why))),

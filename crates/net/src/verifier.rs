@@ -8,10 +8,10 @@ use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate};
+use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, NamedGroup, RootCertStore, ServerConfig,
     SignatureScheme,
 };
 
@@ -21,8 +21,32 @@ use crate::certificate::Facts;
     deprecated,
     reason = "ring has no post-quantum key exchange; aws-lc-rs has, but is a much larger C library to build"
 )]
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    use rustls::crypto::ring::{default_provider, kx_group};
+
+    // rustls would begin with P-384, which ring computes slowly. After a failover, a whole fleet shakes hands at once.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    Arc::new(CryptoProvider { kx_groups, ..default_provider() })
+});
+
+const FAST_GROUPS: [NamedGroup; 2] = [NamedGroup::X25519, NamedGroup::secp256r1];
+
+/// A server's settings for handshakes. There are two, because rustls chooses P-384 whenever both sides have it.
+pub(crate) struct Acceptor {
+    fast: ServerConfig,
+    any: ServerConfig,
+}
+
+impl Acceptor {
+    /// Returns the settings for this client. It gets P-384 only if it has nothing faster.
+    pub(crate) fn config_for(&self, hello: &ClientHello<'_>, protocols: &[&[u8]]) -> Arc<ServerConfig> {
+        let has_fast_group =
+            hello.named_groups().into_iter().flatten().any(|group| FAST_GROUPS.contains(group));
+        let mut config = if has_fast_group { self.fast.clone() } else { self.any.clone() };
+        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        Arc::new(config)
+    }
+}
 
 /// Decides about a certificate. It also gets the rest of its chain, and the time.
 type Rule = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), Error> + Send + Sync;
@@ -46,15 +70,21 @@ impl Verifier {
         Self { rule: Box::new(rule), hints: Vec::new(), is_mandatory: true }
     }
 
-    pub(crate) fn into_server(self, identity: Arc<CertifiedKey>, protocols: &[&[u8]]) -> Arc<ServerConfig> {
-        let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
-            .with_safe_default_protocol_versions()
-            .expect("ring has them")
-            .with_client_cert_verifier(Arc::new(self))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
-        config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
-        Arc::new(config)
+    pub(crate) fn into_server(self, identity: Arc<CertifiedKey>) -> Acceptor {
+        let (verifier, identity) = (Arc::new(self), Arc::new(SingleCertAndKey::from(identity)));
+        let config = |provider| {
+            let mut config = ServerConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()
+                .expect("ring has them")
+                .with_client_cert_verifier(verifier.clone())
+                .with_cert_resolver(identity.clone());
+            (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+            config
+        };
+
+        let mut fast = CryptoProvider::clone(&PROVIDER);
+        fast.kx_groups.retain(|group| FAST_GROUPS.contains(&group.name()));
+        Acceptor { fast: config(Arc::new(fast)), any: config(PROVIDER.clone()) }
     }
 
     pub(crate) fn into_client(

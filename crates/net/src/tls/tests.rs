@@ -269,3 +269,30 @@ async fn hosts_without_tls_are_accepted_only_while_that_is_allowed() {
     a.allow_plain_hosts(false);
     assert!(accepted.read_u8().await.is_err());
 }
+
+#[tokio::test]
+async fn only_a_client_without_a_faster_group_gets_p384() {
+    use rustls::crypto::CryptoProvider;
+    use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1};
+
+    let a = host("a", &[&Secret::generate()]);
+    let listener = Listener::bind(("127.0.0.1", 0)).await.expect("a port");
+    for (kx_groups, expected) in [(vec![SECP384R1, SECP256R1], SECP256R1), (vec![SECP384R1], SECP384R1)] {
+        let provider = CryptoProvider { kx_groups, ..CryptoProvider::clone(&crate::verifier::PROVIDER) };
+        let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_safe_default_protocol_versions()
+            .expect("ring has them")
+            .with_root_certificates(crate::certificate::roots(&a.material().public_cas))
+            .with_no_client_auth();
+
+        let socket =
+            dial(&listener.local_addr().expect("is bound").to_string(), TIMEOUT).await.expect("connects");
+        let name = "localhost".try_into().expect("is a name");
+        let client = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, socket);
+        let server = a.accept_client(listener.accept().await.expect("accepts").0, Protocol::Http);
+        let (client, _server) = tokio::join!(client, server);
+
+        let group = client.expect("shakes hands").get_ref().1.negotiated_key_exchange_group();
+        assert_eq!(group.expect("has one").name(), expected.name());
+    }
+}
