@@ -1,6 +1,8 @@
 //! The changes of users and roles, and why one is refused.
 
-use z4_types::Kind;
+use std::collections::BTreeMap;
+
+use z4_types::{Kind, Millis};
 
 use crate::rights::Rights;
 use crate::table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User};
@@ -45,6 +47,8 @@ pub enum Command {
     RemoveRole { name: String },
     /// Replaces the verbs that a role allows on a target. With no verbs, the target is removed.
     SetGrant { role: String, target: Target, verbs: Verbs },
+    /// Notes when tokens were used, by [`Token::number`], and forgets the uses of those that are gone.
+    NoteUses { uses: BTreeMap<u64, Millis> },
 }
 
 /// Why a command was refused.
@@ -178,8 +182,15 @@ impl Access {
                 role.grants.insert(target.clone(), *verbs);
                 check_role(role)?;
             }
+            Command::NoteUses { uses } => self.note_uses(uses),
         }
         Ok(())
+    }
+
+    /// Keeps the later time of each token, because the notes of hosts arrive in any order.
+    pub fn note_uses(&mut self, uses: &BTreeMap<u64, Millis>) {
+        let latest = |number| Some((number, *self.last_used.get(&number).max(uses.get(&number))?));
+        self.last_used = self.tokens().map(Token::number).filter_map(latest).collect();
     }
 
     fn user(&mut self, name: &str) -> Result<&mut User, Refusal> {
@@ -229,10 +240,16 @@ fn target_bytes(target: &Target) -> usize {
     }
 }
 
-/// Names have only ASCII, so that none can look like another one in the audit trail.
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+/// Returns whether a user or a role can have this name. Names have only ASCII, so that none can look like another one
+/// in the audit trail.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_alphanumeric() || "._-@:".contains(c);
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(fits) {
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(fits)
+}
+
+fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+    if !is_name(name) {
         return Err(invalid(format!(
             "the name of a {what} has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @ :"
         )));

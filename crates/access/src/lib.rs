@@ -34,7 +34,7 @@ mod target;
 mod tests;
 mod verb;
 
-pub use command::{Command, Refusal};
+pub use command::{Command, Refusal, is_name};
 pub use names::Names;
 pub use rights::{Resource, Rights};
 pub use table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User};

@@ -51,7 +51,12 @@ fn of_user(name: &str, old: &User, new: &User, found: &mut Descriptions) {
         found.push(("user-role-revoked", format!("user {name} no longer has the role {role}")));
     }
     for token in new.tokens.iter().filter(|token| !old.tokens.contains(token)) {
-        found.push(("user-token-added", format!("user {name} has a new token with the id {}", token.id())));
+        let mut text = format!("user {name} has a new token with the id {}", token.id());
+        if let Some(expires_at) = token.expires_at {
+            let lifetime = z4_types::Duration(expires_at.0.saturating_sub(token.created_at.0));
+            text += &format!(", which expires in {}", lifetime.in_one_unit());
+        }
+        found.push(("user-token-added", text));
     }
     for token in old.tokens.iter().filter(|token| !new.tokens.contains(token)) {
         found.push(("user-token-revoked", format!("the token {} of user {name} was revoked", token.id())));

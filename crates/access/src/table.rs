@@ -40,6 +40,8 @@ pub struct Access {
     pub users: BTreeMap<String, User>,
     /// The roles that operators have made, by name. Invariant: none has the name of a built-in one.
     pub roles: BTreeMap<String, Role>,
+    /// When tokens were last used, by [`Token::number`]. Empty before cluster version 2.
+    pub last_used: BTreeMap<u64, Millis>,
 }
 
 /// Somebody who can log in: with a token, with a password, or with a certificate that has the user's name.
@@ -78,6 +80,8 @@ pub struct Token {
     pub sha1: Vec<u8>,
     /// When the token was made.
     pub created_at: Millis,
+    /// From when on the token is refused. `None` if it never expires, and always before cluster version 2.
+    pub expires_at: Option<Millis>,
 }
 
 /// A password, as a way to compute a token: PBKDF2-HMAC-SHA256 of the password gives the token's 256 bits.
@@ -96,9 +100,9 @@ pub struct Password {
 pub struct Quota {
     /// How many tasks the user may push in a second, through all hosts together.
     pub pushes_per_second: u64,
-    /// Pushes are refused if the queues to which the user may push would have more unfinished tasks than this.
+    /// Pushes are refused if the queues to which the user may push would have more stored tasks than this.
     pub tasks: u64,
-    /// The same for the bytes of their payloads.
+    /// How many bytes the user's queues and keys may store (ADR-0050).
     pub bytes: u64,
     /// How many connections the user may have to each host.
     pub connections: u64,
@@ -109,6 +113,11 @@ impl Access {
     #[must_use]
     pub fn role(&self, name: &str) -> Option<&Role> {
         self.roles.get(name).or_else(|| BUILT_IN_ROLES.get(name))
+    }
+
+    /// Returns the tokens of all users.
+    pub fn tokens(&self) -> impl Iterator<Item = &Token> {
+        self.users.values().flat_map(User::all_tokens)
     }
 
     /// Returns what `user` may do.
@@ -136,6 +145,12 @@ impl Token {
     #[must_use]
     pub fn id(&self) -> String {
         hex(self.sha256.get(..4).unwrap_or_default())
+    }
+
+    /// Returns a number that tells the token from those of all users. It is not secret.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.sha256.first_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 }
 

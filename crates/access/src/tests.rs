@@ -85,7 +85,12 @@ fn a_right_on_the_cluster_includes_its_shards_but_not_the_other_way_round() {
 fn each_command_is_described_or_refused() {
     let (mut access, ann, mail) =
         (Access::default(), || "ann".to_owned(), || Target::Queues("mail/*".into()));
-    let token = |byte| Token { sha256: vec![byte; 32], sha1: vec![byte; 20], created_at: Millis(0) };
+    let token = |byte| Token {
+        sha256: vec![byte; 32],
+        sha1: vec![byte; 20],
+        created_at: Millis(0),
+        expires_at: None,
+    };
     let grant = |role: &str, verb| Command::SetGrant {
         role: role.into(),
         target: mail(),
@@ -131,4 +136,21 @@ fn each_command_is_described_or_refused() {
         };
         assert!(said.contains(expected), "{command:?}: {said}");
     }
+}
+
+#[test]
+fn only_the_latest_use_of_an_existing_token_is_kept() {
+    let token = Token { sha256: vec![1; 32], sha1: vec![1; 20], created_at: Millis(0), expires_at: None };
+    let number = token.number();
+    let user = User { tokens: vec![token], ..User::default() };
+    let mut access = Access::default();
+    access.apply(&Command::CreateUser { name: "ann".into(), user }).expect("is valid");
+    let before = access.clone();
+
+    for at in [Millis(9), Millis(5)] {
+        access.apply(&Command::NoteUses { uses: [(number, at), (7, at)].into() }).expect("is valid");
+    }
+
+    assert_eq!(access.last_used, [(number, Millis(9))].into());
+    assert_eq!(access.changes_since(&before), [], "uses would crowd out the audit trail");
 }

@@ -24,7 +24,12 @@ fn commands_keep_their_bytes() {
 fn users_and_roles_keep_their_bytes() {
     use z4_access::{Command as Change, Password, Quota, Scope, Target, Token, User, Verbs};
     let (user, role) = (|| "ann".to_owned(), || "mailer".to_owned());
-    let token = |byte| Token { sha256: vec![byte; 32], sha1: vec![byte; 20], created_at: Millis(1 << 40) };
+    let token = |byte| Token {
+        sha256: vec![byte; 32],
+        sha1: vec![byte; 20],
+        created_at: Millis(1 << 40),
+        expires_at: None,
+    };
     let targets = [
         Target::Queues("mail/*".into()),
         Target::key_prefix(b"a"),

@@ -67,6 +67,7 @@ impl Tour {
         tour.upgrade();
         tour.recovery();
         tour.apply(Command::AutomateReplication { founded_with: None });
+        tour.expiry();
         Log { name: TOUR.into(), entries: tour.entries }
     }
 
@@ -147,10 +148,26 @@ impl Tour {
         self.apply(Command::Buckets(BucketCommand::Finish(next.number)));
     }
 
+    fn expiry(&mut self) {
+        let token = Token {
+            sha256: vec![3; 32],
+            sha1: vec![3; 20],
+            created_at: Millis(1),
+            expires_at: Some(Millis(60_001)),
+        };
+        self.apply(Command::Access(Access::CreateUser { name: "bob".into(), user: User::default() }));
+        self.apply(Command::Access(Access::AddToken { user: "bob".into(), token }));
+    }
+
     fn users(&mut self) {
         let user = || "ann".to_owned();
         let role = || "mailer".to_owned();
-        let token = |byte| Token { sha256: vec![byte; 32], sha1: vec![byte; 20], created_at: Millis(1) };
+        let token = |byte| Token {
+            sha256: vec![byte; 32],
+            sha1: vec![byte; 20],
+            created_at: Millis(1),
+            expires_at: None,
+        };
         let keys = |key: &str, end: &str| Target::Keys { key: key.into(), end: end.into() };
         let targets =
             [Target::Queues("mail/*".into()), Target::Shards("kv".into()), Target::Cluster, keys("a", "")];
