@@ -2,18 +2,25 @@
 //!
 //! An account never changes. When its user does, it is marked as replaced, and the open calls that use it look again.
 //!
+//! Somebody with a JWT need not be in the table. Such a *guest* gets an account with the roles of its claims, which we
+//! keep while it is in use.
+//!
 //! # Caveats
 //! - A host that is cut off from the registry goes on with the users that it knows.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use z4_access::{Rights, User};
+use z4_access::{Access, Rights, Scope, User};
 use z4_host::Handle;
 
+use crate::browsers::Browsers;
+use crate::credential::Credential;
+use crate::single_sign_on::{Identity, SingleSignOn};
+use crate::token_uses::TokenUses;
 use crate::usage::Usage;
 
 /// Everything that calls need to know about a caller.
@@ -22,6 +29,9 @@ pub(crate) struct Account {
     pub(crate) name: Arc<str>,
     pub(crate) user: User,
     pub(crate) rights: Rights,
+    pub(crate) claim: z4_host::Claim,
+    /// None if the user may fill all queues, and so has no share of them.
+    pub(crate) tenant: Option<Arc<z4_tasks::Tenant>>,
     /// How often the user has lost a right, as far as this host has seen.
     pub(crate) losses: u64,
     /// Changes the registry under this name.
@@ -38,6 +48,9 @@ pub(crate) struct Table {
     pub(crate) version: u64,
     pub(crate) by_name: BTreeMap<Arc<str>, Arc<Account>>,
     pub(crate) by_token: BTreeMap<Vec<u8>, Arc<Account>>,
+    access: Arc<Access>,
+    /// Invariant: a guest is added only under the lock of [`Accounts::table`], so that no change of roles misses it.
+    guests: Mutex<BTreeMap<Arc<Identity>, Arc<Account>>>,
 }
 
 /// All accounts of a host.
@@ -51,6 +64,9 @@ pub(crate) struct Accounts {
     pub(crate) host: Arc<Account>,
     /// Whether this host has had the newest registry at some time since its start. Until then it may lack users.
     pub(crate) has_caught_up: AtomicBool,
+    pub(crate) uses: TokenUses,
+    pub(crate) browsers: Browsers,
+    pub(crate) issuers: OnceLock<Arc<dyn SingleSignOn>>,
 }
 
 impl Account {
@@ -60,6 +76,8 @@ impl Account {
         let (is_replaced, replacement) = Default::default();
         Arc::new(Self {
             name: name.into(),
+            claim: crate::shares::claim_of(handle, name, &rights),
+            tenant: crate::shares::tenant_of(&rights),
             user,
             rights,
             losses,
@@ -72,6 +90,14 @@ impl Account {
 
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Relaxed)
+    }
+
+    /// Tells the open calls to look again, unless `next` is this same account.
+    fn replace_by(self: &Arc<Self>, next: Option<&Arc<Self>>) {
+        if !next.is_some_and(|next| Arc::ptr_eq(self, next)) {
+            self.is_replaced.store(true, Relaxed);
+            self.replacement.notify_waiters();
+        }
     }
 
     /// Waits until the user has been changed or removed.
@@ -94,7 +120,40 @@ impl Accounts {
             secret_holder: special("<secret>", Rights::all()),
             host: special("<host>", Rights::all()),
             has_caught_up: AtomicBool::new(false),
+            uses: TokenUses::default(),
+            browsers: Browsers::default(),
+            issuers: OnceLock::new(),
         }
+    }
+
+    /// Returns the account that a credential stands for now.
+    pub(crate) fn find(&self, credential: &Credential) -> Option<Arc<Account>> {
+        let table = self.table();
+        match credential {
+            Credential::Name(name) => table.by_name.get(name).cloned(),
+            Credential::Token(digest) => table.by_token.get(&digest[..]).cloned(),
+            // Some issuers vouch for anybody, so a login needs a role.
+            Credential::Issued(identity) => {
+                Some(self.of_identity(identity)).filter(|account| !account.user.roles.is_empty())
+            }
+        }
+    }
+
+    fn of_identity(&self, identity: &Arc<Identity>) -> Arc<Account> {
+        let table = self.table.read();
+        let mut guests = table.guests.lock();
+        if let Some(account) = table.by_name.get(&*identity.name).or_else(|| guests.get(identity)) {
+            return Arc::clone(account);
+        }
+
+        let account = self.renew(&table.access, &identity.name, &guest(&table.access, identity), None);
+        guests.insert(Arc::clone(identity), Arc::clone(&account));
+        account
+    }
+
+    /// Forgets the guests who have no open call.
+    pub(crate) fn forget_idle_guests(&self) {
+        self.table().guests.lock().retain(|_, account| Arc::strong_count(account) > 1);
     }
 
     /// Returns the accounts for this host's registry, after replacing those whose users have changed.
@@ -106,25 +165,50 @@ impl Accounts {
         let mut table = self.table.write();
         let access = Arc::clone(&self.handle.registry().access);
         if table.version != access.version {
-            let mut next = Table { version: access.version, ..Table::default() };
-            for (name, user) in &access.users {
-                let (old, rights) = (table.by_name.get(name.as_str()), access.rights(user));
-                let account = old
-                    .filter(|old| (&old.user, &old.rights) == (user, &rights))
-                    .cloned()
-                    .unwrap_or_else(|| Account::new(&self.handle, name, user.clone(), rights, old));
-                next.by_token
-                    .extend(user.all_tokens().map(|token| (token.sha256.clone(), Arc::clone(&account))));
-                next.by_name.insert(Arc::clone(&account.name), account);
-            }
-            let is_kept =
-                |old: &Arc<Account>| next.by_name.get(&old.name).is_some_and(|new| Arc::ptr_eq(old, new));
-            for old in table.by_name.values().filter(|old| !is_kept(old)) {
-                old.is_replaced.store(true, Relaxed);
-                old.replacement.notify_waiters();
-            }
-            *table = Arc::new(next);
+            *table = Arc::new(self.next_table(&table, &access));
         }
         Arc::clone(&table)
     }
+
+    fn next_table(&self, table: &Table, access: &Arc<Access>) -> Table {
+        let mut next = Table { version: access.version, access: Arc::clone(access), ..Table::default() };
+
+        // Most versions only note the uses of tokens. Then no rights have to be worked out again.
+        let has_same_roles = table.access.roles == access.roles;
+        for (name, user) in &access.users {
+            let account = match table.by_name.get(name.as_str()) {
+                Some(old) if has_same_roles && old.user == *user => Arc::clone(old),
+                old => self.renew(access, name, user, old),
+            };
+            next.by_token.extend(user.all_tokens().map(|token| (token.sha256.clone(), Arc::clone(&account))));
+            next.by_name.insert(Arc::clone(&account.name), account);
+        }
+        for (name, old) in &table.by_name {
+            old.replace_by(next.by_name.get(name));
+        }
+
+        for (identity, old) in table.guests.lock().iter() {
+            let is_still_guest = !access.users.contains_key(&identity.name);
+            let account =
+                is_still_guest.then(|| self.renew(access, &old.name, &guest(access, identity), Some(old)));
+            old.replace_by(account.as_ref());
+            next.guests.get_mut().extend(account.map(|account| (Arc::clone(identity), account)));
+        }
+        next
+    }
+
+    /// Returns the account for a user. That is `old` itself if nothing has changed.
+    fn renew(&self, access: &Access, name: &str, user: &User, old: Option<&Arc<Account>>) -> Arc<Account> {
+        let rights = access.rights(user);
+        match old {
+            Some(old) if old.user == *user && old.rights == rights => Arc::clone(old),
+            _ => Account::new(&self.handle, name, user.clone(), rights, old),
+        }
+    }
+}
+
+/// Returns a user with those of the claimed roles that exist.
+fn guest(access: &Access, identity: &Identity) -> User {
+    let roles = identity.roles.iter().filter(|role| access.role(role).is_some());
+    User { roles: roles.map(|role| (role.clone(), Scope::default())).collect(), ..User::default() }
 }

@@ -1,4 +1,4 @@
-//! Finds out who a caller is: by a token, by a certificate, or by a password.
+//! Finds out who a caller is: by a token, a JWT, a certificate or a password.
 //!
 //! A host that is not secured asks nobody. On one that is, a token counts before a certificate.
 //!
@@ -11,6 +11,7 @@
 //! - Passwords are tried one at a time for each user. So the time that parallel attempts take shows which users have
 //!   one.
 
+use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,15 +20,30 @@ use tokio::time::{Instant, sleep_until};
 use z4_access::Token;
 use z4_host::ELECTION_WAIT;
 use z4_net::{Proof, Remote};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{Failure, Kind, Millis, reason};
 
-use crate::accounts::Account;
+use crate::credential::Credential;
 use crate::passwords::WRONG_PASSWORD_WAIT;
 use crate::service::Service;
-use crate::session::{Caller, Session, no_login};
-use crate::tokens::{TokenDigest, digest_of};
+use crate::session::{Caller, Login, Session, no_login};
+use crate::single_sign_on::{Identity, SingleSignOn, is_jwt};
+use crate::tokens::digest_of;
 
 impl Service {
+    /// Lets callers log in through issuers. Call it before a door opens.
+    ///
+    /// # Panics
+    /// Panics if it is called twice.
+    pub fn set_single_sign_on(&self, issuers: Arc<dyn SingleSignOn>) {
+        assert!(self.0.accounts.issuers.set(issuers).is_ok(), "the issuers are set only once");
+    }
+
+    /// Returns the issuers, if this host has any.
+    #[must_use]
+    pub fn single_sign_on(&self) -> Option<&dyn SingleSignOn> {
+        self.0.accounts.issuers.get().map(Arc::as_ref)
+    }
+
     /// Returns whether this host speaks TLS and knows its callers.
     #[must_use]
     pub fn is_secured(&self) -> bool {
@@ -38,10 +54,10 @@ impl Service {
     ///
     /// # Errors
     /// `Unauthenticated`, with the reason `TLS_REQUIRED`, `UNAUTHENTICATED` if the client has shown nothing, or
-    /// `LOGIN_FAILED`. `Unavailable` if this host has just started, and may not know the user yet.
-    pub fn login(&self, remote: &Remote, token: Option<&[u8]>) -> Result<Session, Failure> {
+    /// `LOGIN_FAILED`. `Unavailable` if this host has just started, and may not know the user yet, or if the
+    /// issuer of a JWT is needed and does not answer.
+    pub async fn login(&self, remote: &Remote, token: Option<&[u8]>) -> Result<Session, Failure> {
         let Some(tls) = self.handle().tls() else { return Ok(self.session(Caller::Anonymous)) };
-        let accounts = &self.0.accounts;
         match (&remote.proof, token) {
             (Proof::Plaintext, _) | (Proof::Nothing, None) if tls.allows_anonymous() => {
                 Ok(self.session(Caller::Anonymous))
@@ -50,17 +66,40 @@ impl Service {
             (Proof::Nothing, None) => Err(self.refuse_login(remote.address, no_login())),
             (Proof::Host(_), None) => Ok(self.session(Caller::SecretHolder)),
             (Proof::User(name), None) => {
-                let account = accounts.table().by_name.get(name).cloned();
                 let what = "the common name of the client's certificate is not that of a user; create the user with `z4t user create`";
-                self.enter(remote, account.map(|account| (account, None)), what)
+                self.enter(remote, Credential::Name(Arc::clone(name)), None, &what)
+            }
+            (_, Some(jwt)) if is_jwt(jwt) => {
+                let verified = self.issuers(remote)?.verify(jwt).await;
+                let verified = verified.map_err(|failure| self.refuse_login(remote.address, failure))?;
+                self.enter_as(remote, &verified.identity, Some(verified.expires_at))
             }
             (_, Some(token)) => {
-                let digest = digest_of(token);
-                let account = accounts.table().by_token.get(&digest[..]).cloned();
                 let what = "the token is wrong, or it was revoked, or its user was removed; an admin can make one with `z4t user token`";
-                self.enter(remote, account.map(|account| (account, Some(digest))), what)
+                self.enter(remote, Credential::Token(digest_of(token)), None, &what)
             }
         }
+    }
+
+    /// Returns the access for a browser that comes back from the issuer. See [`SingleSignOn::finish`].
+    ///
+    /// # Errors
+    /// As [`Service::login`].
+    pub async fn login_by_code(
+        &self,
+        remote: &Remote,
+        secret: &str,
+        state: &str,
+        code: &str,
+    ) -> Result<Session, Failure> {
+        if !self.accepts_credentials(remote) {
+            return Err(self.refuse_login(remote.address, tls_required()));
+        }
+        let verified = self.issuers(remote)?.finish(secret, state, code).await;
+        let verified = verified.map_err(|failure| self.refuse_login(remote.address, failure))?;
+
+        // An ID token often lasts only minutes. It proves the sign-in, and does not limit the session.
+        self.enter_as(remote, &verified.identity, None)
     }
 
     /// Returns the access for the user `name`, if the client has proved that it knows one of the user's tokens. This is
@@ -68,29 +107,27 @@ impl Service {
     ///
     /// # Errors
     /// As [`Service::login`].
-    pub fn login_by_challenge(
+    pub async fn login_by_challenge(
         &self,
         remote: &Remote,
         name: &str,
         is_proved: impl Fn(&Token) -> bool,
     ) -> Result<Session, Failure> {
-        if !self.is_secured() || remote.proof == Proof::Plaintext {
-            return self.login(remote, None);
+        if !self.accepts_credentials(remote) {
+            return self.login(remote, None).await;
         }
-        let found = self.0.accounts.table().by_name.get(name).cloned().and_then(|account| {
-            let digest =
-                account.user.tokens.iter().find(|token| is_proved(token))?.sha256[..].try_into().ok()?;
-            Some((account, Some(digest)))
-        });
-        self.enter(
-            remote,
-            found,
-            "the name of the user or the password is wrong; the password is one of the user's tokens",
-        )
+
+        let table = self.0.accounts.table();
+        let mut tokens = table.by_name.get(name).into_iter().flat_map(|account| &account.user.tokens);
+        let what = "the name of the user or the password is wrong; the password is one of the user's tokens";
+        match tokens.find(|token| is_proved(token)).and_then(|token| token.sha256[..].try_into().ok()) {
+            Some(digest) => self.enter(remote, Credential::Token(digest), None, &what),
+            None => Err(self.unknown_login(remote, what)),
+        }
     }
 
     /// Returns a token for [`Service::login`], if `password` is the password of the user `name` or one of the user's
-    /// tokens. It is valid on all hosts, until the password is changed.
+    /// tokens, or a valid JWT. It is valid on all hosts, until the password is changed.
     ///
     /// # Errors
     /// As [`Service::login`]. `Overloaded` if too many passwords are being checked.
@@ -98,26 +135,80 @@ impl Service {
         if remote.proof == Proof::Plaintext {
             return Err(self.refuse_login(remote.address, tls_required()));
         }
+        if is_jwt(password.as_bytes()) && self.login(remote, Some(password.as_bytes())).await.is_ok() {
+            return Ok(password.to_owned());
+        }
+
         let answer_at = Instant::now() + WRONG_PASSWORD_WAIT;
         let account = self.0.accounts.table().by_name.get(name).cloned();
         if let Some(account) = account
             && let Some(token) = self.0.passwords.token(&account, password).await?
         {
+            // Clients of etcd would ask again for ever if we gave them a token that has expired.
+            self.login(remote, Some(token.as_bytes())).await?;
             return Ok(token);
         }
         sleep_until(answer_at).await;
         Err(self.unknown_login(remote, "the name of the user or the password is wrong"))
     }
 
-    fn enter(
+    /// Returns whether anybody can log in on this connection.
+    pub(crate) fn accepts_credentials(&self, remote: &Remote) -> bool {
+        self.is_secured() && remote.proof != Proof::Plaintext
+    }
+
+    fn issuers(&self, remote: &Remote) -> Result<&dyn SingleSignOn, Failure> {
+        let what =
+            "this host accepts no JWTs, because Z4_OIDC_ISSUER is not set; use a token from `z4t user token`";
+        self.single_sign_on().ok_or_else(|| self.refuse_login(remote.address, login_failed(what)))
+    }
+
+    fn enter_as(
         &self,
         remote: &Remote,
-        found: Option<(Arc<Account>, Option<TokenDigest>)>,
-        what: &str,
+        identity: &Arc<Identity>,
+        expires_at: Option<Millis>,
     ) -> Result<Session, Failure> {
-        found
-            .map(|(account, token)| Session::new(self, account, token))
-            .ok_or_else(|| self.unknown_login(remote, what))
+        // The backup may lock this user out, or give it fewer roles than its claims do.
+        let registry = self.handle().registry();
+        if registry.awaits_restore() && !registry.access.users.contains_key(&identity.name) {
+            self.require_open()?;
+        }
+
+        self.enter(remote, Credential::Issued(Arc::clone(identity)), expires_at, &NoRole(&identity.name))
+    }
+
+    /// Every login of a user ends here. `if_unknown` is the message for a credential that has no account.
+    pub(crate) fn enter(
+        &self,
+        remote: &Remote,
+        credential: Credential,
+        expires_at: Option<Millis>,
+        if_unknown: &dyn Display,
+    ) -> Result<Session, Failure> {
+        let accounts = &self.0.accounts;
+        let account =
+            accounts.find(&credential).ok_or_else(|| self.unknown_login(remote, &if_unknown.to_string()))?;
+        let token = match &credential {
+            Credential::Token(digest) => account.user.all_tokens().find(|token| token.sha256 == digest),
+            Credential::Name(_) | Credential::Issued(_) => None,
+        };
+
+        let token_expires_at = token.and_then(|token| token.expires_at);
+        if token_expires_at.is_some_and(|at| at <= self.handle().wall()) {
+            let what = format!(
+                "the token has expired; an admin can make a new one with `z4t user token {}`",
+                account.name
+            );
+            return Err(self.refuse_login(remote.address, login_failed(&what)));
+        }
+
+        let login = Login {
+            credential,
+            expires_at: expires_at.into_iter().chain(token_expires_at).min(),
+            _token: token.map(|token| accounts.uses.begin(token)),
+        };
+        Ok(Session::new(self, account, login))
     }
 
     fn unknown_login(&self, remote: &Remote, what: &str) -> Failure {
@@ -132,13 +223,31 @@ impl Service {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
             return Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT);
         }
-        self.refuse_login(remote.address, Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what))
+        self.refuse_login(remote.address, login_failed(what))
     }
 
     fn refuse_login(&self, from: SocketAddr, failure: Failure) -> Failure {
         self.0.denials.count_login(self.uptime(), from, &failure);
         failure
     }
+}
+
+/// Tells somebody with a valid JWT why that is not enough.
+struct NoRole<'a>(&'a str);
+
+impl Display for NoRole<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.0;
+        write!(
+            f,
+            "user {name} has no role in this cluster; an admin can give one through the issuer's claims, or with \
+             `z4t user create {name} --no-token --role ROLE`"
+        )
+    }
+}
+
+pub(crate) fn login_failed(what: &str) -> Failure {
+    Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
 }
 
 fn tls_required() -> Failure {

@@ -54,7 +54,8 @@ pub(crate) fn digest_of(token: &[u8]) -> TokenDigest {
 
 fn stored(token: &str, created_at: Millis) -> Token {
     let sha1 = |bytes: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec();
-    Token { sha256: digest_of(token.as_bytes()).into(), sha1: sha1(&sha1(token.as_bytes())), created_at }
+    let token = token.as_bytes();
+    Token { sha256: digest_of(token).into(), sha1: sha1(&sha1(token)), created_at, expires_at: None }
 }
 
 pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
 use z4_access::{Access, Command, Password, Resource, Token, Verb};
 use z4_host::Attempt;
-use z4_types::{Failure, HostId, ShardId, reason};
+use z4_types::{ClusterVersion, Failure, HostId, Millis, ShardId, reason};
 
 use crate::call::Call;
 use crate::service::Service;
@@ -21,6 +21,8 @@ use crate::tokens::{is_token, new_password, new_token};
 const CONFIRM_MAX: Duration = Duration::from_secs(3);
 /// How often a host looks for changes of users, so that it ends the streams of those who were removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest lifetime of a token: a hundred years, so that every client can show its end.
+const LIFETIME_MS_MAX: u64 = 36_525 * 86_400_000;
 
 /// The calls about users and roles. See [`Call::users`].
 #[derive(Clone, Copy)]
@@ -55,24 +57,43 @@ impl Users<'_> {
 
     /// Returns a table with only the caller and the caller's roles. Every user may see that.
     pub fn own(self) -> Result<Access, Failure> {
-        self.0.session.require_login()?;
+        let account = self.0.session.account()?;
+        let user = &account.user;
         let access = Arc::clone(&self.0.handle().registry().access);
-        let Some((name, user)) = access.users.get_key_value(self.0.session.name()) else {
+        if account.name.starts_with('<') {
             return Ok(Access::default());
-        };
+        }
+
         let roles =
             user.roles.keys().filter_map(|role| Some((role.clone(), access.roles.get(role)?.clone())));
-        Ok(Access {
+        let mut own = Access {
             version: access.version,
-            users: [(name.clone(), user.clone())].into(),
+            users: [(account.name.to_string(), user.clone())].into(),
             roles: roles.collect(),
-        })
+            ..Access::default()
+        };
+        own.note_uses(&access.last_used);
+        Ok(own)
     }
 
     /// Returns a new token, and what [`Users::change`] has to store of it.
     #[must_use]
     pub fn new_token(self) -> (String, Token) {
         new_token(self.0.handle().wall())
+    }
+
+    /// Does the same as [`Users::new_token`] for a token that expires after `lifetime`.
+    pub async fn new_expiring_token(self, lifetime: z4_types::Duration) -> Result<(String, Token), Failure> {
+        self.may_manage()?;
+        if !(1_000..=LIFETIME_MS_MAX).contains(&lifetime.0) {
+            let what = "must be between a second and 100 years; leave it out for a token that never expires";
+            return Err(Failure::invalid("expires_in", reason::FIELD_INVALID, what));
+        }
+        self.0.require_version(ClusterVersion::SECOND, "a token that expires").await?;
+
+        let (token, mut stored) = self.new_token();
+        stored.expires_at = Some(Millis(stored.created_at.0 + lifetime.0));
+        Ok((token, stored))
     }
 
     /// Returns what [`Users::change`] has to store of a password.
@@ -135,8 +156,9 @@ pub(crate) async fn follow(service: &Service) {
     let look = async {
         loop {
             accounts.table();
+            accounts.forget_idle_guests();
             sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::join!(catch_up, look);
+    tokio::join!(catch_up, look, crate::token_uses::record(service.handle(), &service.0.accounts.uses));
 }
