@@ -3,14 +3,20 @@
 //! The trail is the registry's feed of changes. Changes of the registry name their user by themselves. A change in
 //! another shard is written to the trail *before* it is made, so that none can be missing. If it then fails, a second
 //! entry says so (ADR-0031).
+//!
+//! Exports, imports and changes of tasks by id come in series of calls, which share their entries (`series.rs`). They
+//! must work while the registry has no majority, so then their entry goes to the host's log instead (ADR-0050).
 
 use serde::Serialize;
 use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
 use z4_access::{Resource, Verb};
 use z4_host::{Change, Repeat};
 use z4_registry::Command;
+use z4_tasks::command::{Target, Which};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_types::queue_settings::{self, SETTINGS, Setting};
+use z4_types::values::things;
 use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, cut, reason};
 
 use crate::call::Call;
@@ -19,11 +25,18 @@ use crate::refusals::accepted;
 
 /// How much is kept of the text of an entry, bytes.
 const TEXT_BYTES_MAX: usize = 2 << 10;
+/// How long a call of a series waits for its entry.
+const SERIES_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
+/// So many changes of single tasks within a minute are a bulk change too.
+const SINGLE_CHANGES_MIN: u64 = 100;
 
 impl Call<'_> {
     /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md`
     /// lists.
-    pub(crate) async fn audited<T>(
+    ///
+    /// # Errors
+    /// That of `change`, or `Unavailable` if the trail cannot be written.
+    pub async fn audited<T>(
         self,
         kind: &str,
         text: String,
@@ -55,6 +68,55 @@ impl Call<'_> {
         take: fn(Outcome) -> Option<Result<T, Refusal>>,
     ) -> Result<T, Failure> {
         self.audited(kind, text, async { accepted(self.manage(queue, repeat, command, take).await?) }).await
+    }
+
+    /// Enters a call that is one of a series, and is about `count` things. Calls with the same `kind` and `subject`
+    /// share their entries. Check the caller's rights first.
+    pub async fn audit_series(
+        self,
+        kind: &'static str,
+        subject: &str,
+        count: u64,
+        text: impl FnOnce() -> String,
+    ) {
+        self.add_to_series((kind, subject), count, 1, text).await;
+    }
+
+    /// Enters a change of tasks that the caller has named one by one.
+    pub(crate) async fn audit_named(self, kind: &'static str, verb: &str, tasks: &[&Target]) {
+        let Some(first) = tasks.first().filter(|_| !self.is_audited) else { return };
+        let count = tasks.len() as u64;
+        let text = || {
+            let first = match &first.which {
+                Which::Id(id) => id.to_string(),
+                Which::Key { queue, key } => format!("{key:?} of queue {queue}"),
+            };
+            format!("{verb} {} by id or key, beginning with {first}", things(count, "task"))
+        };
+        let least = if count == 1 { SINGLE_CHANGES_MIN } else { 1 };
+        self.add_to_series((kind, ""), count, least, text).await;
+    }
+
+    async fn add_to_series(
+        self,
+        (kind, subject): (&'static str, &str),
+        count: u64,
+        least: u64,
+        text: impl FnOnce() -> String,
+    ) {
+        let added =
+            self.session.usage().series.lock().add((kind, subject.into()), count, least, Instant::now());
+        let Some(total) = added else { return };
+        let text = if total == count { text() } else { format!("{} ({total} within a minute)", text()) };
+
+        // The series counts as entered now. So the entry must be written even if the caller goes away.
+        let session = self.session.clone();
+        let writing = tokio::spawn(async move {
+            if let Err(failure) = session.call().write_note(kind, &text).await {
+                tracing::warn!(user = session.name(), kind, text, %failure, "this may be missing in the audit trail");
+            }
+        });
+        drop(timeout_at(self.deadline.part(2).sooner(SERIES_WAIT).at(), writing).await);
     }
 
     async fn write_note(self, kind: &str, text: &str) -> Result<(), Failure> {

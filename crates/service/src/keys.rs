@@ -6,8 +6,11 @@
 //!
 //! What the store itself refuses is an answer, and not a failure of the call. Each door has its own words for that.
 
+mod effects;
 mod feed;
+mod ids;
 mod seen;
+mod work;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,6 +23,7 @@ use z4_kv::{Body, Command, KeyRange, KvAnswer, Operation, Put, Question, Txn, de
 use z4_types::{Failure, Index, Kind, RequestId, ShardId, Term, reason};
 
 use crate::call::Call;
+use crate::ledger::{Area, ROW_OVERHEAD};
 use crate::refusals::defect;
 use crate::service::Service;
 pub use feed::{KeyFeed, KeyNews};
@@ -36,6 +40,7 @@ const OWN_CHANGES_WAIT: Duration = Duration::from_millis(500);
 /// How often a read checks whether this host's replica has all changes that clients made through this host. Followers
 /// usually apply a change one network delay after the leader.
 const OWN_CHANGES_PAUSE: Duration = Duration::from_millis(2);
+
 /// The calls to the key-value store. See [`Call::keys`].
 #[derive(Clone, Copy)]
 pub struct Keys<'a>(Call<'a>);
@@ -100,11 +105,68 @@ impl Keys<'_> {
         if let Err(invalid) = command.check() {
             return Ok(Err(invalid));
         }
-        let request = Request { command: command.encode(), grows: command.grows(), id };
+
+        let revoked_keys = match *command {
+            Command::Revoke { id } if self.0.service().is_secured() => {
+                Box::pin(self.keys_of_lease(id)).await?
+            }
+            _ => 0,
+        };
+        let reply = match *command {
+            Command::Grant { id: 0, seconds } if id.is_none() && self.0.service().is_secured() => {
+                Box::pin(self.grant(seconds)).await?
+            }
+            _ => self.propose(command, id.map(|id| self.own_request_id(id))).await?,
+        };
+
+        // Only the answer tells how many keys a range has had.
+        if let Ok(count @ 2..) = reply.as_ref().map(|answer| revoked_keys + deleted_keys(answer)) {
+            let text = || match command {
+                Command::Delete(delete) => {
+                    format!("deleted {count} of the {}", Resource::Keys(&delete.range.key, &delete.range.end))
+                }
+                Command::Revoke { id } => format!("deleted all keys of lease {id:016x}"),
+                _ => format!("deleted {count} keys in a transaction"),
+            };
+            self.0.audit_series("keys-deleted", "", count, text).await;
+        }
+        if let (Command::Compact { revision, .. }, Ok(_)) = (command, &reply)
+            && self.0.session.is_named()
+        {
+            let text = || format!("deleted the history of all keys before revision {revision}");
+            self.0.audit_series("keys-compacted", "", 1, text).await;
+        }
+        Ok(reply)
+    }
+
+    /// Creates a lease with a random id.
+    async fn grant(self, seconds: i64) -> Result<Reply, Failure> {
+        loop {
+            let reply = self.propose(&Command::Grant { id: self.new_lease_id()?, seconds }, None).await?;
+            if !matches!(reply, Err(z4_kv::Error::LeaseExists)) {
+                return Ok(reply);
+            }
+        }
+    }
+
+    async fn propose(self, command: &Command, id: Option<RequestId>) -> Result<Reply, Failure> {
+        if let Command::Grant { id, .. } = command {
+            self.check_lease_id(*id)?;
+        }
+        let encoded = match self.encode_command(command).await? {
+            Ok(encoded) => encoded,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let request = Request { command: encoded, grows: command.grows(), id };
         if request.command.len() > COMMAND_BYTES_MAX {
             let what = format!("the request has more than {COMMAND_BYTES_MAX} bytes, the limit");
             return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
+        if request.grows && self.0.session.account()?.user.quota.bytes > 0 {
+            Box::pin(self.count_kept_values(command)).await?;
+            self.0.session.count_growth(Area::Keys, request.command.len() + ROW_OVERHEAD)?;
+        }
+
         let way = self.0.route(self.0.service().key_store()?, Repeat::Safe);
         // This future is large. Without the box, each of the callers would copy it.
         let reply =
@@ -123,7 +185,9 @@ impl Keys<'_> {
 
     async fn ask_leader(self, question: &Question) -> Result<Reply, Failure> {
         let way = self.0.route(self.0.service().key_store()?, Repeat::Reads);
-        self.read(Box::pin(self.0.handle().router().query(way, vec![question.encode()], None)).await)
+        self.read(
+            Box::pin(self.0.handle().router().query(way, vec![self.encode_question(question)], None)).await,
+        )
     }
 
     /// Asks the nearest healthy replica. This works without a leader, but the answer can be old. It usually includes
@@ -150,11 +214,22 @@ impl Keys<'_> {
         let until = self.0.deadline.within(OWN_CHANGES_WAIT);
         let reply = loop {
             let reply = if only_own {
-                decode(&self.0.read(handle.query_stale(shard, question.encode(), Index(0))).await?.bytes)?
+                decode(
+                    &self
+                        .0
+                        .read(handle.query_stale(shard, self.encode_question(question), Index(0)))
+                        .await?
+                        .bytes,
+                )?
             } else {
                 let way = self.0.route(shard, Repeat::Reads);
                 self.read(
-                    Box::pin(handle.router().query(way, vec![question.encode()], Some(Index(0)))).await,
+                    Box::pin(handle.router().query(
+                        way,
+                        vec![self.encode_question(question)],
+                        Some(Index(0)),
+                    ))
+                    .await,
                 )?
             };
             if !reply.as_ref().is_ok_and(|answer| answer.revision.0 < changed) || Instant::now() >= until {
@@ -250,6 +325,14 @@ impl Keys<'_> {
             Operation::Txn(inner) => self.may_run(inner, leases),
         })?;
         txn.compares.iter().try_for_each(|compare| self.may(Verb::Read, &compare.range))
+    }
+}
+
+fn deleted_keys(answer: &KvAnswer) -> u64 {
+    match &answer.body {
+        Body::Deleted { count, .. } => *count,
+        Body::Txn { answers, .. } => answers.iter().map(deleted_keys).sum(),
+        _ => 0,
     }
 }
 

@@ -4,6 +4,9 @@
 //! (`usage.rs`). The same answer says how much is stored in the queues to which each user may push. Until the next one,
 //! a host adds its own pushes to that.
 //!
+//! # Not here
+//! - All other bytes than those of the payloads of unfinished tasks: `storage.rs`.
+//!
 //! # Caveats
 //! - If two users may push to one queue, its tasks count for both.
 //! - The shards of a host that does not answer are not counted.
@@ -19,20 +22,16 @@ use tokio::time::{Instant, sleep, timeout};
 use z4_access::{Quota, Realm, Verb};
 use z4_host::{Attempt, Error};
 use z4_task_shard::TaskShard;
-use z4_types::{Failure, HostId, Kind, ShardId, reason};
+use z4_types::{Failure, HostId, Index, Kind, QueueName, ShardId, ShardKind, reason};
 
 use crate::accounts::{Account, Table};
 use crate::service::Service;
 use crate::session::Session;
 use crate::step::{Here, Step};
-use crate::usage::{Amount, CountedCall, CountedConnection, QUOTA_WAIT};
+use crate::usage::{Amount, CountedConnection, QUOTA_WAIT};
 
 /// How often hosts ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);
-
-/// How many calls one user can have open on a host, with or without a quota. That leaves places on the port for the
-/// others.
-pub const USER_CALLS_MAX: u64 = 4096;
 
 /// For each user with a quota: the tasks that were pushed through a host, and what is stored in the shards that it
 /// leads.
@@ -61,27 +60,6 @@ impl Session {
         Ok(())
     }
 
-    /// Counts an open call of a user. Keep the result as long as the call. Callers who are no users, such as
-    /// `<secret>`, are not counted.
-    ///
-    /// # Errors
-    /// `Overloaded` if the user has [`USER_CALLS_MAX`] calls on this host.
-    pub fn count_call(&self) -> Result<Option<CountedCall>, Failure> {
-        if self.name().starts_with('<') {
-            return Ok(None);
-        }
-        let usage = Arc::clone(&self.account()?.usage);
-        let (others, call) = (usage.calls.fetch_add(1, Relaxed), CountedCall(usage));
-        if others < USER_CALLS_MAX {
-            return Ok(Some(call));
-        }
-        let what = format!(
-            "user {} has {USER_CALLS_MAX} open calls on this host, which is the limit for one user; end some, or use another host or user",
-            self.name()
-        );
-        Err(Failure::new(Kind::Overloaded, reason::QUOTA_EXCEEDED, what).with_retry_after(QUOTA_WAIT))
-    }
-
     pub(crate) fn count_push(&self, push: Amount) -> Result<(), Failure> {
         let account = self.account()?;
         if !limits_pushes(&account) {
@@ -91,7 +69,7 @@ impl Session {
         admitted.map_err(|(what, wait)| self.exceeded(&what, wait))
     }
 
-    fn exceeded(&self, what: &str, wait: Duration) -> Failure {
+    pub(crate) fn exceeded(&self, what: &str, wait: Duration) -> Failure {
         let what = format!(
             "user {} has a quota of {what}; try again later, or ask an admin for more (`z4t user quota`)",
             self.name()
@@ -114,24 +92,11 @@ async fn report(here: Here<'_>) -> Result<Report, Error> {
     let (table, handle) = (here.service.0.accounts.table(), here.service.handle().clone());
     let mut queues = Vec::new();
     if limited(&table).any(|account| account.user.quota.tasks > 0 || account.user.quota.bytes > 0) {
-        let looking = here.local().look(move |driver| {
-            driver.for_each(|shard, machine, _| {
-                let all = machine
-                    .native::<TaskShard>()
-                    .filter(|_| handle.leads(shard))
-                    .map(|shard| shard.machine().queues());
-                let amounts = all.into_iter().flatten().map(|(name, stats)| {
-                    (name, Amount { tasks: stats.backlog() + stats.dead, bytes: stats.bytes })
-                });
-                queues.extend(
-                    amounts
-                        .filter(|(_, amount)| amount.tasks > 0)
-                        .map(|(name, amount)| (name.clone(), amount)),
-                );
-            });
-            queues
-        });
-        queues = looking.await?;
+        for shard in handle.registry().shards.iter().filter(|shard| shard.kind == ShardKind::TASKS) {
+            if handle.leads(shard.id) {
+                queues.extend(stored_in(here, shard.id).await.unwrap_or_default());
+            }
+        }
         queues.sort_by(|a, b| a.0.cmp(&b.0));
     }
     let before = |name: &[u8]| queues.partition_point(|(queue, _)| queue.as_str().as_bytes() < name);
@@ -144,6 +109,21 @@ async fn report(here: Here<'_>) -> Result<Report, Error> {
         (account.name.to_string(), (account.usage.pushes().here.tasks, stored))
     };
     Ok(limited(&table).map(of).collect())
+}
+
+/// Returns the queues of `shard` that have tasks, and what each stores.
+async fn stored_in(here: Here<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amount)>, Error> {
+    let reading = here.local().read_stale(shard, Index(0), move |_, shown| {
+        let tasks = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?;
+        let amounts = tasks.machine().queues().into_iter().map(|(name, stats)| {
+            (name, Amount { tasks: stats.backlog() + stats.dead + stats.finished, bytes: stats.bytes })
+        });
+        Ok(amounts
+            .filter(|(_, amount)| amount.tasks > 0)
+            .map(|(name, amount)| (name.clone(), amount))
+            .collect())
+    });
+    reading.await
 }
 
 /// Asks all hosts for their reports, round by round, while some user has a quota.

@@ -22,7 +22,8 @@ pub(crate) const QUOTA_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct Usage {
     pushes: Mutex<Pushes>,
     pub(crate) connections: AtomicU64,
-    pub(crate) calls: AtomicU64,
+    pub(crate) ledgers: Mutex<crate::ledger::Ledgers>,
+    pub(crate) series: Mutex<crate::series::Series>,
     /// When the next password may be tried for this user. It is locked while one is.
     pub(crate) next_password: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -48,9 +49,6 @@ pub(crate) struct Pushes {
 
 /// One of a user's connections. It counts until this value is dropped.
 pub struct CountedConnection(pub(crate) Arc<Usage>);
-
-/// One of a user's open calls. It counts until this value is dropped.
-pub struct CountedCall(pub(crate) Arc<Usage>);
 
 impl Amount {
     pub(crate) fn plus(self, other: Self) -> Self {
@@ -116,12 +114,6 @@ impl Usage {
 impl Drop for CountedConnection {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Relaxed);
-    }
-}
-
-impl Drop for CountedCall {
-    fn drop(&mut self) {
-        self.0.calls.fetch_sub(1, Relaxed);
     }
 }
 

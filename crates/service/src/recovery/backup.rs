@@ -110,8 +110,10 @@ pub(super) fn offer(service: &Service) {
 async fn freeze(here: Here<'_>, id: u64) -> Result<BackupShard, Error> {
     let (shard, (take, taken)) = (here.shard, tokio::sync::oneshot::channel());
     // A majority confirms that this host has everything.
-    here.local().read_view(shard, None, |_, _| Ok(())).await?;
-    here.local().look(move |driver| driver.export(shard, move |reader| drop(take.send(reader)))).await?;
+    here.local().read_view(here.claim, shard, None, |_, _| Ok(())).await?;
+    here.local()
+        .look_at(shard, move |driver| driver.export(shard, move |reader| drop(take.send(reader))))
+        .await?;
     let reader = taken.await.map_err(|_| Error::NotLeader(shard))?;
     let (bytes, mut backups) = (reader.bytes_about(), here.service.0.jobs.backups.lock());
     let views = backups.entry(id).or_insert_with(|| {
@@ -139,6 +141,10 @@ impl Recovery<'_> {
     /// Freezes the state of all shards. Each needs a leader.
     pub async fn begin_backup(self) -> Result<Backup, Failure> {
         self.require_admin()?;
+        self.0.audited("backup-begun", "read all data for a backup".into(), self.freeze_with_retries()).await
+    }
+
+    async fn freeze_with_retries(self) -> Result<Backup, Failure> {
         let (call, mut pauses) = (self.0, Pauses::default());
         loop {
             let id = u64::from_le_bytes(crate::tokens::random());

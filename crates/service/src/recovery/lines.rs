@@ -19,6 +19,9 @@ use crate::usage::Amount;
 
 /// The lines of one call may have so many bytes, which is enough for the largest task.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
+/// An import raises the counter of ids that all queues of a bucket share. A tenant may raise it to this many for each
+/// millisecond since 1970. With a fixed limit, the next ids of its neighbours could never be imported (ADR-0050).
+const COUNTERS_PER_MS: u64 = 32;
 /// A page names so many missing tasks.
 const MISSING_MAX: usize = 10_000;
 /// How often a page with damage is read. Each try can find more damage, or reach a leader that has not found it yet.
@@ -93,7 +96,11 @@ impl Recovery<'_> {
             }
             page = self.0.ask(bucket, &EXPORT_READABLE, (queue.clone(), after)).await;
         }
-        page
+
+        let page = page?;
+        let text = || format!("export the tasks of queue {queue}");
+        self.0.audit_series("tasks-exported", queue.as_str(), page.lines.len() as u64, text).await;
+        Ok(page)
     }
 
     /// Imports tasks into `queue`, and returns a result for each line. Tasks that are there already stay as they are.
@@ -120,10 +127,17 @@ impl Recovery<'_> {
         }
 
         // A bad line fails alone, and the others are imported.
+        let now = call.handle().wall();
+        let has_all_queues = call.session.allows(Verb::Configure, Resource::Queues("*"));
         let read = |line| {
-            serde_json::from_str::<TaskLine>(line)
-                .map_err(|error| error.to_string())?
-                .into_task(call.handle().wall())
+            let line = serde_json::from_str::<TaskLine>(line).map_err(|error| error.to_string())?;
+            let (task, past) = line.into_task(now)?;
+            if !has_all_queues && past.id.counter() > now.0 * COUNTERS_PER_MS {
+                return Err(
+                    "its `id` would use up ids that other queues need; an admin can import it".to_owned()
+                );
+            }
+            Ok((task, past))
         };
         let mut tasks = Vec::new();
         let checked: Vec<_> = lines.iter().map(|line| read(line).map(|task| tasks.push(task))).collect();
@@ -145,6 +159,9 @@ impl Recovery<'_> {
         })?;
         let mut made = Vec::new().into_iter();
         if !tasks.is_empty() {
+            let text = || format!("import tasks into queue {queue}");
+            call.audit_series("tasks-imported", queue.as_str(), tasks.len() as u64, text).await;
+
             let command = Command::Import(Box::new(Import {
                 queue,
                 standings: link(call, bucket, &after).await?,
