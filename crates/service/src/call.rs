@@ -5,7 +5,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::timeout_at;
 use z4_access::{Resource, Verb};
-use z4_host::{Destination, Error, Handle, Pauses, Repeat, Route, Waiting};
+use z4_host::{Destination, Error, Handle, Pauses, Repeat, Route};
 use z4_types::{Failure, HostId, QueueName};
 
 use crate::deadline::Deadline;
@@ -20,6 +20,8 @@ pub struct Call<'a> {
     /// When the call has to be answered.
     pub deadline: Deadline,
     answerer: Option<&'a Answerer>,
+    /// Whether this is a part of a change that is in the audit trail already.
+    pub(crate) is_audited: bool,
 }
 
 /// Learns which other host has answered a call, so that the client can go there next time. See [`Call::noting`].
@@ -36,15 +38,16 @@ impl Session {
     /// Begins a call with this deadline.
     #[must_use]
     pub fn call_until(&self, deadline: Deadline) -> Call<'_> {
-        Call { session: self, deadline, answerer: None }
+        Call { session: self, deadline, answerer: None, is_audited: false }
     }
 }
 
 impl Answerer {
-    /// Returns the address for clients of the other host. Empty if this host has answered, or if several have.
+    /// Returns the address for clients of the other host. Empty if this host has answered, if several have, or if
+    /// the other host is nearly full.
     #[must_use]
     pub fn address(&self, service: &Service) -> String {
-        let host = self.0.lock().take();
+        let host = self.0.lock().take().filter(|host| !service.handle().is_nearly_full(host));
         host.map(|host| service.address_of(&host)).unwrap_or_default()
     }
 }
@@ -68,20 +71,12 @@ impl<'a> Call<'a> {
         self.session.service()
     }
 
-    /// Marks this call as one that waits for something to happen, as long as the returned value exists.
-    ///
-    /// # Errors
-    /// `Overloaded` if too many calls wait.
-    pub fn wait(self) -> Result<Waiting, Failure> {
-        self.service().room().enter()
-    }
-
     /// Waits until it is time to look again for something that has not happened yet.
     ///
     /// # Errors
     /// `failure` if the deadline is too close, or the host stops. `Overloaded` if too many calls wait.
     pub async fn pause(self, pauses: &mut Pauses, failure: Failure) -> Result<(), Failure> {
-        if pauses.wait(self.deadline.at(), Some(self.service().room())).await? {
+        if pauses.wait(self.deadline.at(), Some((self.service().room(), self.session.claim()))).await? {
             Ok(())
         } else {
             Err(failure)
@@ -107,6 +102,7 @@ impl<'a> Call<'a> {
     pub fn route(self, to: impl Into<Destination>, repeat: Repeat) -> Route<'a> {
         let mut route = Route::until(to, repeat, self.deadline.at());
         route.room = Some(self.service().room());
+        route.claim = self.session.claim();
         route
     }
 

@@ -24,7 +24,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 use z4_access::{Resource, Verb};
-use z4_host::{Attempt, Error, Repeat};
+use z4_host::{Attempt, Error, Purpose, Repeat};
 use z4_task_shard::{Delivery, Departure, Origin, Terms};
 use z4_tasks::Owner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
@@ -157,12 +157,12 @@ impl Tasks<'_> {
         if call.service().is_stopping() {
             return Err(Error::Stopping.into());
         }
-        let _waiting = if wait.is_zero() { None } else { Some(call.wait()?) };
         let (way, name) =
             (call.route(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
         let checked = call.checked_queue(&queue);
+        let origin = Origin { user: self.user(), ..Origin::default() };
         let opening =
-            Opening { queue, name, lease: duration, terms: Terms { once: true, ..Terms::default() } };
+            Opening { queue, name, lease: duration, terms: Terms { once: true, origin, ..Terms::default() } };
         let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
         let arguments = || {
             (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
@@ -202,9 +202,7 @@ impl Tasks<'_> {
         }
 
         // The user and the time are set here, because a client could claim anything.
-        let user =
-            Some(call.session.name()).filter(|_| call.session.is_named()).unwrap_or_default().to_owned();
-        let origin = Origin { user, connected_at: call.handle().wall(), ..origin };
+        let origin = Origin { user: self.user(), connected_at: call.handle().wall(), ..origin };
         let name = match (name.is_empty(), origin.machine.is_empty()) {
             (false, _) => name,
             (true, false) => format!("{}:{}", origin.machine, origin.process),
@@ -227,16 +225,19 @@ impl Tasks<'_> {
         };
 
         // Each attempt gets its own channel, so that one that has failed cannot end the next.
+        let claim = call.session.claim().to(Purpose::Load);
         let open = |Attempt { shard, host }| async move {
             let unused = Arc::new(Unused::default());
             let (sink, arrivals) = arrivals(service.clone(), Arc::clone(&unused));
             let seat = match host {
                 None => Seat::Here(LocalConsumer::open(
-                    Here { service, shard, is_sent: false },
+                    Here { service, shard, is_sent: false, claim },
                     opening.clone(),
                     sink,
                 )?),
-                Some(host) => Seat::There(remote::open(service, (host, shard), opening.clone(), sink).await?),
+                Some(host) => {
+                    Seat::There(remote::open(service, claim, (host, shard), opening.clone(), sink).await?)
+                }
             };
             Ok((seat, unused, arrivals))
         };
@@ -249,6 +250,12 @@ impl Tasks<'_> {
         call.note(at.host);
         arrivals.checked = call.checked_queue(&opening.queue);
         Ok((Consumer { name, id, lease, unused, seat }, arrivals))
+    }
+
+    /// Returns the caller's name, or an empty text if it is anonymous.
+    fn user(self) -> String {
+        let session = self.0.session;
+        if session.is_named() { session.name().to_owned() } else { String::new() }
     }
 }
 
@@ -307,7 +314,11 @@ impl Consumer {
         }
         self.unused.tasks.fetch_add(tasks.into(), Relaxed);
         self.unused.bytes.fetch_add(bytes.cast_signed(), Relaxed);
-        self.seat.tell(Order::Credit(tasks, bytes));
+
+        // Idle workers send empty credit as a sign of life. A large fleet would keep the driver awake with it.
+        if tasks > 0 || bytes > 0 {
+            self.seat.tell(Order::Credit(tasks, bytes));
+        }
         Ok(())
     }
 

@@ -47,7 +47,11 @@ impl Call<'_> {
         }
         let facts = &self.service().0.task_queues;
         for (number, id) in newest {
-            let mut fact = facts.fact(id);
+            // An import can make a fact wrong. So we use it only where speed matters, for acks and for `after`, and
+            // only the leader can refuse.
+            let mut fact = facts.fact(id).filter(|(queue, _)| {
+                verbs.contains(&Verb::Consume) && allows(&account.rights, Resource::Queue(queue.as_str()))
+            });
             if fact.is_none() && allows(&account.rights, Resource::Any(Realm::Queues)) {
                 fact = Box::pin(self.aside().ask(id.bucket(), &QUEUE_OF, id)).await?;
                 fact.iter().for_each(|(queue, next)| facts.learn(number, queue, *next));

@@ -43,7 +43,7 @@ async fn keep_policies(session: Session, mut leadership: Leadership) {
 /// Copies the policies from the registry to a shard that this host leads, unless the shard has them.
 pub(crate) async fn tell_policies(service: &Service, shard: ShardId) -> Result<(), Error> {
     let (registry, local) = (service.handle().registry(), &service.handle().router().local);
-    let known = local.look(move |driver| {
+    let known = local.look_at(shard, move |driver| {
         let tasks = applied(driver, shard, Index(0)).ok()?.1.machine.native::<TaskShard>()?;
         Some(tasks.machine().policies().version)
     });

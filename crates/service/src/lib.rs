@@ -48,15 +48,20 @@
 mod accounts;
 mod audit;
 mod batches;
+mod browsers;
 mod call;
 mod cluster;
 mod consumers;
+mod cookies;
+mod credential;
 mod deadline;
 mod denials;
 mod forecast;
 mod ids;
 mod keys;
 mod leading;
+mod lease_tag;
+mod ledger;
 mod login;
 mod metric;
 mod passwords;
@@ -66,13 +71,18 @@ mod recovery;
 mod refusals;
 mod reuse;
 mod schedules;
+mod series;
 mod service;
 mod session;
+mod shares;
+mod single_sign_on;
 mod start;
 mod step;
+mod storage;
 mod survey;
 mod task_queues;
 mod tasks;
+mod token_uses;
 mod tokens;
 mod upgrades;
 mod usage;
@@ -87,7 +97,6 @@ pub use forecast::{Forecast, ForecastPeriod, Horizon};
 pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
 pub use metric::{Combine, Metric, Reading};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
-pub use quotas::USER_CALLS_MAX;
 pub use recovery::{
     Backup, BackupShard, Exported, ImportedSetup, Previewed, Recovery, Refilled, Rescue, RescueOptions,
     RestorePlan, SalvageReport, ShardFate,
@@ -96,6 +105,7 @@ pub use refusals::{bad_token, defect, etag_text, refused};
 pub use schedules::{SchedulePage, Schedules};
 pub use service::{API, Service};
 pub use session::{Caller, Session};
+pub use single_sign_on::{Identity, SignIn, SingleSignOn, Verified};
 pub use survey::{
     Attention, History, HistoryStep, Numbers, QueueOverview, QueueSelection, Span, Survey, SurveyedQueue,
 };
@@ -103,9 +113,9 @@ pub use tasks::{
     Action, Change, Listing, Matched, Removal, RemovalPlan, SearchPage, Selection, Spread, Staleness,
     TaskFound, TaskPage, Tasks, Timing, Waited,
 };
-pub use usage::{CountedCall, CountedConnection};
+pub use usage::CountedConnection;
 pub use users::Users;
 pub use z4_access::{Names, Realm, Resource, Verb};
-pub use z4_host::{Pauses, Waiting};
+pub use z4_host::{Claim, Held, Pauses, Pool, PoolKind, Purpose};
 pub use z4_registry::UpgradeCommand;
 pub use z4_task_shard::{Delivery, TaskMetrics, with_tasks};

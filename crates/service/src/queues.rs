@@ -11,7 +11,7 @@ use z4_access::{Realm, Resource, Target, Verb};
 use z4_host::{Error, Repeat};
 use z4_registry::Command as RegistryCommand;
 use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
-use z4_tasks::command::{Command, Pause, SetGroup, SetQueue};
+use z4_tasks::command::{Command, Pause, SetGroup, SetMode, SetQueue};
 use z4_tasks::{GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
 use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
 
@@ -28,6 +28,10 @@ pub(crate) use purge::reserved_keys_token;
 
 /// How long a change of a policy waits until this host's registry shows it. After that, the call returns anyway.
 const SEEN_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// How many policies a user can have who may configure only some queues.
+const TENANT_POLICIES_MAX: usize = z4_types::limits::POLICIES_MAX / 10;
+const TENANT_POLICY_BYTES_MAX: usize = z4_registry::POLICIES_BYTES_MAX / 10;
 
 /// The calls about queues. See [`Call::queues`].
 #[derive(Clone, Copy)]
@@ -128,9 +132,16 @@ impl Queues<'_> {
     }
 
     /// Creates a queue or changes its settings, and returns them.
-    pub async fn set(self, set: SetQueue) -> Result<QueueSetup, Failure> {
+    pub async fn set(self, mut set: SetQueue) -> Result<QueueSetup, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
+
+        // A user above its quota may create no queue, but must be able to shorten the retention of one.
+        let may_be_refused = set.mode == SetMode::Upsert && self.0.session.account()?.user.quota.bytes > 0;
+        if may_be_refused && self.0.ask(BucketId::of(&queue), &SETUP, queue.clone()).await.is_ok() {
+            set.mode = SetMode::Update;
+        }
+
         let is_cleared = |name: &&str| set.patch.set.fields().names().all(|given| given != *name);
         let cleared: String =
             set.patch.clear.names().filter(is_cleared).map(|name| format!(" {name}=default")).collect();
@@ -216,6 +227,9 @@ impl Queues<'_> {
     pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
         self.0.authorize(Verb::Configure, Resource::Queues(pattern))?;
         settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
+        if let Some(settings) = settings {
+            self.check_share_of_policies(pattern, &settings.encode())?;
+        }
         let (handle, settings) = (self.0.session.signed_handle(), settings.map(Settings::encode));
         let command = match settings.clone() {
             Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },
@@ -237,6 +251,28 @@ impl Queues<'_> {
         };
         drop(self.0.read(spreading).await);
         Ok(())
+    }
+
+    /// Keeps a user who has only some queues from using up the policies of the cluster.
+    fn check_share_of_policies(self, pattern: &str, settings: &[u8]) -> Result<(), Failure> {
+        let is_own = |pattern: &str| self.0.session.allows(Verb::Configure, Resource::Queues(pattern));
+        let policies = &self.0.handle().registry().policies.list;
+        let others = || policies.iter().filter(|(known, _)| *known != pattern && is_own(known));
+        let other_bytes: usize = others().map(|(known, settings)| known.len() + settings.len()).sum();
+
+        let before = policies.get(pattern);
+        let has_place = before.is_some() || others().count() < TENANT_POLICIES_MAX;
+        let has_bytes = other_bytes + pattern.len() + settings.len() <= TENANT_POLICY_BYTES_MAX
+            || before.is_some_and(|before| settings.len() <= before.len());
+        if has_place && has_bytes || is_own("*") {
+            return Ok(());
+        }
+
+        let what = format_args!(
+            "does not fit into your {TENANT_POLICIES_MAX} policies with {TENANT_POLICY_BYTES_MAX} bytes; delete one, or \
+             ask an admin"
+        );
+        Err(Failure::invalid("pattern", z4_types::reason::FIELD_INVALID, what))
     }
 
     async fn read<A: Sent + Clone, R: Sent>(

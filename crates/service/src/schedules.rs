@@ -8,15 +8,18 @@
 
 mod all;
 
+use std::sync::Arc;
+
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
-use z4_tasks::{ScheduleInfo, SlotRecord};
-use z4_types::{BucketId, Failure, Kind, Millis, QueueName, RequestId, reason};
+use z4_tasks::{Scarce, ScheduleInfo, SlotRecord, Tenant};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, Millis, QueueName, RequestId, reason};
 
 use crate::call::Call;
+use crate::ledger::Area;
 use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::service::Service;
 use crate::step::{Step, outcome};
@@ -56,7 +59,27 @@ static HISTORY: Step<(QueueName, String, usize), Vec<SlotRecord>> =
         }))
     });
 
+/// Fails if a tenant has its share of the schedules in the shard of this bucket.
+static CHECK_SHARE: Step<(BucketId, Arc<Tenant>), ()> =
+    Step::new("schedules.check_share", |here, (bucket, tenant)| {
+        Box::pin(async move {
+            let (_, all) =
+                here.read([bucket], |tasks| Ok(Scarce::Schedules.count(tasks.shard.machine()))).await?;
+            if !Scarce::Schedules.is_crowded(all) {
+                return Ok(());
+            }
+
+            let held: BucketSet = here.service.handle().registry().buckets.of(here.shard).collect();
+            let counting = here.view(bucket.into(), move |rows, _| {
+                let served = held.without(&z4_tasks::move_state(rows)?.closed);
+                Ok(z4_tasks::schedule_count(rows, &served, &|queue| tenant.has(queue))?)
+            });
+            Ok(Scarce::Schedules.admit(counting.await?, all)?)
+        })
+    });
+
 pub(crate) fn offer(service: &Service) {
+    CHECK_SHARE.offer(service);
     FIND.offer(service);
     LIST.offer(service);
     all::PART.offer(service);
@@ -164,6 +187,13 @@ impl Schedules<'_> {
             .authorize(Verb::Push, Resource::Queue(queue.as_str()))
             .and(valid(check_schedule_name(&name)))?;
         self.0.session.count_push(Amount { tasks: 1, bytes: 0 })?;
+
+        // The command is small, but the task is as large as the template.
+        let (_, found) = self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.clone())).await?;
+        self.0
+            .session
+            .count_growth(Area::Queues, found.map_or(0, |found| found.schedule.template.weight()))?;
+
         let text = format!("run schedule {name} of queue {queue}");
         let command = Command::RunSchedule(RunSchedule { queue: queue.clone(), name, request });
         self.0
@@ -202,10 +232,24 @@ impl Schedules<'_> {
             attempts -= 1;
             let (now, found) =
                 self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.to_owned())).await?;
-            match self.0.manage(queue, repeat, accepted(command(found.as_ref(), now)?)?, take).await? {
+            let command = accepted(command(found.as_ref(), now)?)?;
+            if found.is_none() {
+                self.check_share(queue).await?;
+            }
+
+            match self.0.manage(queue, repeat, command, take).await? {
                 Err(refusal) if attempts > 0 && is_passing(&refusal, etag) => {}
                 answer => return accepted(answer),
             }
+        }
+    }
+
+    async fn check_share(self, queue: &QueueName) -> Result<(), Failure> {
+        let bucket = BucketId::of(queue);
+        let tenant = self.0.session.account()?.tenant.clone();
+        match tenant.filter(|_| self.0.handle().registry().has_version(ClusterVersion::SECOND)) {
+            Some(tenant) => self.0.ask(bucket, &CHECK_SHARE, (bucket, tenant)).await,
+            None => Ok(()),
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, watch};
-use z4_host::{Error, FOR_CLIENTS, Handle, WaitingRoom};
+use tokio::sync::watch;
+use z4_host::{Error, FOR_CLIENTS, Handle, Pool, PoolKind, WaitingRoom};
 use z4_task_shard::{TaskKind, TaskMetrics};
 use z4_types::{Failure, HostId, Leader};
 
@@ -21,9 +21,6 @@ use crate::task_queues::TaskQueues;
 /// The name under which the registry stores the address of z4's own API on each host.
 pub const API: &str = "api";
 
-/// How many calls can wait for events of this host's shards. Every log entry with events wakes those of its queue.
-const WATCHERS_MAX: usize = 4_096;
-
 /// The service of one host. Clones are cheap.
 #[derive(Clone)]
 pub struct Service(pub(crate) Arc<Shared>);
@@ -39,7 +36,6 @@ pub(crate) struct Shared {
     pub(crate) tasks: Arc<TaskKind>,
     started: tokio::time::Instant,
     pub(crate) consumers: ConsumerTable,
-    pub(crate) watchers: Semaphore,
     pub(crate) keys: Seen,
     pub(crate) jobs: crate::recovery::Jobs,
     pub(crate) surveys: Surveys,
@@ -65,11 +61,10 @@ impl Service {
             passwords: Passwords::default(),
             denials: Denials::default(),
             task_queues: TaskQueues::default(),
-            room: WaitingRoom::new(stopping),
+            room: WaitingRoom::new(handle.pools()[PoolKind::Waiting].clone(), stopping),
             tasks: handle.native().unwrap_or_else(|| TaskKind::new(0)),
             started: tokio::time::Instant::now(),
             consumers: ConsumerTable::new(&handle),
-            watchers: Semaphore::new(WATCHERS_MAX),
             keys: Seen::default(),
             jobs: Default::default(),
             surveys: Surveys::default(),
@@ -84,6 +79,24 @@ impl Service {
     #[must_use]
     pub fn handle(&self) -> &Handle {
         &self.0.handle
+    }
+
+    /// Returns one of the pools that the users of this host share.
+    #[must_use]
+    pub fn pool(&self, kind: PoolKind) -> &Pool {
+        &self.handle().pools()[kind]
+    }
+
+    /// Returns the name of the user who holds most of a pool, if that is one of the cluster's own users.
+    #[must_use]
+    pub fn largest_user(&self, kind: PoolKind) -> Option<String> {
+        let user = self.pool(kind).largest_user().filter(|user| *user != 0)?;
+        let table = self.0.accounts.table();
+        table
+            .by_name
+            .values()
+            .find(|account| account.claim.user == user)
+            .map(|account| account.name.to_string())
     }
 
     /// Returns the places for calls that wait.

@@ -7,15 +7,19 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use z4_access::{Names, Realm, Resource, Verb};
-use z4_host::Handle;
-use z4_types::{Failure, Kind, reason};
+use z4_host::{Claim, Handle, Held, PoolKind};
+use z4_types::{Failure, Kind, Millis, reason};
 
 use crate::accounts::Account;
-
+use crate::credential::Credential;
 use crate::service::Service;
-use crate::tokens::TokenDigest;
+use crate::token_uses::InUse;
+
+/// How often a login that will expire looks at the clock, because somebody may set it.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A caller who is not in the table of users. Users get their session from [`Service::login`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,8 +38,15 @@ pub struct Session {
     service: Service,
     /// The account at the time of the login.
     account: Arc<Account>,
-    /// The token of the login, if it had one.
-    token: Option<TokenDigest>,
+    pub(crate) login: Login,
+}
+
+/// How a caller has logged in.
+#[derive(Clone)]
+pub(crate) struct Login {
+    pub(crate) credential: Credential,
+    pub(crate) expires_at: Option<Millis>,
+    pub(crate) _token: Option<InUse>,
 }
 
 impl Service {
@@ -48,13 +59,14 @@ impl Service {
             Caller::SecretHolder => &accounts.secret_holder,
             Caller::Host => &accounts.host,
         };
-        Session::new(self, Arc::clone(account), None)
+        let credential = Credential::Name(Arc::clone(&account.name));
+        Session::new(self, Arc::clone(account), Login { credential, expires_at: None, _token: None })
     }
 }
 
 impl Session {
-    pub(crate) fn new(service: &Service, account: Arc<Account>, token: Option<TokenDigest>) -> Self {
-        Self { service: service.clone(), account, token }
+    pub(crate) fn new(service: &Service, account: Arc<Account>, login: Login) -> Self {
+        Self { service: service.clone(), account, login }
     }
 
     /// Returns the service.
@@ -67,6 +79,20 @@ impl Session {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.account.name
+    }
+
+    /// Returns the caller's claim to the pools of a host.
+    #[must_use]
+    pub fn claim(&self) -> Claim {
+        self.account.claim
+    }
+
+    /// Takes `amount` of one of this host's pools.
+    ///
+    /// # Errors
+    /// `Overloaded` if that is more than the caller's share.
+    pub fn take(&self, pool: PoolKind, amount: usize) -> Result<Held, Failure> {
+        self.service.pool(pool).take(self.claim(), amount)
     }
 
     /// Returns whether the caller has said who it is.
@@ -133,6 +159,25 @@ impl Session {
     /// the returned failure: `Unauthenticated`, or `Unavailable` with the reason `RIGHTS_CHANGED`, after which the
     /// client should open them again.
     pub async fn revoked(&self) -> Failure {
+        let Some(expires_at) = self.login.expires_at else { return self.lost_rights().await };
+        tokio::select! {
+            failure = self.lost_rights() => failure,
+            failure = Box::pin(self.expired(expires_at)) => failure,
+        }
+    }
+
+    async fn expired(&self, at: Millis) -> Failure {
+        while let Some(left @ 1..) = at.0.checked_sub(self.service.handle().wall().0) {
+            tokio::time::sleep(Duration::from_millis(left).min(CLOCK_INTERVAL)).await;
+        }
+
+        // `Unauthenticated` would end a worker, although it may have a new token by now.
+        let what =
+            format!("the token of user {} has expired; make the call again with a new one", self.name());
+        Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what)
+    }
+
+    async fn lost_rights(&self) -> Failure {
         let mut account = Arc::clone(&self.account);
         loop {
             account.replaced().await;
@@ -162,13 +207,15 @@ impl Session {
         if !self.account.is_replaced() {
             return Ok(Cow::Borrowed(&self.account));
         }
-        let table = accounts.table();
-        let found =
-            self.token.map_or_else(|| table.by_name.get(self.name()), |token| table.by_token.get(&token[..]));
-        found.cloned().map(Cow::Owned).ok_or_else(|| {
+        accounts.find(&self.login.credential).map(Cow::Owned).ok_or_else(|| {
             let what = format!("user {} was removed, or the token was revoked", self.name());
             Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
         })
+    }
+
+    /// Returns what the caller has used on this host.
+    pub(crate) fn usage(&self) -> &crate::usage::Usage {
+        &self.account.usage
     }
 
     /// Returns the host, with the caller's name for the audit trail.

@@ -7,7 +7,8 @@ use z4_host::Handle;
 
 use crate::service::Service;
 use crate::{
-    cluster, consumers, ids, leading, queues, quotas, recovery, schedules, step, survey, tasks, users,
+    cluster, consumers, ids, leading, queues, quotas, recovery, schedules, step, storage, survey, tasks,
+    users,
 };
 
 /// How often the background work of a secured host checks whether the host has stopped.
@@ -27,12 +28,14 @@ impl Service {
             schedules::offer,
             cluster::offer,
             recovery::offer,
+            crate::cookies::offer,
         ] {
             offer(&service);
         }
         ids::QUEUE_OF.offer(&service);
         crate::upgrades::WORKING.offer(&service);
         quotas::REPORT.offer(&service);
+        storage::REPORT.offer(&service);
         users::CONFIRM.offer(&service);
         leading::start(&service);
         survey::start(&service);
@@ -54,5 +57,7 @@ async fn guard(service: Service) {
         () = stopped => {}
         () = users::follow(&service) => {}
         () = quotas::keep(&service) => {}
+        () = storage::measure(&service) => {}
+        () = storage::compare(&service) => {}
     }
 }

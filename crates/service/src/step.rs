@@ -16,17 +16,20 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use z4_host::{Attempt, Destination, Error, LocalReplicas, Permit, Repeat, Route, View, reply};
+use z4_host::{
+    Attempt, Claim, Destination, Error, Held, LocalReplicas, PoolKind, Purpose, Repeat, Route, View, reply,
+};
 use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
-use z4_tasks::{EntryBuilder, decode_entry, encode};
+use z4_tasks::{EntryBuilder, Tenant, decode_entry, encode};
 use z4_types::{
     BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId, Time,
     with_wire_version,
 };
 
 use crate::call::Call;
+use crate::ledger::Area;
 use crate::refusals::defect;
 use crate::service::Service;
 
@@ -50,6 +53,8 @@ pub(crate) struct Here<'a> {
     pub(crate) shard: ShardId,
     /// Whether another host has sent the step.
     pub(crate) is_sent: bool,
+    /// Whose shares the step uses.
+    pub(crate) claim: Claim,
 }
 
 /// An encoded command for a task shard.
@@ -61,9 +66,12 @@ pub(crate) struct Proposal {
     pub(crate) due_now: Option<(QueueName, u32)>,
     /// How much memory to count for the command, and whether it may use the reserve. None for z4's own small commands.
     pub(crate) weight: Option<(usize, bool)>,
+    /// See [`TaskProposal`].
+    #[serde(with = "z4_types::Since::<2>")]
+    pub(crate) tenant: Option<Arc<Tenant>>,
     /// The memory that this host has reserved for it.
     #[serde(skip)]
-    pub(crate) held: Option<Arc<Permit>>,
+    pub(crate) held: Option<Arc<Held>>,
 }
 
 static PROPOSE: Step<Proposal, Outcome> =
@@ -85,10 +93,10 @@ impl<A: Sent, R: Sent> Step<A, R> {
 
         for version in 1..=ClusterVersion::NEWEST.number() {
             let shared = service.clone();
-            service.handle().router().offer(&name_in(version, self.name), move |shard, arguments| {
+            service.handle().router().offer(&name_in(version, self.name), move |claim, shard, arguments| {
                 let service = shared.clone();
                 async move {
-                    let here = Here { service: &service, shard, is_sent: true };
+                    let here = Here { service: &service, shard, is_sent: true, claim };
                     let running = (self.run)(here, read(version, &arguments)?);
                     Ok(written(version, &running.await?))
                 }
@@ -96,22 +104,33 @@ impl<A: Sent, R: Sent> Step<A, R> {
         }
     }
 
-    /// Runs this step once, without a time limit.
+    /// Runs this step once for the host itself, without a time limit.
     pub(crate) fn run_at<'a>(
         &self,
         service: &'a Service,
         at: Attempt,
         arguments: A,
     ) -> BoxFuture<'a, Result<R, Error>> {
+        self.run_for(Claim::NO_USER, service, at, arguments)
+    }
+
+    fn run_for<'a>(
+        &self,
+        claim: Claim,
+        service: &'a Service,
+        at: Attempt,
+        arguments: A,
+    ) -> BoxFuture<'a, Result<R, Error>> {
         match at.host {
-            None => (self.run)(Here { service, shard: at.shard, is_sent: false }, arguments),
-            Some(host) => Box::pin(self.send(service, &host, at.shard, &arguments)),
+            None => (self.run)(Here { service, shard: at.shard, is_sent: false, claim }, arguments),
+            Some(host) => Box::pin(self.send(claim, service, &host, at.shard, &arguments)),
         }
     }
 
     /// Sends this step to another host, at once.
     pub(crate) fn send(
         &self,
+        claim: Claim,
         service: &Service,
         host: &HostId,
         shard: ShardId,
@@ -120,7 +139,8 @@ impl<A: Sent, R: Sent> Step<A, R> {
         // A version becomes current only when all hosts can run it.
         let version = service.handle().registry().upgrade.current.cluster().number();
         let name = name_in(version, self.name);
-        let answer = service.handle().router().call(host, &name, shard, written(version, arguments));
+        let answer =
+            service.handle().router().call_for(claim, host, &name, shard, written(version, arguments));
         async move { read(version, &answer.await?) }
     }
 }
@@ -160,8 +180,11 @@ impl Call<'_> {
         step: &Step<A, R>,
         arguments: impl Fn() -> A,
     ) -> Result<R, Failure> {
-        let routed =
-            self.handle().router().route(route, |at| step.run_at(self.service(), at, arguments())).await;
+        let routed = self
+            .handle()
+            .router()
+            .route(route, |at| step.run_for(route.claim, self.service(), at, arguments()))
+            .await;
         let (answer, at) = routed.map_err(|error| self.service().failure(error))?;
         self.note(at.host);
         Ok(answer)
@@ -177,7 +200,7 @@ impl Call<'_> {
     ) -> Result<R, Failure> {
         let at =
             Attempt { shard, host: Some(host.clone()).filter(|host| *host != self.handle().identity().host) };
-        self.read(step.run_at(self.service(), at, arguments)).await
+        self.read(step.run_for(self.session.claim(), self.service(), at, arguments)).await
     }
 
     /// Runs a step that only reads, on the leader of a bucket.
@@ -198,15 +221,21 @@ impl Call<'_> {
         proposal: Proposal,
         take: fn(Outcome) -> Option<T>,
     ) -> Result<T, Failure> {
-        let outcome = self.run(self.route(to, repeat), &PROPOSE, || proposal.clone()).await?;
+        let mut route = self.route(to, repeat);
+        route.claim.purpose = proposal.purpose();
+        let outcome = self.run(route, &PROPOSE, || proposal.clone()).await?;
         take(outcome).ok_or_else(|| defect("a shard has given the answer to another command"))
     }
 
     /// Encodes a command, and reserves its memory and `extra` bytes. One that `frees` data may use the reserve.
     pub(crate) fn prepare(self, command: &Command, extra: usize, frees: bool) -> Result<Proposal, Failure> {
         let mut proposal = Proposal::own(command);
+        if proposal.grows {
+            self.session.count_growth(Area::Queues, proposal.encoded.len())?;
+            proposal.tenant.clone_from(&self.session.account()?.tenant);
+        }
         proposal.weight = Some((proposal.encoded.len() + extra, frees));
-        Ok(proposal.reserved(&self.handle().router().local)?)
+        Ok(proposal.reserved(self.session.claim(), &self.handle().router().local)?)
     }
 
     /// Proposes a command about a queue. It may use reserved memory, because it is small and somebody waits for it.
@@ -232,18 +261,35 @@ pub(crate) use outcome;
 impl Proposal {
     /// Returns the proposal for a command of z4 itself.
     pub(crate) fn own(command: &Command) -> Self {
-        Self { encoded: encode(command), grows: command.grows(), due_now: None, weight: None, held: None }
+        Self {
+            encoded: encode(command),
+            grows: command.grows(),
+            due_now: None,
+            weight: None,
+            tenant: None,
+            held: None,
+        }
     }
 
     /// Reserves the memory for this proposal.
-    pub(crate) fn reserved(self, local: &LocalReplicas) -> Result<Self, Error> {
-        Ok(Self { held: self.weight.map(|(bytes, frees)| local.reserve(bytes, frees)).transpose()?, ..self })
+    pub(crate) fn reserved(self, claim: Claim, local: &LocalReplicas) -> Result<Self, Error> {
+        let claim = claim.to(self.purpose());
+        Ok(Self { held: self.weight.map(|(bytes, _)| local.reserve(claim, bytes)).transpose()?, ..self })
+    }
+
+    fn purpose(&self) -> Purpose {
+        if self.weight.is_none_or(|(_, frees)| frees) { Purpose::Ack } else { Purpose::Load }
     }
 }
 
 impl<'a> Here<'a> {
     pub(crate) fn local(self) -> &'a LocalReplicas {
         &self.service.handle().router().local
+    }
+
+    /// Takes a place for a caller who waits at this leader.
+    pub(crate) fn place(self, pool: PoolKind) -> Result<Held, Error> {
+        Ok(self.service.pool(pool).take(self.claim, 1)?)
     }
 
     async fn propose(self, mut proposal: Proposal) -> Result<Outcome, Error> {
@@ -253,27 +299,30 @@ impl<'a> Here<'a> {
         }
 
         if self.is_sent {
-            proposal = proposal.reserved(self.local())?;
+            proposal = proposal.reserved(self.claim, self.local())?;
             // The other host may be newer, and an entry that cannot be read would stop every replica.
             let mut entry = EntryBuilder::new(Time::default());
             entry.push_encoded(&proposal.encoded);
             decode_entry(&entry.finish()).map_err(|_| Error::unreadable())?;
         }
-        let (Proposal { encoded, grows, due_now, held, .. }, (reply, answer)) = (proposal, reply());
-        self.local()
-            .write(self.shard, Write::Propose(TaskProposal { encoded, grows, due_now, reply, permit: held }));
+        let (Proposal { encoded, grows, due_now, tenant, held, .. }, (reply, answer)) = (proposal, reply());
+        let permit = held.map(|held| held as _);
+        self.local().write(
+            self.shard,
+            Write::Propose(TaskProposal { encoded, grows, due_now, tenant, reply, permit }),
+        );
         // If the host stops, the reply is dropped. The command may have been proposed.
         answer.await.unwrap_or(Err(Error::Unknown))
     }
 
     /// Reads from `buckets`, after a majority has confirmed that this host leads their shard. Returns the wall time of
-    /// the answer, and the result of `look`. That function runs on the driver's thread, so it must be quick.
+    /// the answer, and the result of `look`. The shard waits for that function, so it must be quick.
     pub(crate) async fn read<T: Send + 'static>(
         self,
         buckets: impl IntoIterator<Item = BucketId> + Send + 'static,
         look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
-        let (permit, (reply, answer)) = (self.local().reserve(0, false)?, reply());
+        let (permit, (reply, answer)) = (self.local().reserve(self.claim, 0)?, reply());
         let look = move |tasks: TasksShown<'_>| {
             drop(permit);
             if let Some(bucket) = buckets.into_iter().find(|bucket| !tasks.shard.machine().serves(*bucket)) {
@@ -300,7 +349,7 @@ impl<'a> Here<'a> {
                 None => read(&ViewRows(view), freshness.now),
             }
         };
-        self.local().read_view(self.shard, None, checked).await
+        self.local().read_view(self.claim, self.shard, None, checked).await
     }
 }
 

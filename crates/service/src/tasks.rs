@@ -19,7 +19,7 @@ use z4_access::{Realm, Resource, Verb};
 use z4_host::Repeat;
 use z4_task_shard::Explained;
 use z4_tasks::TaskInfo;
-use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Which};
+use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Verdict, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
 use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
 
@@ -126,16 +126,21 @@ impl Tasks<'_> {
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
     pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
+        let mut result_bytes = 0;
         for settlement in &settlements {
             valid(settlement.check())?;
+            if let Verdict::AckWith { result } = &settlement.verdict {
+                result_bytes += result.len();
+            }
         }
+        self.0.session.count_results(result_bytes)?;
         each(self.0, settlements, |settlement| settlement.id.bucket(), Command::Settle, outcome!(Settled))
             .await
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
     pub async fn cancel(self, tasks: Vec<Target>) -> Result<Each<()>, Failure> {
-        self.may_change(tasks.iter().collect()).await?;
+        self.begin_change(("tasks-cancelled", "cancel"), tasks.iter().collect()).await?;
         // Ids alone take less room in the log.
         let command = |tasks: Vec<Target>| {
             let id = |task: &Target| {
@@ -148,20 +153,21 @@ impl Tasks<'_> {
 
     /// Makes waiting tasks due now.
     pub async fn run_now(self, tasks: Vec<Target>) -> Result<Each<Updated>, Failure> {
-        self.may_change(tasks.iter().collect()).await?;
+        self.begin_change(("tasks-run", "run"), tasks.iter().collect()).await?;
         each(self.0, tasks, |task| bucket_of(&task.which), Command::RunNow, outcome!(MadeDue)).await
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
     pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
-        self.may_change(tasks.iter().map(|task| &task.0).collect()).await?;
+        self.begin_change(("tasks-redriven", "redrive"), tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| bucket_of(&task.0.which), Command::Redrive, outcome!(Redriven)).await
     }
 
     /// Frees a key that is still reserved after the end of its task.
     pub async fn free_key(self, queue: QueueName, key: String) -> Result<(), Failure> {
         let which = Which::Key { queue: queue.clone(), key: key.clone() };
-        self.may_change(vec![&Target { which, etag: None }]).await?;
+        self.begin_change(("tasks-keys-freed", "free the key of"), vec![&Target { which, etag: None }])
+            .await?;
         let command = Command::FreeKey { queue: queue.clone(), key };
         self.0
             .manage(&queue, Repeat::Unsafe, command, outcome!(KeyFreed))
@@ -171,7 +177,8 @@ impl Tasks<'_> {
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
     pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
-        self.may_change(updates.iter().map(|update| &update.target).collect()).await?;
+        self.begin_change(("tasks-updated", "update"), updates.iter().map(|update| &update.target).collect())
+            .await?;
         // An update contains a payload, so each is a command of its own. They still share a log entry.
         let prepare = |update: UpdateTask| {
             valid(update.check())?;
@@ -194,9 +201,16 @@ impl Tasks<'_> {
             .map_err(|failure| if is_partial { in_part(failure) } else { failure })
     }
 
-    async fn may_change(self, tasks: Vec<&Target>) -> Result<(), Failure> {
+    /// Checks a change of named tasks, and enters it into the audit trail.
+    async fn begin_change(
+        self,
+        (kind, verb): (&'static str, &str),
+        tasks: Vec<&Target>,
+    ) -> Result<(), Failure> {
         self.may(Verb::Change, Vec::from_iter(tasks.iter().map(|task| &task.which))).await?;
-        tasks.iter().try_for_each(|task| valid(task.check()))
+        tasks.iter().try_for_each(|task| valid(task.check()))?;
+        self.0.audit_named(kind, verb, &tasks).await;
+        Ok(())
     }
 
     async fn may(self, verb: Verb, tasks: impl IntoIterator<Item = &Which>) -> Result<(), Failure> {

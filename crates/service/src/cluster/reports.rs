@@ -49,7 +49,9 @@ impl Cluster<'_> {
         let asked: Vec<_> = registry
             .members()
             .filter(|host| host.id != handle.identity().host && !silent.contains(&host.id))
-            .map(|host| call.read(REPORT.send(call.service(), &host.id, ShardId(0), &())))
+            .map(|host| {
+                call.read(REPORT.send(call.session.claim(), call.service(), &host.id, ShardId(0), &()))
+            })
             .collect();
         let mut reports: Vec<HostReport> = join_all(asked).await.into_iter().flatten().collect();
         reports.push(own(call.service()));

@@ -1,14 +1,18 @@
 //! The state of the replicas and queues of this host, for `diagnostic`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use z4_host::{Error, Handle, ReplicaStatus};
 use z4_task_shard::{Rates, TaskShard};
 use z4_tasks::QueueStats;
-use z4_types::QueueName;
+use z4_types::{Index, QueueName, ShardId, ShardKind};
 
 /// A snapshot of the host's state contains at most this many queues.
 const SNAPSHOT_QUEUES_MAX: usize = 1_000;
+/// A shard that stays busy for this long is left out. It may be the reason why somebody asks.
+const BUSY_WAIT: Duration = Duration::from_secs(1);
 
 /// The state of a host.
 #[derive(Debug, Clone)]
@@ -26,24 +30,43 @@ pub struct Snapshot {
 
 pub(super) async fn snapshot(handle: &Handle) -> Result<Snapshot, Error> {
     let now = handle.wall();
-    let taken = handle.router().local.look(move |driver| {
-        let (mut queues, mut queues_total) = (Vec::new(), 0);
-        driver.for_each(|_, machine, _| {
-            if let Some(shard) = machine.native::<TaskShard>() {
-                queues.extend(shard.machine().largest(SNAPSHOT_QUEUES_MAX));
-                queues_total += shard.machine().queue_count();
-            }
-        });
-        queues.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.backlog()));
-        queues.truncate(SNAPSHOT_QUEUES_MAX);
-        let mut rates = BTreeMap::new();
-        driver.for_each(|_, machine, _| {
-            if let Some(shard) = machine.native::<TaskShard>() {
-                let here = queues.iter().map(|(queue, _)| (queue.clone(), shard.rates(queue, now)));
-                rates.extend(here.filter(|(_, rates)| *rates != Rates::default()));
-            }
-        });
-        Snapshot { replicas: driver.status(), queues, rates, queues_total }
-    });
-    taken.await
+    let local = &handle.router().local;
+    let replicas = local.look(|driver| driver.status()).await?;
+
+    let mut queues = Vec::new();
+    let mut queues_total = 0;
+    for replica in &replicas {
+        let read = |tasks: &mut TaskShard| {
+            (tasks.machine().largest(SNAPSHOT_QUEUES_MAX), tasks.machine().queue_count())
+        };
+        let (largest, count) = read_tasks(handle, replica.shard, read).await.unwrap_or_default();
+        queues.extend(largest);
+        queues_total += count;
+    }
+    queues.sort_by_key(|(_, stats)| std::cmp::Reverse(stats.backlog()));
+    queues.truncate(SNAPSHOT_QUEUES_MAX);
+
+    let names: Arc<[QueueName]> = queues.iter().map(|(queue, _)| queue.clone()).collect();
+    let mut rates = BTreeMap::new();
+    for replica in &replicas {
+        let names = Arc::clone(&names);
+        let read = move |tasks: &mut TaskShard| {
+            let all = names.iter().map(|queue| (queue.clone(), tasks.rates(queue, now)));
+            all.filter(|(_, rates)| *rates != Rates::default()).collect::<Vec<_>>()
+        };
+        rates.extend(read_tasks(handle, replica.shard, read).await.unwrap_or_default());
+    }
+    Ok(Snapshot { replicas, queues, rates, queues_total })
+}
+
+/// Returns None if `shard` has no tasks that can be read now.
+async fn read_tasks<T: Send + 'static>(
+    handle: &Handle,
+    shard: ShardId,
+    read: impl FnOnce(&mut TaskShard) -> T + Send + 'static,
+) -> Option<T> {
+    handle.registry().shard(shard).filter(|shard| shard.kind == ShardKind::TASKS)?;
+    let reading =
+        handle.router().local.read_stale(shard, Index(0), |_, shown| Ok(shown.machine.native().map(read)));
+    tokio::time::timeout(BUSY_WAIT, reading).await.ok()?.ok()?
 }

@@ -1,8 +1,7 @@
 //! A consumer on the host that leads its shard.
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::OwnedSemaphorePermit;
-use z4_host::Error;
+use z4_host::{Error, Held, PoolKind};
 use z4_task_shard::{ConsumerId, Departure, Terms, Write};
 use z4_types::{Duration, QueueName, ShardId};
 
@@ -36,14 +35,14 @@ pub(super) struct LocalConsumer {
     service: Service,
     shard: ShardId,
     id: ConsumerId,
-    _place: OwnedSemaphorePermit,
+    _place: Held,
 }
 
 impl LocalConsumer {
     /// Opens a consumer. It gets no tasks until it has credit. If the shard refuses it, `sink` is told.
     pub(super) fn open(here: Here<'_>, opening: Opening, sink: Sink) -> Result<Self, Error> {
         let (table, Opening { queue, name, lease, terms }) = (&here.service.0.consumers, opening);
-        let (place, id) = (table.enter()?, ConsumerId(table.number()));
+        let (place, id) = (here.place(PoolKind::Consumers)?, ConsumerId(table.number()));
         here.local()
             .write(here.shard, Write::Open { consumer: id, queue, name, lease, terms, sink: Box::new(sink) });
         Ok(Self { service: here.service.clone(), shard: here.shard, id, _place: place })

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, Semaphore};
-use z4_host::{ELECTION_WAIT, Error};
+use z4_host::{Claim, ELECTION_WAIT, Error};
 use z4_task_shard::Deliver as _;
 use z4_types::{Failure, HostId, Kind, RequestId, ShardId, reason};
 
@@ -92,14 +92,17 @@ impl Drop for Staying<'_> {
 /// `Leave`.
 pub(super) async fn open(
     service: &Service,
+    claim: Claim,
     (host, shard): (HostId, ShardId),
     opening: Opening,
     mut sink: Sink,
 ) -> Result<UnboundedSender<Order>, Error> {
-    let (id, place) = (service.handle().router().local.request_id(), service.0.consumers.enter()?);
-    let mut staying = Box::pin(STAY.send(service, &host, shard, &(id, opening)));
+    let id = service.handle().router().local.request_id();
+
+    // The user pays for this call only. The others must not be refused once the consumer is open.
+    let mut staying = Box::pin(STAY.send(claim, service, &host, shard, &(id, opening)));
     // Calls begin in their order. So if this one is answered, the guest is there.
-    let greeting = TELL.send(service, &host, shard, &(id, Vec::new()));
+    let greeting = TELL.send(Claim::NO_USER, service, &host, shard, &(id, Vec::new()));
     tokio::select! {
         biased;
         refused = &mut staying => refused?,
@@ -125,7 +128,6 @@ pub(super) async fn open(
             }
             Err(error) => sink.closed(error),
         }
-        drop(place);
     });
     Ok(sender)
 }
@@ -146,7 +148,7 @@ impl Visit {
             if orders.recv_many(&mut some, usize::MAX).await == 0 {
                 return Ok(());
             }
-            TELL.send(&self.service, &self.host, self.shard, &(self.id, some)).await?;
+            TELL.send(Claim::NO_USER, &self.service, &self.host, self.shard, &(self.id, some)).await?;
         }
     }
 
@@ -159,7 +161,8 @@ impl Visit {
             if ahead.is_none() {
                 sink.wanted().await;
             }
-            let mut fetching = std::pin::pin!(FETCH.send(&self.service, &self.host, self.shard, &self.id));
+            let mut fetching =
+                std::pin::pin!(FETCH.send(Claim::NO_USER, &self.service, &self.host, self.shard, &self.id));
             let fetched = tokio::select! {
                 fetched = &mut fetching => fetched,
                 () = sink.wanted() => {

@@ -51,7 +51,8 @@ async fn begin(call: Call<'_>, next: Move) -> bool {
     if call.handle().leader(next.to).is_none() {
         return false;
     }
-    let chosen = call.handle().router().local.look(move |driver| Mover::choose(next, driver)).await;
+    let chosen =
+        call.handle().router().local.look_at(next.from, move |driver| Mover::choose(next, driver)).await;
     let Ok(Some(begin)) = chosen else { return false };
     call.handle().change(Command::Buckets(begin)).await.is_ok()
 }
@@ -109,7 +110,7 @@ async fn act(call: Call<'_>, order: Move, action: MoveAction) -> Result<MoveResu
             let proposal = Proposal::own(&z4_tasks::command::Command::Move(Box::new(step)));
             MoveResult::State(call.propose(order.to, Repeat::Safe, proposal, outcome!(MoveState)).await?)
         }
-        MoveAction::Read(read) => local.look(move |driver| read.run(driver)).await?,
+        MoveAction::Read(read) => local.look_at(order.from, move |driver| read.run(driver)).await?,
         MoveAction::Registry(command) => {
             call.handle().change(Command::Buckets(command)).await.map(|()| MoveResult::Registered)?
         }

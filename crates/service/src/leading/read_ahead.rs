@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::{MissedTickBehavior, interval};
-use z4_host::{Pinned, View, applied};
+use z4_host::{Freshness, Pinned, View, applied};
 use z4_task_shard::{RowsRef, TaskShard, ViewRows};
 use z4_tasks::bodies_coming_due;
 use z4_types::{Duration, Index, Millis, QueueName, ShardId, ShardKind};
@@ -64,20 +64,22 @@ async fn wanted(service: &Service) -> Vec<Wanted> {
     let (handle, registry) = (service.handle(), service.handle().registry());
     let shards = registry.shards.iter().filter(|shard| shard.kind == ShardKind::TASKS);
     let led: Vec<ShardId> = shards.map(|shard| shard.id).filter(|shard| handle.leads(*shard)).collect();
-    let found = handle.router().local.look(move |driver| {
-        let (store, mut wanted) = (driver.store().clone(), Vec::new());
-        for shard in led {
-            let Ok((freshness, shown)) = applied(driver, shard, Index(0)) else { continue };
-            let (Some(tasks), now) = (shown.machine.native::<TaskShard>(), freshness.now) else { continue };
-            for queue in tasks.consumed_queues(WAITING_MIN) {
+    let mut wanted = Vec::new();
+    for shard in led {
+        let found = handle.router().local.look_at(shard, move |driver| {
+            let store = driver.store().clone();
+            let (Freshness { now, .. }, shown) = applied(driver, shard, Index(0)).ok()?;
+            let tasks = shown.machine.native::<TaskShard>()?;
+            let of_queue = |queue| {
                 let next = tasks.machine().next_due(&RowsRef(shown.store), &queue).ok().flatten();
                 let head = next.unwrap_or(now).clamp(Millis(now.0.saturating_sub(AHEAD.0)), now);
-                wanted.push(Wanted { queue, view: store.checkpointed(shard), now, head });
-            }
-        }
-        wanted
-    });
-    found.await.unwrap_or_default()
+                Wanted { queue, view: store.checkpointed(shard), now, head }
+            };
+            Some(tasks.consumed_queues(WAITING_MIN).into_iter().map(of_queue).collect::<Vec<_>>())
+        });
+        wanted.extend(found.await.ok().flatten().unwrap_or_default());
+    }
+    wanted
 }
 
 /// Drops what is no longer needed, and loads the next slice of each queue.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, RETRY_AFTER, Repeat};
+use z4_host::{Error, PoolKind, Repeat};
 use z4_task_shard::{Bell, EventsRequest, WatcherId, Write};
 use z4_tasks::{Events, Start};
 use z4_types::{BucketId, Failure};
@@ -38,7 +38,6 @@ impl Queues<'_> {
         if wait.is_zero() {
             return call.ask(bucket, &EVENTS, (request, wait)).await;
         }
-        let _waiting = call.wait()?;
         if request.start == Start::Now {
             match call.ask(bucket, &EVENTS, (request.clone(), Duration::ZERO)).await? {
                 Events::Page(page) => request.start = Start::At(page.next),
@@ -59,7 +58,7 @@ async fn events(here: Here<'_>, mut request: EventsRequest, wait: Duration) -> R
     let _watching = if wait.is_zero() {
         None
     } else {
-        let place = here.service.0.watchers.try_acquire().map_err(|_| Error::Overloaded(RETRY_AFTER))?;
+        let place = here.place(PoolKind::EventWaits)?;
         let watcher = WatcherId(here.service.0.consumers.number());
         here.local().write(
             here.shard,

@@ -158,7 +158,7 @@ impl Here<'_> {
     async fn check_exists(self, queue: QueueName) -> Result<(), Error> {
         let (shard, bucket) = (self.shard, BucketId::of(&queue));
         let is_held = self.service.handle().registry().buckets.holder(bucket) == Some(shard);
-        let found = self.local().look(move |driver| {
+        let found = self.local().look_at(shard, move |driver| {
             let tasks = applied(driver, shard, Index(0))?.1.machine.native::<TaskShard>();
             let machine = tasks.ok_or(Error::NoSuchShard(shard))?.machine();
             if !is_held || !machine.serves(bucket) {
@@ -203,7 +203,9 @@ async fn fetch_one(service: &Service, shard: ShardId, watched: Arc<Watched>) {
     for host in hosts {
         let now = handle.wall();
         let known = watched.history.lock().known(now);
-        match timeout(ANSWER_WAIT, COPY.send(service, &host, shard, &(now, known))).await {
+        match timeout(ANSWER_WAIT, COPY.send(z4_host::Claim::NO_USER, service, &host, shard, &(now, known)))
+            .await
+        {
             Ok(Ok(Some(history))) => (*watched.history.lock(), has_past) = (history, true),
             Ok(Ok(None)) => {}
             _ => has_failed = true,

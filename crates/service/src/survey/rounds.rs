@@ -149,12 +149,13 @@ fn plan(service: &Service, registry: &Registry, before: Vec<Replica>) -> Vec<Rep
 /// Reads all replicas. Also returns for how long the driver's thread has worked on that.
 async fn read(handle: &Handle, replicas: Vec<Replica>) -> Result<(Vec<Replica>, Duration), Error> {
     let mut round = (VecDeque::from(replicas), Vec::new(), Duration::ZERO);
-    while !round.0.is_empty() {
+    while let Some(next) = round.0.front().map(|replica| replica.shard) {
         let (mut unread, mut read, cost) = round;
-        let slice = handle.router().local.look(move |driver| {
+        let slice = handle.router().local.look_at(next, move |driver| {
             let (began, leaders) = (Instant::now(), driver.leaders());
             while began.elapsed() < SLICE
                 && let Some(replica) = unread.front_mut()
+                && !driver.is_lent(replica.shard)
             {
                 let leader = leaders.of(replica.shard).filter(|leader| leader.replica > 0);
                 let shown = applied(driver, replica.shard, Index(0)).ok().zip(leader);

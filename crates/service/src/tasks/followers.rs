@@ -19,8 +19,6 @@ use crate::step::Step;
 
 /// How many followers a page has. With the longest names of queues, that is below 2 MiB.
 const PAGE_FOLLOWERS: usize = 5_000;
-/// Whoever may do one of these to a queue may know its tasks.
-const VERBS: [Verb; 2] = [Verb::Read, Verb::Change];
 
 /// Tasks that are waited for, each with the last of its followers that the caller has already.
 type Awaited = Vec<(TaskId, Option<TaskId>)>;
@@ -61,7 +59,7 @@ impl Tasks<'_> {
         page_token: &str,
     ) -> Result<(Vec<Follower>, String), Failure> {
         check_count(ids.len())?;
-        self.0.authorize_tasks(&VERBS, ids.iter().copied()).await?;
+        self.0.authorize_tasks(&[Verb::Read], ids.iter().copied()).await?;
         self.0.require_version(ClusterVersion::SECOND, "a list of followers").await?;
         let last = last_pair(page_token)?;
         let start = last.map(|(waits_for, follower)| (follower.bucket(), waits_for));
@@ -78,8 +76,7 @@ impl Tasks<'_> {
             }
         }
 
-        let may_know =
-            |queue: &str| VERBS.iter().any(|verb| self.0.session.allows(*verb, Resource::Queue(queue)));
+        let may_know = |queue: &str| self.0.session.allows(Verb::Read, Resource::Queue(queue));
         for follower in &mut found {
             follower.queue.take_if(|queue| !may_know(queue.as_str()));
         }

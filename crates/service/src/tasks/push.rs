@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::{Error, RETRY_AFTER, Repeat};
+use z4_host::{Error, PoolKind, Purpose, RETRY_AFTER, Repeat};
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_tasks::{encode_create, with_standings};
@@ -14,6 +14,7 @@ use z4_types::{BucketId, Failure, Millis, QueueName, RequestId, TaskId, reason};
 use super::Tasks;
 use super::split::ITEM_OVERHEAD;
 use crate::leading::link;
+use crate::ledger::{Area, ROW_OVERHEAD};
 use crate::refusals::valid;
 use crate::step::{Proposal, outcome};
 use crate::usage::Amount;
@@ -79,17 +80,20 @@ impl<'a> Tasks<'a> {
             bytes += task.weight() + ITEM_OVERHEAD + AFTER_OVERHEAD * task.after.len();
             due_now += u32::from(task.after.is_empty() && is_due(task.due, now));
         }
-        let held = Some(self.0.handle().router().local.reserve(bytes, false)?);
+        let held =
+            Some(self.0.handle().router().local.reserve(self.0.session.claim().to(Purpose::Load), bytes)?);
         self.0.session.count_push(Amount {
             tasks: tasks.len() as u64,
             bytes: tasks.iter().map(|task| task.payload.len() as u64).sum(),
         })?;
         let encoded = encode_create(&queue, request, tasks);
+        self.0.session.count_growth(Area::Queues, encoded.len() + ROW_OVERHEAD * tasks.len())?;
         Ok(Proposal {
             encoded,
             grows: true,
             due_now: Some((queue, due_now)),
             weight: Some((bytes, false)),
+            tenant: self.0.session.account()?.tenant.clone(),
             held,
         })
     }
@@ -132,7 +136,9 @@ impl<'a> Tasks<'a> {
                 let encoded =
                     with_standings(&create.encoded, &link(self.0.aside(), bucket, &predecessors).await?);
                 // The batch was admitted already. So its copy is counted, but never refused.
-                let held = Some(Arc::new(self.0.handle().router().local.budget().take_always(encoded.len())));
+                let mut copy = self.0.session.take(PoolKind::Inbox, 0)?;
+                copy.force(encoded.len());
+                let held = Some(Arc::new(copy));
                 match self
                     .0
                     .propose(bucket, repeat, Proposal { encoded, held, ..create.clone() }, take)

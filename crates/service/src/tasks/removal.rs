@@ -87,6 +87,7 @@ impl Tasks<'_> {
     ) -> Result<RemovalPlan, Failure> {
         self.check_removal(removal).await?;
         let Removal { queue, purged, filter } = removal;
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         let filter = filters::portable(filter)?;
         let states = purged.unwrap_or(TaskStates::OPEN);
 
@@ -151,6 +152,9 @@ impl Tasks<'_> {
             self.0.authorize_tasks(&[verb], ids.iter().copied()).await?;
         }
         self.0.require_version(ClusterVersion::SECOND, "an export by id").await?;
+
+        let text = || format!("export tasks by id, beginning with {}", ids[0]);
+        self.0.audit_series("tasks-exported", &format!("#{}", ids[0].queue()), ids.len() as u64, text).await;
 
         let bucket = ids[0].bucket();
         self.0.ask(bucket, &EXPORT, (bucket, ids.to_vec())).await

@@ -126,6 +126,10 @@ impl Tasks<'_> {
     pub async fn change_all(self, mut selection: Selection, action: Action) -> Result<Matched, Failure> {
         let Selection { queue, filter, dry_run, page_token } = &mut selection;
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
+        if *dry_run || !filter.trim().is_empty() {
+            // Counts of matches would tell all about the tasks, one guess at a time.
+            self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
+        }
         if let Action::Update(Change { payload: Some(_), .. }) = action {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
@@ -155,7 +159,8 @@ impl Tasks<'_> {
         let Selection { queue, filter, dry_run, page_token } = selection;
         let mut at = Position::of(&page_token)?;
         let batches = Batches::of(self.0, &page_token);
-        let call = batches.call;
+        let mut call = batches.call;
+        call.is_audited = true;
         let bucket = BucketId::of(&queue);
 
         // The page token carries the time of the first call, so that all pages count from the same moment.

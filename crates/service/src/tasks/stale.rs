@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_host::{Destination, Error, Freshness, View, applied};
+use z4_host::{Destination, Error, Freshness, View};
 use z4_task_shard::{RowsRef, ViewRows};
 use z4_tasks::command::Which;
 use z4_tasks::{PageToken, Read, TaskInfo};
@@ -71,13 +71,12 @@ pub(super) fn with_result(
 }
 
 async fn get(here: Here<'_>, id: TaskId) -> Result<TaskFound, Error> {
-    let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(0, false)?);
-    let found = here.local().look(move |driver| {
-        let (freshness, shown) = applied(driver, holder.shard, Index(0))?;
+    let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(here.claim, 0)?);
+    let found = here.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
         holder.check(&RowsRef(shown.store))?;
         Ok::<_, Error>((freshness, with_result(&RowsRef(shown.store), &Which::Id(id))?))
     });
-    let (freshness, found) = found.await??;
+    let (freshness, found) = found.await?;
     let staleness = Staleness::of(here, freshness);
     let (task, result) =
         found.ok_or_else(|| staleness.not_there(holder, reason::TASK_NOT_FOUND, &format!("task {id}")))?;
@@ -94,7 +93,8 @@ async fn list(here: Here<'_>, listing: Listing, before: Position) -> Result<Task
         let now = freshness.now.max(before.now);
         Ok((freshness, now, listing.page(&ViewRows(view), before.after, now)?))
     };
-    let (freshness, now, page) = here.local().read_view(holder.shard, Some(at_least), read).await?;
+    let (freshness, now, page) =
+        here.local().read_view(here.claim, holder.shard, Some(at_least), read).await?;
     if holder.since < before.since || holder != Holder::of(here, holder.bucket)? {
         return Err(Error::NoReplica(holder.shard));
     }

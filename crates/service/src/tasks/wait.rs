@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 use z4_access::Verb;
-use z4_host::{Error, Repeat, reply};
+use z4_host::{Error, PoolKind, Repeat, reply};
 use z4_task_shard::{Awaited, WatcherId, Write};
 use z4_tasks::TaskEnd;
 
@@ -44,6 +44,7 @@ type Found = (Millis, Option<QueueName>, Awaited);
 pub(super) static WAIT: Step<(TaskId, bool, Duration), Found> =
     Step::new("tasks.wait", |here, (task, was_open, wait)| {
         Box::pin(async move {
+            let _place = (!wait.is_zero()).then(|| here.place(PoolKind::TaskWaits)).transpose()?;
             match look(here, task, was_open, wait).await? {
                 // Its state may have changed meanwhile.
                 (.., Awaited::Open(..)) if !wait.is_zero() => look(here, task, true, Duration::ZERO).await,
@@ -93,7 +94,6 @@ impl Tasks<'_> {
         call.authorize_tasks(&[Verb::Read, Verb::Push], std::iter::once(task)).await?;
         let mut found = call.ask(task.bucket(), &WAIT, (task, was_open, Duration::ZERO)).await?;
         if matches!(found.2, Awaited::Open(..)) && !wait.is_zero() {
-            let _waiting = call.wait()?;
             // Now we know that it was open, which the next leader may have to be told.
             let arguments = || (task, true, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began));
             tokio::select! {
