@@ -49,6 +49,6 @@ pub use json::write_json_string;
 pub use script::split_statements;
 pub use session::{SERVER_VERSION, Session};
 pub use source::{Bounds, Order, RowBudget, Rows, Scan, Sink, Source, TASK_STATES};
-pub use sqlite::{METADATA_PAIRS_MAX, limit_memory};
+pub use sqlite::{METADATA_PAIRS_MAX, limit_memory, share_memory};
 pub use tables::Table;
 pub use value::{Column, Type, Value};

@@ -9,6 +9,7 @@
 
 mod aggregates;
 mod cursor;
+mod memory;
 mod plan;
 mod table;
 
@@ -19,6 +20,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, OpenFlags};
 
 pub(crate) use cursor::{READS, Reads};
+pub use memory::{limit_memory, share_memory};
 pub use plan::METADATA_PAIRS_MAX;
 pub(crate) use plan::{NO_END_MS, Plan};
 
@@ -29,14 +31,8 @@ use crate::running;
 /// How many instructions SQLite runs before it asks whether to go on: some tens of microseconds.
 const CHECK_INSTRUCTIONS: i32 = 1000;
 
-/// Limits the memory that all engines of this process use together for sorting, grouping and temporary results.
-#[expect(unsafe_code, reason = "rusqlite does not wrap this function")]
-pub fn limit_memory(bytes: u64) {
-    // SAFETY: The function takes a number, initialises SQLite if needed, and may be called from any thread.
-    unsafe { rusqlite::ffi::sqlite3_hard_heap_limit64(i64::try_from(bytes).unwrap_or(i64::MAX)) };
-}
-
 pub(crate) fn open() -> Result<Connection> {
+    memory::count_allocations();
     let mut connection = Connection::open_with_flags_and_vfs("z4", OpenFlags::default(), "memdb")?;
     connection.execute_batch("PRAGMA temp_store = FILE")?;
     connection.set_limit(Limit::SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX as i32)?;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_net::Stream;
-use z4_service::{Caller, CountedConnection};
+use z4_service::{Caller, CountedConnection, PoolKind};
 use z4_sql::{Error, Outcome, Result, STATEMENT_BYTES_MAX, Session, split_statements};
 
 use crate::memory::Memory;
@@ -40,18 +40,17 @@ const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 /// Serves a client until its connection ends.
 pub(crate) async fn serve(statements: Arc<Statements>, stream: Stream, peer: SocketAddr) {
-    let (statements, memory) = (&*statements, &statements.around.memory);
-    let mut socket = Socket::new(stream, memory.clone());
+    let statements = &*statements;
+    let anonymous = statements.around.service.session(Caller::Anonymous);
+    let mut socket = Socket::new(stream, Memory::of(&anonymous, PoolKind::SqlBuffers));
     let talk = async {
-        let process = &statements
-            .around
-            .processes
-            .add_stranger(peer, statements.around.service.session(Caller::Anonymous));
-        let (session, prepared) =
-            (statements.new_session(process, ""), Prepared::new(statements.around.prepared.clone()));
+        let process = &statements.around.processes.add_stranger(peer, anonymous.clone());
+        let (session, prepared) = (
+            statements.new_session(process, ""),
+            Prepared::new(Memory::of(&anonymous, PoolKind::SqlPrepared)),
+        );
         let connection = Connection {
             statements,
-            memory,
             counted: Vec::new(),
             process,
             socket: &mut socket,
@@ -71,7 +70,6 @@ pub(crate) async fn serve(statements: Arc<Statements>, stream: Stream, peer: Soc
 
 struct Connection<'a> {
     statements: &'a Statements,
-    memory: &'a Memory,
     /// Its place in the quota of its user.
     counted: Vec<CountedConnection>,
     process: &'a Process,
@@ -136,9 +134,10 @@ impl Connection<'_> {
             })?;
         self.counted.clear();
         caller.count_connection(&mut self.counted).map_err(errno::over_quota)?;
+        self.socket.memory = Memory::of(&caller, PoolKind::SqlBuffers);
+        self.prepared = Prepared::new(Memory::of(&caller, PoolKind::SqlPrepared));
         self.process.log_in(caller)?;
         self.session = self.statements.new_session(self.process, login.user);
-        self.prepared.close_all();
         if !login.database.is_empty() {
             self.session.use_database(login.database)?;
         }
@@ -152,7 +151,7 @@ impl Connection<'_> {
             Command::Query(text) => self.run(Bound::plain(statement(text)?), Form::Text, 0).await?,
             Command::Prepare(text) => self.prepare(statement(text)?).await?,
             Command::Execute { id, parameters } => {
-                let bound = self.prepared.bind(id, parameters, self.memory)?;
+                let bound = self.prepared.bind(id, parameters, &self.socket.memory)?;
                 self.run(bound, Form::Binary, 0).await?;
             }
             // These two have no answer.
@@ -225,7 +224,7 @@ impl Connection<'_> {
             self.json_as_text,
             status(&self.session) | flags,
             self.socket.next_packets(),
-            self.memory.clone(),
+            self.socket.memory.clone(),
         );
         let text = Arc::clone(&bound.text);
         let (outcome, rest) = {

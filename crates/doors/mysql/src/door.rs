@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use z4_net::Listener;
 use z4_port::{DoorConfig, Port};
-use z4_proto::status::FailureExt as _;
 use z4_proto::v1::sql_server::SqlServer;
-use z4_service::{Combine, Metric, Reading};
+use z4_service::{Combine, Metric, PoolKind, Reading};
 
 use crate::connection;
 use crate::grpc::Queries;
@@ -49,17 +48,14 @@ pub struct Sql {
 pub fn open(port: &mut Port, config: Config) -> Sql {
     // `z4.v1.Sql` is described together with the task API. A statement can take long, so it must not use the places
     // that the port keeps for short calls.
-    let door = port.open(DoorConfig {
-        descriptors: z4_proto::FILE_DESCRIPTOR_SET,
-        creates: &[],
-        waits: &["/z4.v1.Sql/Query"],
-        status: |failure| failure.to_status(),
-    });
+    let door = port
+        .open(DoorConfig { waits: &["/z4.v1.Sql/Query"], ..DoorConfig::new(z4_proto::FILE_DESCRIPTOR_SET) });
+    door.service().pool(PoolKind::SqlThreads).resize(config.threads);
+    door.service().pool(PoolKind::SqlPages).resize(config.threads);
     z4_sql::limit_memory(config.memory_bytes);
     let limits = z4_sql::Limits { rows_read_max: config.rows_read_max, ..z4_sql::Limits::default() };
-    let statements =
-        Arc::new(Statements::new(door.service().clone(), config.threads, config.time_limit, limits));
-    let views = Views::offer(door.service().clone(), config.threads, config.time_limit);
+    let statements = Arc::new(Statements::new(door.service().clone(), config.time_limit, limits));
+    let views = Views::offer(door.service().clone(), config.time_limit);
 
     port.add(SqlServer::new(Queries { door, statements: Arc::clone(&statements) }));
     Sql { statements, views }

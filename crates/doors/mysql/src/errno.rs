@@ -55,7 +55,9 @@ pub(crate) fn to_failure(error: Error) -> Failure {
 pub(crate) fn revoked(failure: Failure) -> Error {
     match failure.kind {
         Kind::Unauthenticated => of_failure(failure),
-        _ => killed("Connection was killed, because the rights of its user have changed; connect again"),
+        _ => killed(
+            "Connection was killed, because the rights of its user have changed or its token has expired; connect again",
+        ),
     }
 }
 

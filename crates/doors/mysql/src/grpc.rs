@@ -10,7 +10,7 @@ use z4_port::Door;
 use z4_proto::v1::query_response::{self, Cell, Kind, Row};
 use z4_proto::v1::{QueryRequest, QueryResponse, sql_server};
 use z4_service::Call;
-use z4_sql::{Column, Error, Result, Sink, Type, Value, split_statements};
+use z4_sql::{Column, Error, Outcome, Result, Sink, Type, Value, split_statements};
 
 use crate::errno;
 use crate::statements::Statements;
@@ -30,12 +30,13 @@ impl sql_server::Sql for Queries {
         request: Request<QueryRequest>,
     ) -> std::result::Result<Response<QueryResponse>, Status> {
         let unary = self.door.begin(&request, std::time::Duration::ZERO);
-        unary.end(self.run(unary.call(), request.into_inner()).await.map_err(errno::to_failure))
+        let is_read_only = request.extensions().get::<z4_port::ReadOnly>().is_some();
+        unary.end(self.run(unary.call(), request.into_inner(), is_read_only).await.map_err(errno::to_failure))
     }
 }
 
 impl Queries {
-    async fn run(&self, call: Call<'_>, request: QueryRequest) -> Result<QueryResponse> {
+    async fn run(&self, call: Call<'_>, request: QueryRequest, is_read_only: bool) -> Result<QueryResponse> {
         let process = self.statements.around.processes.add(call.session.clone())?;
         let mut session = self.statements.new_session(&process, "grpc");
         let (stale, left_ms) = (u8::from(request.stale), call.deadline.left().as_millis().max(1));
@@ -55,6 +56,11 @@ impl Queries {
                 });
             let done = running.await?;
             let (outcome, result) = done.value;
+            if is_read_only && matches!(outcome, Outcome::Kill { .. }) {
+                let message =
+                    "KILL is refused here, because any link could run it: use `z4t sql` or the MySQL port";
+                return Err(Error::new(1235, "42000", message));
+            }
             self.statements.carry_out(&process, &outcome)?;
             response = QueryResponse { freshness: done.freshness, ..result };
         }

@@ -27,6 +27,8 @@ use crate::wire::socket::Socket;
 
 /// Tells a client of `caching_sha2_password` that its proof was enough.
 const PROOF_ACCEPTED: [u8; 2] = [1, 3];
+/// The name under which a client sends a JWT. We have no digest of that, so it must send the JWT itself, inside TLS.
+const JWT_USER: &str = "oidc";
 
 /// Greets a new client, and begins TLS if it asks for that. Returns the challenge, and the client's login.
 pub(crate) async fn greet(
@@ -53,11 +55,19 @@ pub(crate) async fn check(
     challenge: Option<[u8; 20]>,
 ) -> Result<Session> {
     let remote = socket.remote()?.clone();
-    if remote.proof == Proof::Plaintext && service.login(&remote, None).is_err() {
+    if remote.proof == Proof::Plaintext && service.login(&remote, None).await.is_err() {
         let what = "Connections using insecure transport are prohibited: this cluster is secured, so turn on TLS in your client \
                     and give it the CA that `z4t ca` prints (--ssl-ca)";
         return Err(Error::new(3159, "HY000", what));
     }
+    if login.user == JWT_USER && remote.proof != Proof::Plaintext && service.single_sign_on().is_some() {
+        let unused_challenge = new_challenge()?;
+        socket.say(|out| out.switch(&unused_challenge, "mysql_clear_password"));
+        let password = socket.receive(FREE_BYTES).await?.0;
+        let jwt = password.strip_suffix(&[0]).unwrap_or(&password);
+        return service.login(&remote, Some(jwt)).await.map_err(denied);
+    }
+
     let named = if login.method.is_empty() { Some(Method::Native) } else { Method::named(login.method) };
     let method = named.unwrap_or(Method::Native);
     // A client that prefers another method than the one we offered may send no proof, and wait to be asked.
@@ -73,12 +83,14 @@ pub(crate) async fn check(
     // For an empty password, clients send nothing or one zero, and expect nothing but OK.
     let has_password = proof.len() > 1;
     let caller = if !has_password && needs_no_password(service, &remote, login.user) {
-        service.login(&remote, None)
+        service.login(&remote, None).await
     } else {
-        service.login_by_challenge(&remote, login.user, |token| {
-            let digest = if method == Method::Native { &token.sha1 } else { &token.sha256 };
-            method.accepts(digest, &challenge, &proof)
-        })
+        service
+            .login_by_challenge(&remote, login.user, |token| {
+                let digest = if method == Method::Native { &token.sha1 } else { &token.sha256 };
+                method.accepts(digest, &challenge, &proof)
+            })
+            .await
     };
     let caller = caller.map_err(denied)?;
     if method == Method::CachingSha2 && has_password {

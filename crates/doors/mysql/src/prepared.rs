@@ -53,7 +53,7 @@ pub(crate) struct Bound {
 
 impl Prepared {
     pub(crate) fn new(of_host: Memory) -> Self {
-        Self { budgets: [Memory::new(BYTES_MAX), of_host], last_id: 0, statements: BTreeMap::new() }
+        Self { budgets: [Memory::private(BYTES_MAX), of_host], last_id: 0, statements: BTreeMap::new() }
     }
 
     /// Keeps a statement, and returns its id.

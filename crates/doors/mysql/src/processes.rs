@@ -15,18 +15,15 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use z4_net::Share;
-use z4_service::{Resource, Verb};
+use z4_service::{Held, PoolKind, Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
 use crate::errno;
 use crate::pages::Builder;
 use crate::stop::Stop;
 
-/// How many connections can be logged in. An idle one needs a file descriptor and about ten kilobytes, or fifty with
-/// TLS.
-pub(crate) const CONNECTIONS_MAX: usize = 2_000;
-/// How many can be on their way to a login. That takes milliseconds, so this is enough for all pools to connect at
-/// once.
+/// How many connections can be on their way to a login. That takes milliseconds, so this is enough for all pools to
+/// connect at once.
 pub(crate) const STRANGERS_MAX: usize = 512;
 /// How much of a statement the list shows.
 const SHOWN_CHARS: usize = 500;
@@ -40,8 +37,6 @@ struct List {
     entries: BTreeMap<u32, Entry>,
     /// The ids of the strangers, by their addresses. Invariant: no set is empty.
     strangers: BTreeMap<IpAddr, BTreeSet<u32>>,
-    /// How many entries have an owner.
-    logged_in: usize,
 }
 
 struct Entry {
@@ -49,6 +44,7 @@ struct Entry {
     peer: Option<SocketAddr>,
     /// The name of whoever has logged in.
     owner: Option<String>,
+    place: Option<Held>,
     /// The name that the list shows.
     user: String,
     database: &'static str,
@@ -101,6 +97,7 @@ impl Processes {
         let entry = Entry {
             peer,
             owner: None,
+            place: None,
             user,
             database: "",
             since: Instant::now(),
@@ -124,6 +121,13 @@ impl Processes {
             entry.killed.stop(errno::killed("Connection was killed"));
         }
         entry.interrupt();
+
+        // KILL is for emergencies, so it does not wait for the audit trail.
+        let caller = caller.clone();
+        let owner = entry.owner.clone().unwrap_or_else(|| entry.user.clone());
+        let what = if query_only { "the statement of SQL connection" } else { "SQL connection" };
+        let text = format!("killed {what} {id} of {owner}");
+        tokio::spawn(async move { caller.call().audit_series("sql-killed", &owner, 1, || text).await });
         Ok(())
     }
 
@@ -183,14 +187,17 @@ impl Process {
     /// Makes this a connection of `caller`.
     pub(crate) fn log_in(&self, caller: z4_service::Session) -> Result<()> {
         let mut list = self.all.0.lock();
-        if list.entries[&self.id].owner.is_none() {
-            if Share::Sql.must_shed(list.logged_in, CONNECTIONS_MAX) {
-                return Err(errno::too_many("close some, or use another host"));
-            }
-            list.logged_in += 1;
-            list.forget_stranger(self.id);
-        }
-        list.entries.entry(self.id).and_modify(|entry| entry.owner = Some(caller.name().to_owned()));
+        let entry = list.entries.get_mut(&self.id).expect("a process has an entry");
+
+        // A client that logs in again needs no second place.
+        entry.place = None;
+        let place = caller.take(PoolKind::SqlConnections, 1);
+        entry.place = Some(place.map_err(|_| {
+            errno::too_many("this host has no more for your user; close some, or use another host")
+        })?);
+        entry.owner = Some(caller.name().to_owned());
+
+        list.forget_stranger(self.id);
         *self.caller.lock() = caller;
         Ok(())
     }
@@ -226,7 +233,6 @@ impl Drop for Process {
         let mut list = self.all.0.lock();
         list.forget_stranger(self.id);
         if let Some(entry) = list.entries.remove(&self.id) {
-            list.logged_in -= usize::from(entry.owner.is_some());
             entry.interrupt();
         }
     }

@@ -22,7 +22,7 @@ use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, 
 use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
 use crate::errno;
-use crate::memory::Share;
+use crate::memory::{Memory, Share};
 use crate::pages::{self, Builder};
 use crate::pb::read_request::Rows as Which;
 use crate::pb::{Keys, Page, Pair, ReadRequest, Times};
@@ -212,7 +212,8 @@ impl Cursor {
         self.page = Page::default();
         let (page, buckets) = self.shards.read(to, &mut self.request)?;
         self.page = page;
-        self._share = self.shards.around.memory.take(pages::size(&self.page))?;
+        self._share = Memory::of(&self.shards.caller, z4_service::PoolKind::SqlBuffers)
+            .take(pages::size(&self.page))?;
         self.passed = 0;
         self.request.limit = self.page.rows.saturating_add(self.page.skipped).saturating_mul(2);
         self.request.position = self.page.next.take();

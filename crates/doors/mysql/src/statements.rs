@@ -5,17 +5,16 @@
 //! and gives back its views.
 //!
 //! If endless statements occupy all threads, somebody must still be able to log in, find them and kill them. So the
-//! few statements that this takes have another thread.
+//! few statements that this takes have other threads.
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use z4_service::{Combine, Metric, Reading, Service};
+use z4_service::{Combine, Metric, PoolKind, Reading, Service};
 use z4_sql::{Engine, Error, Limits, Outcome, Result, Session, Source};
 
-use crate::memory::{BUFFER_BYTES, Memory, PREPARED_BYTES};
 use crate::processes::{Process, Processes};
 use crate::source::{Cluster, Surroundings};
 use crate::stop::Stop;
@@ -44,24 +43,18 @@ pub(crate) struct Done<T> {
 }
 
 impl Statements {
-    pub(crate) fn new(service: Service, threads: usize, time_limit: Duration, limits: Limits) -> Self {
+    pub(crate) fn new(service: Service, time_limit: Duration, limits: Limits) -> Self {
         let (runtime, processes) = (tokio::runtime::Handle::current(), Processes::default());
-        let around = Surroundings {
-            service,
-            runtime,
-            processes,
-            memory: Memory::new(BUFFER_BYTES),
-            prepared: Memory::new(PREPARED_BYTES),
-            rows_read: AtomicU64::new(0),
-        };
+        let around =
+            Surroundings { service: service.clone(), runtime, processes, rows_read: AtomicU64::new(0) };
         Self {
             around: Arc::new(around),
             shutdown: Stop::default(),
             refused_logins: AtomicU64::new(0),
             time_limit,
             limits,
-            threads: Threads::new("z4-sql", threads),
-            control: Threads::new("z4-sql-control", 1),
+            threads: Threads::new("z4-sql", service.pool(PoolKind::SqlThreads).clone()),
+            control: Threads::new("z4-sql-control", service.pool(PoolKind::SqlControl).clone()),
             ended: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             timed_out: AtomicU64::new(0),
@@ -104,6 +97,7 @@ impl Statements {
             (Arc::clone(&self.around), self.limits, Arc::clone(&stop), session.clone());
         let caller = process.caller();
         let job = move |engine: &mut Option<Engine>| {
+            z4_sql::share_memory(around.service.is_secured());
             let engine = match engine {
                 Some(engine) => engine,
                 None => engine.insert(Engine::new(limits)?),
@@ -121,7 +115,7 @@ impl Statements {
                 self.timed_out.fetch_add(1, Relaxed);
                 Err(self.timeout_error(limit))
             }
-            result = threads.run(job) => result.flatten(),
+            result = threads.run(process.caller().claim(), job) => result.flatten(),
         };
         let result = result.map(|(changed, done)| {
             *session = changed;
@@ -156,7 +150,8 @@ impl Statements {
             |name, meaning, value: usize| Metric::gauge(name, Combine::Sum, meaning).reads(value as u64);
         let counter =
             |name, meaning, value: &AtomicU64| Metric::counter(name, meaning).reads(value.load(Relaxed));
-        let buffers = around.memory.used() + around.prepared.used();
+        let buffers = around.service.pool(PoolKind::SqlBuffers).used()
+            + around.service.pool(PoolKind::SqlPrepared).used();
         vec![
             gauge("z4_sql_connections", "Open SQL connections.", around.processes.count()),
             gauge("z4_sql_busy_threads", "Threads that are running a statement.", self.threads.busy()),

@@ -1,7 +1,7 @@
 //! A few threads for long work, which give way to the rest of the host.
 //!
 //! Threads are started when they are first needed, so a host that nobody asks in SQL has none. Work goes to the thread
-//! that was used last, because its caches are warm. If all are busy, callers wait in the order of their arrival.
+//! that was used last, because its caches are warm. If all are busy, callers wait for their turn in a pool.
 //!
 //! A low priority is not enough to give way. It limits a thread's share of a core, but Linux still lets the thread
 //! finish a time slice of some milliseconds while a push waits. So long work also offers its core to others, in
@@ -12,7 +12,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
+use z4_service::{Claim, Pool};
 use z4_sql::Result;
 
 use crate::errno;
@@ -35,23 +36,23 @@ type Job<S> = Box<dyn FnOnce(&mut S) + Send>;
 /// Threads that each keep a state `S` from one job to the next.
 pub(crate) struct Threads<S> {
     name: &'static str,
-    count: usize,
-    turns: Arc<Semaphore>,
+    turns: Pool,
     idle: Arc<Mutex<Vec<mpsc::Sender<Job<S>>>>>,
 }
 
 impl<S: Default + 'static> Threads<S> {
-    pub(crate) fn new(name: &'static str, count: usize) -> Self {
-        Self { name, count, turns: Arc::new(Semaphore::new(count)), idle: Arc::default() }
+    pub(crate) fn new(name: &'static str, turns: Pool) -> Self {
+        Self { name, turns, idle: Arc::default() }
     }
 
     /// Runs `work` on one of the threads. If the future is dropped, work that has begun goes on and keeps its thread.
     /// A panic ends the thread, and the next job gets a new one.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
+        claim: Claim,
         work: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> Result<T> {
-        let turn = Arc::clone(&self.turns).acquire_owned().await.map_err(errno::internal)?;
+        let turn = self.turns.turn(claim).await;
         let thread = self.idle.lock().pop();
         let thread = thread.map_or_else(|| self.start(), Ok)?;
         let (idle, itself) = (Arc::clone(&self.idle), thread.clone());
@@ -68,7 +69,7 @@ impl<S: Default + 'static> Threads<S> {
     }
 
     pub(crate) fn busy(&self) -> usize {
-        self.count - self.turns.available_permits()
+        self.turns.used()
     }
 
     fn start(&self) -> Result<mpsc::Sender<Job<S>>> {

@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use z4_host::Error;
-use z4_service::Service;
+use z4_service::{Claim, Held, PoolKind, Service};
 use z4_types::{Failure, Kind, ShardId, reason};
 
 use crate::pages::{self, ShardView};
@@ -28,8 +28,6 @@ pub(crate) const READ: &str = "sql.read";
 /// Gives a view back. The argument is its id.
 pub(crate) const CLOSE: &str = "sql.close";
 
-/// A statement needs one view for each shard, and a cluster can have a thousand shards. Views share their memory.
-const VIEWS_MAX: usize = 4_096;
 /// The first page is asked for at once. If it is not, the statement has ended before it learned the id of its view.
 const UNREAD_MAX: Duration = Duration::from_secs(3);
 
@@ -41,6 +39,7 @@ struct Loan {
     was_read: bool,
     /// The task that makes the view expire.
     expiry: AbortHandle,
+    _place: Held,
 }
 
 #[derive(Clone)]
@@ -53,15 +52,16 @@ pub(crate) struct Views {
 
 impl Views {
     /// Lets the other hosts call [`OPEN`], [`READ`] and [`CLOSE`].
-    pub(crate) fn offer(service: Service, threads: usize, keep_max: Duration) -> Self {
-        let threads = Arc::new(Threads::new("z4-sql-pages", threads));
+    pub(crate) fn offer(service: Service, keep_max: Duration) -> Self {
+        let threads = Arc::new(Threads::new("z4-sql-pages", service.pool(PoolKind::SqlPages).clone()));
         let views = Self { service, keep_max, threads, lent: Arc::default() };
-        views.offer_as(OPEN, async |views: Self, shard, request| {
-            Ok(encode(&views.lend(shard, decode(request)?).await?))
+        views.offer_as(OPEN, async |views: Self, claim, shard, request| {
+            Ok(encode(&views.lend(claim, shard, decode(request)?).await?))
         });
-        views
-            .offer_as(READ, async |views: Self, _, request| Ok(encode(&views.page(decode(request)?).await?)));
-        views.offer_as(CLOSE, async |views: Self, _, id: Bytes| {
+        views.offer_as(READ, async |views: Self, claim, _, request| {
+            Ok(encode(&views.page(claim, decode(request)?).await?))
+        });
+        views.offer_as(CLOSE, async |views: Self, _, _, id: Bytes| {
             views.take_back(&id);
             Ok(Bytes::new())
         });
@@ -71,27 +71,32 @@ impl Views {
     fn offer_as<Called>(
         &self,
         name: &'static str,
-        function: impl Fn(Self, ShardId, Bytes) -> Called + Send + Sync + 'static,
+        function: impl Fn(Self, Claim, ShardId, Bytes) -> Called + Send + Sync + 'static,
     ) where
         Called: Future<Output = Result<Bytes, Error>> + Send + 'static,
     {
         let views = self.clone();
-        self.service.handle().router().offer(name, move |shard, bytes| function(views.clone(), shard, bytes));
+        self.service
+            .handle()
+            .router()
+            .offer(name, move |claim, shard, bytes| function(views.clone(), claim, shard, bytes));
     }
 
     pub(crate) fn count(&self) -> usize {
         self.lent.lock().len()
     }
 
-    pub(crate) async fn lend(&self, shard: ShardId, request: OpenRequest) -> Result<Opened, Error> {
-        let view = ShardView::take(self.service.handle(), shard, request, Arc::default()).await?;
+    pub(crate) async fn lend(
+        &self,
+        claim: Claim,
+        shard: ShardId,
+        request: OpenRequest,
+    ) -> Result<Opened, Error> {
+        let place = self.service.pool(PoolKind::SqlViews).take(claim, 1)?;
+        let view = ShardView::take(self.service.handle(), claim, shard, request, Arc::default()).await?;
         let id = self.service.handle().router().local.request_id().0.to_be_bytes().to_vec();
         let opened = Opened { view: id.clone(), ..view.describe() };
         let mut lent = self.lent.lock();
-        if lent.len() >= VIEWS_MAX {
-            let what = "too many SQL statements are reading from this host; try again later";
-            return Err(Failure::new(Kind::Overloaded, reason::OVERLOADED, what).into());
-        }
         let (views, keep) = (self.clone(), Duration::from_millis(request.keep_ms).min(self.keep_max));
         let expiry = tokio::spawn(async move {
             drop(timeout(keep.min(UNREAD_MAX), views.service.stopping()).await);
@@ -103,19 +108,22 @@ impl Views {
         });
         lent.insert(
             opened.view.clone(),
-            Loan { view: Arc::new(view), was_read: false, expiry: expiry.abort_handle() },
+            Loan { view: Arc::new(view), was_read: false, expiry: expiry.abort_handle(), _place: place },
         );
         Ok(opened)
     }
 
-    async fn page(&self, request: ReadRequest) -> Result<Page, Failure> {
+    async fn page(&self, claim: Claim, request: ReadRequest) -> Result<Page, Failure> {
         let view = self.lent.lock().get_mut(&request.view).map(|loan| {
             loan.was_read = true;
             Arc::clone(&loan.view)
         });
         let gone = "the view has expired, or the host was restarted";
         let view = view.ok_or_else(|| Failure::new(Kind::Unavailable, reason::SQL_ERROR, gone))?;
-        self.threads.run(move |()| pages::read(&view, &request)).await.map_err(crate::errno::to_failure)?
+        self.threads
+            .run(claim, move |()| pages::read(&view, &request))
+            .await
+            .map_err(crate::errno::to_failure)?
     }
 
     fn take_back(&self, id: &[u8]) {

@@ -113,6 +113,15 @@ fn a_sort_may_use_memory_up_to_the_limit() {
     let ten_megabytes =
         format!("{ENDLESS} SELECT COUNT(*) FROM (SELECT {wide} FROM r LIMIT 1000) t GROUP BY wide");
     assert_eq!(client.rows(&ten_megabytes), ["1"; 1000]);
+
+    // Find the lowest limit that is enough for a statement. A share of that limit is not.
+    let fits = |mib: &u64| {
+        limit_memory(mib << 20);
+        client.run(&ten_megabytes, &[]).is_ok()
+    };
+    (8..64).step_by(4).find(fits).expect("it has fitted above");
+    z4_sql::share_memory(true);
+    assert!(client.error(&ten_megabytes).message.contains("more memory"));
 }
 
 #[test]

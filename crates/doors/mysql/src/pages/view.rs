@@ -26,13 +26,15 @@ pub(crate) struct ShardView {
 impl ShardView {
     pub(crate) async fn take(
         handle: &Handle,
+        claim: z4_host::Claim,
         shard: ShardId,
         request: OpenRequest,
         stop: Arc<Stop>,
     ) -> Result<Self, Error> {
         let (handle, registry) = (handle.clone(), handle.registry());
         let bucket = request.bucket.and_then(|number| BucketId::new(number.try_into().ok()?));
-        let (freshness, view) = handle.router().local.view(shard, request.stale.then_some(Index(0))).await?;
+        let (freshness, view) =
+            handle.router().local.view(claim, shard, request.stale.then_some(Index(0))).await?;
         let mut buckets = BucketSet::NONE;
         if let Some(bucket) = bucket {
             let moves = z4_tasks::move_state(&ViewRows(&view));
@@ -67,7 +69,7 @@ impl ShardView {
     ) -> Result<T, Fault> {
         let (bucket, live) = (BucketId::of(queue), look.clone());
         let shard = self.shard;
-        let asked = self.handle.router().local.look(move |driver| {
+        let asked = self.handle.router().local.look_at(shard, move |driver| {
             let (_, shown) = applied(driver, shard, Index(0))?;
             let machine = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?.machine();
             let seen = machine.serves(bucket).then(|| live(machine, &RowsRef(shown.store))).transpose();

@@ -18,7 +18,6 @@ use z4_service::{Call, Service, Session};
 use z4_types::{BucketSet, Failure, HostId, Kind, Millis, ShardId};
 
 use crate::errno;
-use crate::memory::Memory;
 use crate::pages::{self, ShardView};
 use crate::pb::{OpenRequest, Opened, Page, ReadRequest};
 use crate::processes::Processes;
@@ -30,8 +29,6 @@ pub(crate) struct Surroundings {
     pub(crate) service: Service,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) processes: Processes,
-    pub(crate) memory: Memory,
-    pub(crate) prepared: Memory,
     pub(crate) rows_read: AtomicU64,
 }
 
@@ -129,11 +126,11 @@ impl Shards {
         let handle = self.around.service.handle();
         let attempt = async |Attempt { shard, host }| match host {
             Some(host) => Ok(Held::new(
-                decode(handle.router().call(&host, OPEN, shard, encode(&request)).await?)?,
+                decode(handle.router().call_for(way.claim, &host, OPEN, shard, encode(&request)).await?)?,
                 None,
             )),
             None => {
-                let view = ShardView::take(handle, shard, request, Arc::clone(&self.stop)).await?;
+                let view = ShardView::take(handle, way.claim, shard, request, Arc::clone(&self.stop)).await?;
                 Ok(Held::new(view.describe(), Some(view)))
             }
         };
@@ -152,7 +149,13 @@ impl Shards {
     ) -> Result<Page, Failure> {
         let (host, request) =
             (HostId(opened.host.clone()), ReadRequest { view: opened.view.clone(), ..request.clone() });
-        let asked = self.around.service.handle().router().call(&host, READ, shard, encode(&request));
+        let asked = self.around.service.handle().router().call_for(
+            self.caller.claim(),
+            &host,
+            READ,
+            shard,
+            encode(&request),
+        );
         let page = self.caller.call().read(async { decode(asked.await?) }).await;
         page.map_err(|failure| {
             let message = format!(

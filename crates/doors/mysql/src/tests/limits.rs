@@ -10,7 +10,7 @@ use super::sessions::prepare;
 use crate::Config;
 use crate::client::Client;
 use crate::pb::OpenRequest;
-use crate::processes::{CONNECTIONS_MAX, Processes};
+use crate::processes::Processes;
 
 fn busy(host: &Member) -> Client {
     let mut client = host.client();
@@ -122,7 +122,7 @@ fn clients_that_hoard_prepared_statements_do_not_stop_reads() {
 fn a_view_that_is_never_read_expires_long_before_its_statement_would() {
     let host = one();
     let request = OpenRequest { bucket: None, stale: true, keep_ms: u64::MAX };
-    host.call(host.sql.views.lend(z4_types::ShardId(1), request));
+    host.call(host.sql.views.lend(z4_host::Claim::NO_USER, z4_types::ShardId(1), request));
     until_blocking("the view has expired", || host.metric("lent_views") == 0);
 }
 
@@ -143,7 +143,7 @@ fn idle_connections_hold_no_thread_and_half_a_login_is_ended() {
 fn connections_are_limited() {
     let (host, processes) = (one(), Processes::default());
     let mut open: Vec<_> =
-        (0..CONNECTIONS_MAX).map(|_| processes.add(host.host.session()).expect("has room")).collect();
+        std::iter::from_fn(|| processes.add(host.host.session()).ok()).take(3_000).collect();
     assert_eq!(code(processes.add(host.host.session())), 1040);
     open.pop();
     assert!(processes.add(host.host.session()).is_ok());

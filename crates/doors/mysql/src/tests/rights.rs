@@ -183,4 +183,8 @@ fn only_operators_see_and_kill_the_connections_of_others() {
     };
     host.change_users(grant);
     kills("bob", &bob);
+    until_blocking("the audit trail has it", || {
+        let changes = host.call(host.api.list_cluster_changes(0, 0)).changes;
+        changes.iter().any(|change| change.user == "bob" && change.kind == "sql-killed")
+    });
 }

@@ -24,7 +24,8 @@ const IDLE_MAX: Duration = Duration::from_secs(8 * 3_600);
 pub(crate) struct Socket {
     /// `None` during the TLS handshake, and after one that has failed.
     stream: Option<Stream>,
-    memory: Memory,
+    /// That of the user who has logged in.
+    pub(crate) memory: Memory,
     /// What was read and not used yet. It never grows beyond its first capacity.
     input: Vec<u8>,
     output: VecDeque<(Vec<u8>, Share)>,
