@@ -5,6 +5,9 @@
 //! oldest connection has had enough time when the limit is reached: it is closed for the new one. Connections that send
 //! nothing, send slowly, or do not read the answer are closed after a while in any case.
 //!
+//! A connection whose user has logged in gets a place in the pool `http_connections`, and is not closed for a new one.
+//! Beyond its user's share it is still served, but has no such protection.
+//!
 //! # Not here
 //! - The connections of gRPC clients. These are idle for hours between calls, and must not be closed for their age:
 //!   `z4-port`.
@@ -25,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 use z4_net::{Listener, Protocol, Remote, Share, Stream, Tls};
+use z4_service::{Held, PoolKind, Session};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
@@ -47,7 +51,7 @@ pub(crate) struct Limited {
 /// The open connections by their numbers, so that the oldest comes first. Dropping the sender of a connection
 /// closes it.
 #[derive(Default)]
-struct OpenConnections(Mutex<BTreeMap<u64, oneshot::Sender<()>>>);
+struct OpenConnections(Mutex<BTreeMap<u64, (Client, oneshot::Sender<()>)>>);
 
 /// The registration of a connection, removed when it is dropped.
 struct Registration {
@@ -69,6 +73,7 @@ pub(crate) struct Client {
     remote: Arc<OnceLock<Remote>>,
     /// Has a weak reference while an answer is being made.
     answering: Arc<()>,
+    place: Arc<OnceLock<Held>>,
 }
 
 /// The handshake is done on first use, so that the limits of a connection also hold for it.
@@ -81,6 +86,15 @@ enum State {
 impl Client {
     pub(crate) fn remote(&self) -> &Remote {
         self.remote.get().expect("requests come after the handshake")
+    }
+
+    /// Protects the connection from newer ones, if its user has a place left.
+    pub(crate) fn logged_in(&self, session: &Session) {
+        if self.place.get().is_none()
+            && let Ok(place) = session.take(PoolKind::HttpConnections, 1)
+        {
+            self.place.get_or_init(|| place);
+        }
     }
 
     /// Keeps the connection open as long as the result is kept, for a route that has time limits of its own.
@@ -111,19 +125,22 @@ impl Limited {
         Self { inner, tls, places: Arc::default(), connections, timeout, accepted: 0, closed: 0 }
     }
 
-    /// Registers a connection. If there are too many, closes the oldest.
-    fn place(&mut self, peer: SocketAddr) -> Registration {
+    /// Registers a connection. If there are too many, closes the oldest that has no place.
+    fn place(&mut self, client: Client, peer: SocketAddr) -> Registration {
         let (number, (sender, taken)) = (self.accepted, oneshot::channel());
         self.accepted += 1;
         let mut open = self.places.0.lock();
-        if Share::Http.must_shed(open.len(), self.connections) && open.pop_first().is_some() {
+        if Share::Http.must_shed(open.len(), self.connections)
+            && let Some((&oldest, _)) = open.iter().find(|(_, (client, _))| client.place.get().is_none())
+        {
+            open.remove(&oldest);
             self.closed += 1;
             if self.closed.is_power_of_two() {
                 let closed = self.closed;
                 tracing::warn!(%peer, closed, "too many HTTP connections; closing the oldest for new ones");
             }
         }
-        open.insert(number, sender);
+        open.insert(number, (client, sender));
         Registration { number, places: Arc::clone(&self.places), taken }
     }
 }
@@ -135,7 +152,8 @@ impl axum::serve::Listener for Limited {
     async fn accept(&mut self) -> (Connection, SocketAddr) {
         loop {
             let Some((stream, peer)) = self.inner.accept().await else { continue };
-            let (place, end) = (self.place(peer), Box::pin(sleep(self.timeout)));
+            let client = Client::default();
+            let (place, end) = (self.place(client.clone(), peer), Box::pin(sleep(self.timeout)));
             let tls = self.tls.clone();
             let state = State::Opening(Box::pin(async move {
                 if let Some(tls) = tls {
@@ -144,10 +162,7 @@ impl axum::serve::Listener for Limited {
                     Ok(stream)
                 }
             }));
-            return (
-                Connection { state, client: Client::default(), timeout: self.timeout, end, place },
-                peer,
-            );
+            return (Connection { state, client, timeout: self.timeout, end, place }, peer);
         }
     }
 

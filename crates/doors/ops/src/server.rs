@@ -61,7 +61,7 @@ pub async fn serve(
         .route("/readyz", get(ready))
         .fallback(async move |ConnectInfo(client): ConnectInfo<Client>, request: Request| {
             let _answering = client.answering();
-            dashboard.answer(client.remote(), request).await
+            dashboard.answer(client.remote(), request, &|session| client.logged_in(session)).await
         })
         .layer(from_fn_with_state(names, admit))
         .with_state(Door { service, more, stopping });
@@ -111,7 +111,8 @@ async fn show_metrics(
     ConnectInfo(client): ConnectInfo<Client>,
     headers: HeaderMap,
 ) -> Response {
-    page(door.service.login(client.remote(), z4_port::token(&headers)), &door.more).await
+    let session = door.service.login(client.remote(), z4_port::token(&headers)).await;
+    page(session.inspect(|session| client.logged_in(session)), &door.more).await
 }
 
 async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response {

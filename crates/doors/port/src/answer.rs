@@ -6,7 +6,7 @@
 //! unary call is refused, a stream waits before it makes its next message, and connections that do not read are
 //! closed (`connections.rs`).
 //!
-//! Answers of a few KiB do not count. They are included in the 8 KiB for each call (`budget.rs`).
+//! Answers of a few KiB do not count. The number of calls limits them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,11 +21,12 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 use z4_proto::status::FailureExt as _;
-use z4_service::{Session, Waiting};
+use z4_service::{Claim, Held, Session};
 use z4_types::Failure;
 
-use crate::connections::{Busy, Link, POLL_INTERVAL, Unread};
+use crate::connections::{Busy, Link, POLL_INTERVAL, STRANGERS, Unread};
 use crate::counts::End;
+use crate::meter::Shares;
 
 /// Answers of up to this size (in bytes) do not count towards the limit for unread answers.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
@@ -35,13 +36,23 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The places that an open call takes up on its port and its connection. Dropping them makes room for other calls.
 pub(crate) enum Places {
     Client {
-        _place: OwnedSemaphorePermit,
+        /// A place in the pool `streams` if the call lasts, and otherwise in `calls`.
+        place: Held,
+        lasts: bool,
         _busy: Busy,
-        _counted: Option<z4_service::CountedCall>,
-        waiting: Option<Waiting>,
     },
     /// See `login.rs`.
     Stranger { _place: OwnedSemaphorePermit },
+}
+
+impl Places {
+    /// Returns whose shares the call uses.
+    pub(crate) fn claim(&self) -> Claim {
+        match self {
+            Self::Client { place, .. } => place.claim(),
+            Self::Stranger { .. } => STRANGERS,
+        }
+    }
 }
 
 /// Converts a failure into the status that the clients of an API expect.
@@ -62,6 +73,7 @@ pub(crate) struct AnswerBody {
     ended: bool,
     end: End,
     _places: Option<Places>,
+    _request: Option<Shares>,
     /// Returns the last frame of a stream, when its user was removed or has lost a right.
     revoked: Option<BoxFuture<'static, Option<Frame<Bytes>>>>,
 }
@@ -92,6 +104,7 @@ impl AnswerBody {
             ended: false,
             end,
             _places: places,
+            _request: None,
             revoked: None,
         }
     }
@@ -100,6 +113,11 @@ impl AnswerBody {
     /// counted twice against the limit for answers that clients have not read.
     pub(crate) fn with_counted(self, counted: Option<Unread>) -> Self {
         Self { counted, ..self }
+    }
+
+    /// Counts the memory of the request until the answer ends.
+    pub(crate) fn keeping(self, request: Option<Shares>) -> Self {
+        Self { _request: request, ..self }
     }
 
     /// Ends a stream when the login of `session` does. A gRPC call gets a `status` then, and plain HTTP simply ends.

@@ -24,14 +24,14 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::{Code, Status};
-use z4_host::{Error, Handle};
+use z4_host::{Claim, Error, Handle, PoolKind, Purpose};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_service::{CALL_MAX, Resource, Session, Verb};
+use z4_service::{CALL_MAX, Session};
 use z4_types::{Failure, Kind};
 
 use crate::answer::{AnswerBody, Places};
-use crate::budget::{Budget, Purpose};
+use crate::budget::Budget;
 
 use crate::cluster::Membership;
 use crate::connect::Connect;
@@ -54,7 +54,6 @@ pub(crate) struct Calls {
     pub(crate) cluster: Membership,
     pub(crate) logins: Logins,
     pub(crate) handle: Handle,
-    pub(crate) budget: Budget,
     /// All gRPC methods, by their paths.
     pub(crate) methods: HashMap<Arc<str>, Served>,
     pub(crate) services: Vec<Arc<dyn Serve>>,
@@ -70,6 +69,7 @@ pub(crate) struct Served {
     pub(crate) purpose: Purpose,
     /// Whether a call of this method may wait as long as its client does, without a time limit.
     pub(crate) waits: bool,
+    pub(crate) is_long_poll: bool,
     /// Converts a failure into the status that the clients of this API expect.
     pub(crate) status: fn(Failure) -> Status,
     /// The index of the service that the method belongs to.
@@ -80,6 +80,11 @@ impl Served {
     /// Returns whether a call can stay open as long as its client likes.
     fn lasts(&self) -> bool {
         self.waits || self.method.client_streams || self.method.server_streams
+    }
+
+    /// Returns whether a call needs the place of a stream.
+    pub(crate) fn may_wait(&self) -> bool {
+        self.lasts() || self.is_long_poll
     }
 }
 
@@ -160,11 +165,11 @@ impl Calls {
         let (method, status) = (served.method, served.status);
         let mut end = End::new(&self.handle, Some(&served.path));
         let session = visitor.session();
-        let places = match self.places(&link, visitor, served.lasts()) {
+        let places = match self.places(&link, visitor, served.purpose, served.may_wait()) {
             Ok(places) => places,
             Err(failure) => return refused(status(failure), link, end),
         };
-        let mut answer = match self.run(served, &link, session.as_ref(), request).await {
+        let mut answer = match self.run(served, places.claim(), &link, session.as_ref(), request).await {
             Ok(answer) => answer,
             Err(failure) => return refused(status(failure), link, end),
         };
@@ -173,8 +178,11 @@ impl Calls {
         if let Some(long) = answer.extensions_mut().remove::<LongAnswer>() {
             (*answer.body_mut(), streams) = (long.into_body(), true);
         }
+        let request = answer.extensions_mut().remove();
         answer.map(|body| {
-            AnswerBody::new(body, streams, link, end, Some(places)).until_revoked(session, Some(status))
+            AnswerBody::new(body, streams, link, end, Some(places))
+                .keeping(request)
+                .until_revoked(session, Some(status))
         })
     }
 
@@ -182,13 +190,14 @@ impl Calls {
     pub(crate) async fn run(
         &self,
         served: &Served,
+        claim: Claim,
         link: &Link,
         session: Option<&Session>,
         request: Request<Body>,
     ) -> Result<Response<Body>, Failure> {
         let Served { method, schema, .. } = served;
         let (mut parts, body) = request.into_parts();
-        let meter = Meter::new(body, self.budget.clone(), served.purpose).of(schema, *method);
+        let meter = Meter::new(body, self.budget(claim.to(served.purpose))).of(schema, *method);
         let shares = meter.shares();
 
         let body = if method.client_streams {
@@ -203,9 +212,13 @@ impl Calls {
         let answering = self.services[served.service].serve(Request::from_parts(parts, body));
         let answering = while_allowed(session, answering);
         let answered = if served.waits { Ok(answering.await) } else { timeout(ANSWER_MAX, answering).await };
-        let Ok(answer) = answered.unwrap_or_else(|_| Err(Error::Unknown.into()))?;
-        // A unary call has ended here, so its memory is free again. A stream has taken the shares itself.
-        drop(shares);
+        let Ok(mut answer) = answered.unwrap_or_else(|_| Err(Error::Unknown.into()))?;
+
+        // A unary call has ended here, so its memory is free again. A stream of requests has taken the shares itself.
+        // But a stream of answers may keep its one request for as long as it is open.
+        if method.server_streams && !method.client_streams {
+            answer.extensions_mut().insert(shares);
+        }
         misread(&answer).map_or(Ok(answer), Err)
     }
 
@@ -213,26 +226,36 @@ impl Calls {
     ///
     /// # Errors
     /// `Overloaded` if no place is free.
-    pub(crate) fn places(&self, link: &Link, visitor: Visitor, waits: bool) -> Result<Places, Failure> {
-        let session = match visitor {
+    pub(crate) fn places(
+        &self,
+        link: &Link,
+        visitor: Visitor,
+        purpose: Purpose,
+        lasts: bool,
+    ) -> Result<Places, Failure> {
+        let claim = match visitor {
             Visitor::Stranger(places) => return Ok(places),
-            Visitor::Known(session) => Some(session),
-            Visitor::Anybody => None,
+            Visitor::Known(session) => session.claim(),
+            Visitor::Anybody => Claim::NO_USER,
         };
-        let counted = session.as_ref().map(Session::count_call).transpose()?.flatten();
-        let place = match self.budget.call() {
-            // An admin must be able to remove the users who have filled the port.
-            Err(_)
-                if !waits
-                    && session
-                        .is_some_and(|session| session.allows(Verb::ManageUsers, Resource::Cluster)) =>
-            {
-                return Ok(Places::Stranger { _place: link.stranger()? });
-            }
-            place => place?,
-        };
-        let waiting = if waits { Some(self.room.enter()?) } else { None };
-        Ok(Places::Client { _place: place, _busy: link.call(), _counted: counted, waiting })
+
+        // The acks on a worker's stream may use the reserve, but the stream itself would keep it for good.
+        let claim = claim.to(if lasts && purpose == Purpose::Ack { Purpose::Load } else { purpose });
+        let busy = link.call(claim, lasts)?;
+        let pool = if lasts { PoolKind::Streams } else { PoolKind::Calls };
+        Ok(Places::Client { place: self.handle.pools()[pool].take(claim, 1)?, lasts, _busy: busy })
+    }
+
+    /// Gives a call the place of a stream, when its answer has turned out to be one.
+    pub(crate) fn make_lasting(&self, places: &mut Places) -> Result<(), Failure> {
+        if let Places::Client { place, lasts: false, .. } = places {
+            *place = self.handle.pools()[PoolKind::Streams].take(place.claim(), 1)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn budget(&self, claim: Claim) -> Budget {
+        Budget { pool: self.handle.pools()[PoolKind::Requests].clone(), claim }
     }
 }
 

@@ -44,7 +44,7 @@ use crate::json::{Json, JsonStyle};
 use crate::login::while_allowed;
 use crate::meter::PREFIX_BYTES;
 use crate::plain;
-use convert::Lanes;
+pub use convert::{Lanes, check_json_size};
 pub use mistakes::did_you_mean;
 use refusal::Refusal;
 pub(crate) use request::has_no_side_effects;
@@ -86,7 +86,7 @@ pub(crate) struct Connect {
 }
 
 impl Connect {
-    pub(crate) fn new(config: ConnectConfig) -> Self {
+    pub(crate) fn new(config: ConnectConfig, conversions: z4_host::Pool) -> Self {
         let json = Json::new(config.descriptors, JsonStyle { camel_case: true, refuses_unknown: true });
         let (mut methods, mut packages) = (BTreeMap::new(), Vec::new());
         for service in json.descriptors().services() {
@@ -94,7 +94,7 @@ impl Connect {
             methods.extend(service.methods().map(|method| (path_of(&method), method)));
         }
         packages.dedup();
-        Self { config, json, methods, packages, lanes: Lanes::new() }
+        Self { config, json, methods, packages, lanes: Lanes(conversions) }
     }
 
     /// Returns whether a request with this path is meant for this API.
@@ -152,12 +152,13 @@ impl Connect {
         let visitor = calls.logins.admit(link, &mut request).await?;
         let (served, method) = self.method(calls, served, request.uri().path())?;
         let session = visitor.session();
-        *places = Some(calls.places(link, visitor, served.waits)?);
+        let claim = places.insert(calls.places(link, visitor, served.purpose, served.may_wait())?).claim();
+        let budget = calls.budget(claim);
 
         // The body is read before the head is judged. Otherwise HTTP/1 would have to close the connection after a
         // mistake.
         let (mut head, body) = request.into_parts();
-        let reading = plain::read(&head, body, &calls.budget, served.purpose);
+        let reading = plain::read(&head, body, &budget);
         let (body, share) = while_allowed(session.as_ref(), reading).await??;
         let shortcut = self.shortcut(head.uri.path());
         let sent = match shortcut {
@@ -165,10 +166,10 @@ impl Connect {
             None => Sent::to_method(&head, body, method)?,
         };
         let codec = sent.codec;
-        let (json, input, budget, purpose) =
-            (self.json.clone(), method.input(), calls.budget.clone(), served.purpose);
-        let converting = self.lanes.run(sent.bytes(), move || {
-            let (body, _share) = sent.unpack(&budget, purpose)?;
+        let json = self.json.clone();
+        let input = method.input();
+        let converting = self.lanes.run(claim, sent.bytes(), move || {
+            let (body, _share) = sent.unpack(&budget)?;
             let message = match (shortcut, codec) {
                 (Some(shortcut), _) => (shortcut.translate)(&head, body)?.into(),
                 (None, Codec::Json) => convert::from_json(&json, &input, &body)?.into(),
@@ -180,16 +181,20 @@ impl Connect {
         let (mut head, message) = converting.await?;
         // From here on, the message is counted as that of a gRPC call.
         drop(share);
+        if head.method == Method::GET {
+            head.extensions.insert(crate::ReadOnly);
+        }
         (head.method, head.uri) = (Method::POST, served.path.parse().expect("the path of a method is a URI"));
         let request = Request::from_parts(head, Body::new(axum::body::Body::from(message)));
-        let message = unframed(calls.run(served, link, session.as_ref(), request).await?).await?;
+        let message = unframed(calls.run(served, claim, link, session.as_ref(), request).await?).await?;
         if codec == Codec::Proto {
             return Ok((codec, message));
         }
         // A large answer may have to wait for a lane.
         let _counted = (message.len() > FREE_BYTES).then(|| link.answer(message.len())).transpose()?;
         let (json, output) = (self.json.clone(), method.output());
-        let text = self.lanes.run(message.len(), move || convert::to_json(&json, &output, &message)).await?;
+        let text =
+            self.lanes.run(claim, message.len(), move || convert::to_json(&json, &output, &message)).await?;
         Ok((codec, text.into()))
     }
 

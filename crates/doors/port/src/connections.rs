@@ -5,23 +5,22 @@
 //! solve this: a short time disconnects honest clients that are idle, and a long one is too late. So a connection
 //! is closed only when its place or its memory is needed:
 //!
-//! - **Too many connections.** The new one replaces an idle one: first those that never made a call with a login, then
-//!   the one that has been idle longest. Its client opens a new connection with its next call. If none is idle, some
-//!   may have open calls that last: long polls, streams, calls for a shard without a leader. These can have three
-//!   quarters of all places. If they have more, the newest of them is closed. So a thousand long polls cannot lock
-//!   out other clients, and connections that have been there for longer stay.
+//! - **Too many connections.** A new one is always accepted, and is a *stranger* until its first call with a login.
+//!   Then it gets a place in the pool `connections`. If the port is full, the oldest stranger is closed for a new one.
+//! - **No place in the pool.** An idle connection of the same user, or of one who has more, is closed. Its client opens
+//!   another with its next call. If there is none, the call is refused with `HOST_FULL`, so the client learns why.
+//!   Short calls can use the reserve, so a fleet of workers does not lock its producers out.
 //! - **Too much memory in answers that are not read.** A connection is closed if its client has read nothing for
 //!   `STUCK_AFTER`, and it holds at least half as much as the one that holds most. So a client that pauses with one
 //!   answer unread does not pay for one that has piled up a dozen.
 //!
-//! If no connection can be closed, the new one is accepted and closed at once. Its client then tries another host.
-//! If it were left in the queue of the operating system, this host would look as if it hangs.
-//!
 //! # Invariants
-//! - `Connections::unread` is the sum for all connections in the table. The answers of a closed connection no
-//!   longer count, because they are freed within moments.
+//! - No decision looks at all connections, because there can be a hundred thousand.
+//! - The answers of a closed connection no longer count, because they are freed within moments.
+//! # Caveats
+//! - If a proxy sends the calls of several users over one connection, it and its unread answers count for the first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,24 +28,22 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
+use z4_host::{Claim, Held, Pool, PoolKind, Pools, Purpose};
 use z4_net::{Remote, Share};
-use z4_proto::reason;
 use z4_service::{CountedConnection, Session};
-use z4_types::{Failure, Kind};
+use z4_types::Failure;
 
-use crate::budget::RETRY_AFTER;
-
-/// How many connections a port can have. Each can fill its HTTP/2 windows, so this limits memory; see `budget.rs`.
-pub(crate) const CONNECTIONS_MAX: usize = 1_024;
-/// How many bytes of answers can wait to be read by their clients, on all connections together. This is room for a
-/// dozen of the largest usual answers. `budget.rs` adds up all limits of this kind.
-pub(crate) const UNREAD_BYTES_MAX: usize = 24 << 20;
+/// All callers without a login have one share together.
+pub(crate) const STRANGERS: Claim = Claim { user: u64::MAX, is_admin: false, purpose: Purpose::Other };
+/// How many strangers a port keeps at least, if it has descriptors for them. Each needs some milliseconds to log in.
+const STRANGERS_MIN: usize = 256;
+/// How many strangers a port keeps at most. This bounds the memory that can be taken without a login.
+const STRANGERS_MAX: usize = 2_048;
+/// How many connections are looked at to find an idle one. The next search goes on from there.
+const SEARCHED_MAX: usize = 128;
 /// If a client has read nothing for this long, it counts as stuck. Even at 1 Mbit/s, a client can read a piece of
 /// an answer (64 KiB) in about this time.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
-/// If no call on a connection has begun or ended for this long, its open calls are taken for long polls or
-/// streams. Other calls take milliseconds.
-const LASTING_AFTER: Duration = Duration::from_secs(1);
 /// How long a stream waits before it checks again whether there is memory for its next answer.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -57,17 +54,22 @@ const STRANGER_CALLS_MAX: usize = 8;
 #[derive(Clone)]
 pub(crate) struct Connections {
     table: Arc<Mutex<Table>>,
-    /// How many bytes of answers are unread on all connections. This is changed only while the table is locked.
-    unread: Arc<AtomicUsize>,
-    max: usize,
+    places: Pool,
+    answers: Pool,
     began: Instant,
 }
 
 #[derive(Default)]
 struct Table {
     open: BTreeMap<u64, Open>,
+    /// The open connections that have no place.
+    strangers: BTreeSet<u64>,
+    /// The open connections whose clients have answers to read.
+    unread: BTreeMap<u64, Backlog>,
     /// The number that the next connection gets.
     next: u64,
+    /// Where the next search for an idle connection begins.
+    searched: u64,
     /// How many connections were closed because their clients did not read.
     disconnected: u64,
 }
@@ -75,19 +77,23 @@ struct Table {
 /// An open connection.
 struct Open {
     calls: Arc<Calls>,
-    /// How many bytes of answers the client of this connection has not read.
-    unread: usize,
-    /// When the client last read a piece of an answer, or had none to read.
-    moved: Instant,
+    place: Option<Held>,
     /// Dropping this closes the connection, and sending resets it.
     end: oneshot::Sender<()>,
+}
+
+/// The answers that a client has not read.
+struct Backlog {
+    bytes: Held,
+    /// When the client last read a piece of an answer, or had none to read.
+    moved: Instant,
 }
 
 /// The open calls of a connection.
 #[derive(Debug, Default)]
 struct Calls {
     open: AtomicUsize,
-    /// When a call last began or ended, in milliseconds since the port was opened. 0 if there was no call yet.
+    /// When a call last ended, in milliseconds since the port was opened. 0 if there was no call yet.
     changed: AtomicU64,
 }
 
@@ -101,6 +107,8 @@ struct Linked {
     connections: Connections,
     /// Set when the TLS handshake is over.
     remote: OnceLock<Remote>,
+    /// Who has made the first call. Set when the connection gets its place.
+    owner: OnceLock<Claim>,
     /// The users against whose quotas the connection counts.
     counted: Mutex<Vec<CountedConnection>>,
     /// The places for calls without a login.
@@ -119,71 +127,91 @@ pub struct Unread {
 }
 
 impl Connections {
-    /// Returns an empty table of connections, for a port that accepts up to `max` of them.
-    pub(crate) fn new(max: usize) -> Self {
-        Self { table: Arc::default(), unread: Arc::default(), max, began: Instant::now() }
+    /// Returns an empty table of connections.
+    pub(crate) fn new(pools: &Pools) -> Self {
+        Self {
+            table: Arc::default(),
+            places: pools[PoolKind::Connections].clone(),
+            answers: pools[PoolKind::Answers].clone(),
+            began: Instant::now(),
+        }
     }
 
-    /// Adds a new connection. If there are too many, another one is closed for it; if none can be closed, returns
-    /// None. The receiver ends when the new connection itself has to be closed.
-    pub(crate) fn enter(&self) -> Option<(Link, oneshot::Receiver<()>)> {
+    /// Adds a new connection. The receiver ends when it has to be closed.
+    pub(crate) fn enter(&self) -> (Link, oneshot::Receiver<()>) {
         let mut table = self.table.lock();
-        if Share::Service.must_shed(table.open.len(), self.max) {
-            let places = self.max.min(Share::Service.places());
-            let id = table.idle().or_else(|| table.lasting(self.now(), places / 4 * 3))?;
-            self.close(&mut table, id);
+        let is_full = table.strangers.len() >= STRANGERS_MAX
+            || Share::Service.must_shed(table.open.len(), self.places.total() + STRANGERS_MIN);
+        if is_full && let Some(&oldest) = table.strangers.first() {
+            table.close(oldest);
         }
+
         let (sender, end) = oneshot::channel();
-        let (id, calls) = (table.next, Arc::<Calls>::default());
+        let id = table.next;
+        let calls = Arc::<Calls>::default();
         table.next += 1;
-        let open = Open { calls: Arc::clone(&calls), unread: 0, moved: Instant::now(), end: sender };
-        table.open.insert(id, open);
-        let (remote, counted, strangers) =
-            (OnceLock::new(), Mutex::default(), Arc::new(Semaphore::new(STRANGER_CALLS_MAX)));
-        Some((
-            Link(Arc::new(Linked {
-                id,
-                calls,
-                connections: self.clone(),
-                remote,
-                counted,
-                strangers,
-                reads: AtomicU64::new(0),
-            })),
-            end,
-        ))
+        table.open.insert(id, Open { calls: Arc::clone(&calls), place: None, end: sender });
+        table.strangers.insert(id);
+
+        let linked = Linked {
+            id,
+            calls,
+            connections: self.clone(),
+            remote: OnceLock::new(),
+            owner: OnceLock::new(),
+            counted: Mutex::default(),
+            strangers: Arc::new(Semaphore::new(STRANGER_CALLS_MAX)),
+            reads: AtomicU64::new(0),
+        };
+        (Link(Arc::new(linked)), end)
     }
 
     /// Resets all connections.
     pub(crate) fn reset_all(&self) {
         let mut table = self.table.lock();
+        table.strangers.clear();
+        table.unread.clear();
         for open in std::mem::take(&mut table.open).into_values() {
-            self.unread.fetch_sub(open.unread, Relaxed);
             // It may have just ended by itself.
             let _ = open.end.send(());
         }
     }
 
-    /// Returns whether there is no memory for an answer of `bytes`. First closes connections whose clients do not
-    /// read, to free memory.
-    fn is_full_for(&self, table: &mut Table, bytes: usize) -> bool {
-        while self.unread.load(Relaxed) + bytes > UNREAD_BYTES_MAX {
-            let Some(id) = table.stuck() else { return true };
-            let held = self.close(table, id);
+    /// Makes sure that a connection has a place that is good for its next call.
+    fn seat(&self, id: u64, claim: Claim, lasts: bool) -> Result<(), Failure> {
+        let mut table = self.table.lock();
+        let Some(open) = table.open.get(&id) else { return Ok(()) };
+        let is_good = |place: &Held| !lasts || !place.is_reserve();
+        if open.place.as_ref().is_some_and(is_good) {
+            return Ok(());
+        }
+
+        // An idle connection gives way before a reserve is touched.
+        if !self.places.has_room(claim.to(Purpose::Load), 1)
+            && let Some(idle) = table.idle(&self.places, claim.user)
+        {
+            table.close(idle);
+        }
+
+        let place = self.places.take(if lasts { claim } else { claim.to(Purpose::Ack) }, 1)?;
+        table.strangers.remove(&id);
+        table.open.entry(id).and_modify(|open| open.place = Some(place));
+        Ok(())
+    }
+
+    /// Returns whether there is memory for an answer of `bytes`. First closes connections whose clients do not read, to
+    /// free some.
+    fn make_room(&self, table: &mut Table, claim: Claim, bytes: usize) -> bool {
+        while !self.answers.has_room(claim, bytes) {
+            let Some(id) = table.stuck() else { return false };
+            table.close(id);
             table.disconnected += 1;
             if table.disconnected.is_power_of_two() {
                 let so_far = table.disconnected;
-                tracing::warn!(bytes = held, so_far, "disconnected a client that does not read its answers");
+                tracing::warn!(so_far, "disconnected a client that does not read its answers");
             }
         }
-        false
-    }
-
-    /// Closes a connection, and returns the bytes that its client had not read.
-    fn close(&self, table: &mut Table, id: u64) -> usize {
-        let held = table.open.remove(&id).map_or(0, |open| open.unread);
-        self.unread.fetch_sub(held, Relaxed);
-        held
+        true
     }
 
     /// Returns the milliseconds since the port was opened, at least 1.
@@ -193,29 +221,33 @@ impl Connections {
 }
 
 impl Table {
-    /// Returns the connection that has been idle longest.
-    fn idle(&self) -> Option<u64> {
-        let idle = self.open.iter().filter(|(_, open)| open.calls.open.load(Relaxed) == 0);
-        // If two connections are equal, the older one is closed. It has the smaller number.
-        idle.min_by_key(|(id, open)| (open.calls.changed.load(Relaxed), **id)).map(|(id, _)| *id)
+    fn close(&mut self, id: u64) {
+        self.open.remove(&id);
+        self.strangers.remove(&id);
+        self.unread.remove(&id);
     }
 
-    /// If more than `max` connections have only lasting calls (long polls and streams), returns the newest of these
-    /// connections.
-    fn lasting(&self, now: u64, max: usize) -> Option<u64> {
-        let after = u64::try_from(LASTING_AFTER.as_millis()).unwrap_or(u64::MAX);
-        let lasts = |open: &Open| open.calls.changed.load(Relaxed).saturating_add(after) <= now;
-        let mut lasting = self.open.iter().filter(|(_, open)| lasts(open)).map(|(id, _)| *id).rev();
-        let newest = lasting.next()?;
-        (lasting.count() >= max).then_some(newest)
+    /// Returns a connection that can give its place to `user`: among the next ones, that which has been idle longest.
+    fn idle(&mut self, places: &Pool, user: u64) -> Option<u64> {
+        let own = places.held_by(user);
+        let gives_way = |open: &Open| {
+            let has_enough = |place: &Held| places.held_by(place.claim().user) >= own;
+            open.calls.open.load(Relaxed) == 0 && open.place.as_ref().is_some_and(has_enough)
+        };
+
+        let next =
+            self.open.range(self.searched..).chain(self.open.range(..self.searched)).take(SEARCHED_MAX);
+        self.searched = *next.clone().last()?.0;
+        let idle = next.filter(|(_, open)| gives_way(open));
+        idle.min_by_key(|(id, open)| (open.calls.changed.load(Relaxed), **id)).map(|(id, _)| *id)
     }
 
     /// Returns the connection that has to go so that memory is freed; see the module's docs.
     fn stuck(&self) -> Option<u64> {
-        let most = self.open.values().map(|open| open.unread).max()?;
-        let large = self.open.iter().filter(|(_, open)| open.unread > 0 && open.unread >= most / 2);
-        let stuck = large.filter(|(_, open)| open.moved.elapsed() >= STUCK_AFTER);
-        stuck.max_by_key(|(_, open)| open.unread).map(|(id, _)| *id)
+        let most = self.unread.values().map(|backlog| backlog.bytes.amount()).max()?;
+        let large = self.unread.iter().filter(|(_, backlog)| backlog.bytes.amount() >= most / 2);
+        let stuck = large.filter(|(_, backlog)| backlog.moved.elapsed() >= STUCK_AFTER);
+        stuck.max_by_key(|(_, backlog)| backlog.bytes.amount()).map(|(id, _)| *id)
     }
 }
 
@@ -265,10 +297,24 @@ impl Link {
     }
 
     /// Notes that a call has begun on this connection.
-    pub(crate) fn call(&self) -> Busy {
+    ///
+    /// # Errors
+    /// `Overloaded` if there is no place for the connection.
+    pub(crate) fn call(&self, claim: Claim, lasts: bool) -> Result<Busy, Failure> {
+        // This comes first, so that the connection is not closed as an idle one.
         self.0.calls.open.fetch_add(1, Relaxed);
-        self.0.calls.changed.store(self.0.connections.now(), Relaxed);
-        Busy(self.clone())
+        let busy = Busy(self.clone());
+
+        // Most calls need no look at the table.
+        if lasts || self.0.owner.get().is_none() {
+            self.0.connections.seat(self.0.id, claim, lasts)?;
+            self.0.owner.get_or_init(|| claim.to(Purpose::Other));
+        }
+        Ok(busy)
+    }
+
+    fn owner(&self) -> Claim {
+        self.0.owner.get().copied().unwrap_or(STRANGERS)
     }
 
     /// Counts an answer of `bytes` that is about to be sent.
@@ -279,19 +325,16 @@ impl Link {
     pub(crate) fn answer(&self, bytes: usize) -> Result<Unread, Failure> {
         let connections = &self.0.connections;
         let mut table = connections.table.lock();
-        if connections.is_full_for(&mut table, bytes) {
-            let what = "this host has no memory left for answers, because clients are slow to read them; read the answers \
-                        to your other calls, then try again";
-            let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, what);
-            return Err(failure.with_retry_after(RETRY_AFTER));
-        }
-        Ok(self.count(&mut table, bytes))
+        connections.make_room(&mut table, self.owner(), bytes);
+        Ok(self.count(&mut table, connections.answers.take(self.owner(), bytes)?))
     }
 
     /// Counts `bytes` of a stream's answers. They cannot be refused, because the work that they report is already done.
     #[must_use]
     pub fn stream(&self, bytes: usize) -> Unread {
-        self.count(&mut self.0.connections.table.lock(), bytes)
+        let mut held = self.0.connections.answers.nothing(self.owner());
+        held.force(bytes);
+        self.count(&mut self.0.connections.table.lock(), held)
     }
 
     /// Waits until there is memory for more answers.
@@ -304,28 +347,26 @@ impl Link {
     /// Returns whether a stream has to wait for memory before it produces its next message.
     pub(crate) fn must_wait(&self) -> bool {
         let connections = &self.0.connections;
-        // This is checked without the lock first, because there usually is room.
-        connections.unread.load(Relaxed) >= UNREAD_BYTES_MAX
-            && connections.is_full_for(&mut connections.table.lock(), 1)
+        // This is checked without the table first, because there usually is room.
+        !connections.answers.has_room(self.owner(), 1)
+            && !connections.make_room(&mut connections.table.lock(), self.owner(), 1)
     }
 
-    fn count(&self, table: &mut Table, bytes: usize) -> Unread {
+    fn count(&self, table: &mut Table, held: Held) -> Unread {
+        let bytes = held.amount();
+
         // The connection may have been closed in the meantime.
-        let bytes = table.open.get_mut(&self.0.id).map_or(0, |open| {
-            if open.unread == 0 {
-                open.moved = Instant::now();
-            }
-            open.unread += bytes;
-            bytes
-        });
-        self.0.connections.unread.fetch_add(bytes, Relaxed);
+        if bytes > 0 && table.open.contains_key(&self.0.id) {
+            let new =
+                || Backlog { bytes: self.0.connections.answers.nothing(held.claim()), moved: Instant::now() };
+            table.unread.entry(self.0.id).or_insert_with(new).bytes.merge(held);
+        }
         Unread { bytes, link: self.clone() }
     }
 
     /// Removes the connection from the table.
     pub(crate) fn closed(&self) {
-        let connections = &self.0.connections;
-        connections.close(&mut connections.table.lock(), self.0.id);
+        self.0.connections.table.lock().close(self.0.id);
     }
 }
 
@@ -353,10 +394,11 @@ impl Drop for Unread {
         }
         let linked = &self.link.0;
         let mut table = linked.connections.table.lock();
-        if let Some(open) = table.open.get_mut(&linked.id) {
-            open.unread -= self.bytes;
-            open.moved = Instant::now();
-            linked.connections.unread.fetch_sub(self.bytes, Relaxed);
+        let Some(backlog) = table.unread.get_mut(&linked.id) else { return };
+        backlog.bytes.shrink(self.bytes);
+        backlog.moved = Instant::now();
+        if backlog.bytes.amount() == 0 {
+            table.unread.remove(&linked.id);
         }
     }
 }
@@ -365,59 +407,51 @@ impl Drop for Unread {
 mod tests {
     use super::*;
 
+    /// The share of one user.
+    const UNREAD_BYTES_MAX: usize = 18 << 20;
+
+    fn with_places(count: usize) -> Connections {
+        let pools = Pools::new(&z4_host::Sizes::default());
+        pools[PoolKind::Connections].resize(count);
+        Connections::new(&pools)
+    }
+
     fn is_closed(end: &mut oneshot::Receiver<()>) -> bool {
         end.try_recv() == Err(oneshot::error::TryRecvError::Closed)
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_connections_are_replaced_and_busy_ones_stay() {
-        let connections = Connections::new(3);
-        let (busy, mut busy_end) = connections.enter().expect("room");
-        let _call = busy.call();
-        let (rested, mut rested_end) = connections.enter().expect("room");
-        drop(rested.call());
-        let (_silent, mut silent_end) = connections.enter().expect("room");
-
-        let (fourth, _end) = connections.enter().expect("replaces the one that never made a call");
-        let _fourth_call = fourth.call();
-        assert!(is_closed(&mut silent_end) && !is_closed(&mut rested_end));
-        let (fifth, _end) = connections.enter().expect("replaces the idle one");
-        let _fifth_call = fifth.call();
-        assert!(is_closed(&mut rested_end) && !is_closed(&mut busy_end));
-        assert!(connections.enter().is_none(), "all are busy");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn long_polls_on_all_connections_do_not_lock_out_other_clients() {
-        let connections = Connections::new(CONNECTIONS_MAX);
-        let poll = || {
-            let (link, end) = connections.enter().expect("room");
-            (link.call(), end)
+    async fn a_user_at_its_share_loses_its_own_idle_connections_and_then_is_told_why() {
+        let connections = with_places(17);
+        let connect = |user, lasts| {
+            let (link, end) = connections.enter();
+            link.call(Claim { user, ..STRANGERS }, lasts).map(|busy| (busy, end))
         };
-        let mut polls: Vec<_> = (0..CONNECTIONS_MAX).map(|_| poll()).collect();
-        assert!(connections.enter().is_none(), "they may end at any moment");
-        tokio::time::advance(LASTING_AFTER * 2).await;
+        let (_, mut neighbour) = connect(1, false).expect("room");
+        let (_, mut own) = connect(2, false).expect("room");
 
-        // These clients come at the same time, each with a short call.
-        let clients: Vec<_> = (0..CONNECTIONS_MAX / 4).map(|_| poll()).collect();
-        let closed = polls.iter_mut().map(|(_, end)| is_closed(end)).collect::<Vec<_>>();
-        assert!(closed[..CONNECTIONS_MAX / 4 * 3].iter().all(|closed| !closed), "older connections stay");
-        assert!(closed[CONNECTIONS_MAX / 4 * 3..].iter().all(|closed| *closed));
-        assert!(connections.enter().is_none(), "the others are within their part");
-        drop(clients);
-        assert!(connections.enter().is_some());
+        let mut fleet: Vec<_> = std::iter::from_fn(|| connect(2, true).ok()).collect();
+        assert_eq!(fleet.len(), 15);
+        assert!(is_closed(&mut own));
+        assert_eq!(connect(2, true).err().expect("is refused").reason, z4_types::reason::HOST_FULL);
+        assert!(connect(2, false).is_ok(), "short calls have a reserve");
+        assert!(connect(3, true).is_ok());
+
+        let mut silent: Vec<_> = (0..2 * STRANGERS_MIN).map(|_| connections.enter().1).collect();
+        assert!(is_closed(&mut silent[0]) && !is_closed(&mut neighbour));
+        assert!(!fleet.iter_mut().any(|(_, end)| is_closed(end)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_read_loses_its_connection_when_others_need_the_room() {
-        let connections = Connections::new(3);
-        let (deaf, mut deaf_end) = connections.enter().expect("room");
-        let (slow, mut slow_end) = connections.enter().expect("room");
-        let (well, _end) = connections.enter().expect("room");
+        let connections = with_places(3);
+        let (deaf, mut deaf_end) = connections.enter();
+        let (slow, mut slow_end) = connections.enter();
+        let (well, _end) = connections.enter();
         let _kept = deaf.answer(UNREAD_BYTES_MAX / 2).expect("room");
         let mut reading = slow.answer(UNREAD_BYTES_MAX / 2).expect("room");
         let refused = well.answer(1).err().expect("full, and all have had little time to read");
-        assert_eq!((refused.kind, refused.retry_after), (Kind::Overloaded, Some(RETRY_AFTER)));
+        assert_eq!(refused.reason, z4_types::reason::OVERLOADED);
 
         tokio::time::advance(STUCK_AFTER).await;
         drop(reading.split(1));
@@ -426,14 +460,14 @@ mod tests {
             .expect("the connection that does not read was closed for this one");
         assert!(is_closed(&mut deaf_end) && !is_closed(&mut slow_end));
         drop((answer, reading));
-        assert_eq!(connections.unread.load(Relaxed), 0, "a closed connection is not subtracted twice");
+        assert_eq!(connections.answers.used(), 0, "a closed connection is not subtracted twice");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_pauses_does_not_pay_for_one_that_holds_the_memory() {
-        let connections = Connections::new(2);
-        let (paused, mut paused_end) = connections.enter().expect("room");
-        let (deaf, mut deaf_end) = connections.enter().expect("room");
+        let connections = with_places(2);
+        let (paused, mut paused_end) = connections.enter();
+        let (deaf, mut deaf_end) = connections.enter();
         let _one = paused.answer(1 << 20).expect("room");
         tokio::time::advance(STUCK_AFTER).await;
         let _many = deaf.answer(UNREAD_BYTES_MAX - (1 << 20)).expect("room");

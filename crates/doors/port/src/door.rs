@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use tonic::{Extensions, Request, Response, Status};
+use z4_proto::status::FailureExt as _;
 use z4_service::{Answerer, Call, Caller, Deadline, Service, Session};
 use z4_types::Failure;
-
-use crate::budget::Budget;
 
 /// Describes an API that a port offers to one kind of client.
 #[derive(Debug, Clone, Copy)]
@@ -22,16 +21,34 @@ pub struct DoorConfig {
     /// Paths of the methods that wait until something happens, however long that takes, such as getting a lock.
     /// Such calls end when their client goes away.
     pub waits: &'static [&'static str],
+    /// Paths of the methods that carry acks, or keep leases alive. They may use the reserves for acks.
+    pub acks: &'static [&'static str],
+    /// Paths of the unary methods that can wait on purpose, up to a time limit. They take the place of a stream.
+    pub long_polls: &'static [&'static str],
     /// Converts a failure into the status that clients of this API get. This is the place for codes and texts that
     /// only these clients expect.
     pub status: fn(Failure) -> Status,
 }
 
-/// Gives the methods of an API access to the service and the limits of the port. Clones are cheap.
+impl DoorConfig {
+    /// Returns the description of an API that has only ordinary methods, and z4's own errors.
+    #[must_use]
+    pub fn new(descriptors: &'static [u8]) -> Self {
+        Self {
+            descriptors,
+            creates: &[],
+            waits: &[],
+            acks: &[],
+            long_polls: &[],
+            status: |failure| failure.to_status(),
+        }
+    }
+}
+
+/// Gives the methods of an API access to the service. Clones are cheap.
 #[derive(Clone)]
 pub struct Door {
     pub(crate) service: Service,
-    pub(crate) budget: Budget,
     pub(crate) status: fn(Failure) -> Status,
 }
 
@@ -65,12 +82,6 @@ impl Door {
     #[must_use]
     pub fn service(&self) -> &Service {
         &self.service
-    }
-
-    /// Returns the limits for memory and calls.
-    #[must_use]
-    pub fn budget(&self) -> &Budget {
-        &self.budget
     }
 }
 

@@ -38,6 +38,8 @@ impl Health {
             port.open(DoorConfig {
                 descriptors,
                 creates: &[],
+                acks: &[],
+                long_polls: &[],
                 waits: &[],
                 status: |failure| failure.to_status(),
             });

@@ -32,7 +32,6 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 
 use crate::answer::AnswerBody;
-use crate::budget::CALLS_MAX;
 use crate::calls::Calls;
 use crate::connections::Link;
 use crate::inbound::Inbound;
@@ -42,17 +41,16 @@ use crate::socket::Socket;
 /// How many bytes a client can send ahead on one stream. That is half of what it can send on a connection, so a
 /// stream that is not read does not stop the others. With a round trip of 0.2 ms, this allows 320 MB/s.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
-/// How many bytes a client can send ahead on one connection. `budget.rs` counts this much memory for each of the
-/// `CONNECTIONS_MAX` connections.
+/// How many bytes a client can send ahead on one connection. The size of the pool `connections` allows for this.
 const CONNECTION_WINDOW_BYTES: u32 = 128 << 10;
 /// The largest frame, bytes. With more than the default of 16 KiB, a batch needs fewer frames. A frame must fit into
 /// a window.
 const FRAME_BYTES: u32 = 64 << 10;
 /// How many bytes the headers of a request can have.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// How many calls can be open on one connection: as many as on all connections together. With fewer, calls could
-/// have to wait in the client behind its long polls, without an error, and an ack could come too late.
-const STREAMS_MAX: u32 = CALLS_MAX as u32;
+/// How many calls can be open on one connection. With few, calls could have to wait in the client behind its long
+/// polls, without an error, and an ack could come too late.
+const STREAMS_MAX: u32 = 8_192;
 /// How often a connection is tested. If a client loses its network or power, we notice it after this time plus
 /// `KEEP_ALIVE_TIMEOUT`.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(20);
@@ -134,7 +132,8 @@ async fn silence(mut pings: PingPong) {
 /// Answers one call. It is dropped as soon as its client cancels it.
 async fn call(calls: &Calls, link: Link, request: Request<Body>, mut respond: SendResponse<Bytes>) {
     let answer = {
-        let mut answering = pin!(calls.answer(link, request));
+        // In a box, so that a stream does not keep this memory for as long as it is open.
+        let mut answering = Box::pin(calls.answer(link, request));
         poll_fn(|cx| match answering.as_mut().poll(cx) {
             Poll::Ready(answer) => Poll::Ready(Some(answer)),
             Poll::Pending => respond.poll_reset(cx).map(|_| None),

@@ -17,7 +17,6 @@
 //!
 //! ```no_run
 //! use z4_port::{Door, DoorConfig, Port};
-//! use z4_proto::status::FailureExt as _;
 //! use z4_proto::v1::{self, sql_server::{Sql, SqlServer}};
 //! use z4_service::Call;
 //! use z4_types::Failure;
@@ -38,7 +37,7 @@
 //! /// Adds the door to a port.
 //! pub fn open(port: &mut Port) {
 //!     let descriptors = z4_proto::FILE_DESCRIPTOR_SET;
-//!     let door = port.open(DoorConfig { descriptors, creates: &[], waits: &[], status: |failure| failure.to_status() });
+//!     let door = port.open(DoorConfig::new(descriptors));
 //!     port.add(SqlServer::new(Service(door)));
 //!     port.add_routes(axum::Router::new().route("/version", axum::routing::get(async || "1")));
 //! }
@@ -52,13 +51,13 @@
 //! # What clients cannot do
 //! | a client that | gets | see |
 //! |---|---|---|
-//! | sends or announces very much at once | a refusal when the memory for requests is used up | `budget.rs` |
+//! | sends or announces very much at once | a refusal when its share of the memory is used up | `budget.rs` |
 //! | sends a message slowly, or stops in the middle | the end of its call | `meter.rs` |
 //! | sends a small message that is huge once decoded | a refusal before it is decoded | `schema.rs` |
 //! | does the same with JSON or gzip | the same | `connect/convert.rs`, `connect/request.rs` |
 //! | does not read its answers | the end of its connection, if others need the memory | `answer.rs` |
 //! | opens many connections and sends nothing | the end of idle ones, if others need the place | `connections.rs` |
-//! | keeps thousands of long polls or streams open | a refusal; some places are only for short calls | `budget.rs`, `connections.rs` |
+//! | keeps thousands of long polls or streams open | a refusal at its share; short calls have other places | `calls.rs`, `connections.rs` |
 //! | sends small messages faster than they are handled | back-pressure | `inbound.rs` |
 //! | has no login on a secured host | a refusal before its request is read | `login.rs` |
 //! | is a web page of another origin | a refusal | `origin.rs` |
@@ -94,9 +93,9 @@ mod rounds;
 mod schema;
 mod socket;
 
-pub use budget::{Budget, REQUEST_BYTES_MAX, Share};
+pub use budget::{REQUEST_BYTES_MAX, Share};
 pub use calls::Serve;
-pub use connect::{ConnectConfig, Shortcut, did_you_mean};
+pub use connect::{ConnectConfig, Lanes, Shortcut, check_json_size, did_you_mean};
 pub use connections::{Link, Unread};
 pub use door::{Door, DoorConfig, Unary, deadline, session};
 pub use json::{Json, JsonStyle};
@@ -106,6 +105,6 @@ pub use long::LongAnswer;
 pub use messages::{Messages, Next, protocol};
 pub use meter::Broken;
 pub use openapi::openapi;
-pub use origin::HostNames;
+pub use origin::{HostNames, ReadOnly};
 pub use plain::http_error;
 pub use port::Port;

@@ -84,7 +84,7 @@ impl Logins {
             request.extensions_mut().insert(link.remote().clone());
             return Ok(Visitor::Stranger(places));
         }
-        let session = self.service.login(link.remote(), token(request.headers()))?;
+        let session = self.service.login(link.remote(), token(request.headers())).await?;
         link.count_for(&session)?;
         request.extensions_mut().insert(session.clone());
         Ok(Visitor::Known(session))

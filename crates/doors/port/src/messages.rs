@@ -134,7 +134,7 @@ mod tests {
     use z4_proto::v1::PushRequest;
 
     use super::*;
-    use crate::budget::{BUDGET_BYTES_MAX, Budget, Purpose};
+    use crate::budget::Budget;
 
     /// A request body that consists of these frames.
     struct Frames(VecDeque<Result<Bytes, Status>>);
@@ -153,7 +153,7 @@ mod tests {
 
     fn requests(budget: &Budget, frames: Vec<Result<Bytes, Status>>) -> Messages<PushRequest> {
         let body = Body::new(Frames(frames.into()));
-        Messages::new(Meter::new(body, budget.clone(), Purpose::Create))
+        Messages::new(Meter::new(body, budget.clone()))
     }
 
     fn framed(message: &[u8]) -> Vec<u8> {
@@ -184,7 +184,7 @@ mod tests {
                 out.push(message);
             }
             assert_eq!(out, batches);
-            assert_eq!(budget.used(), 0, "an idle stream holds nothing");
+            assert_eq!(budget.pool.used(), 0, "an idle stream holds nothing");
         }
     }
 
@@ -200,19 +200,18 @@ mod tests {
         assert_eq!(compressed.kind, Kind::Unsupported);
         let gone = requests(&budget, vec![Err(Status::unknown("reset"))]).next().await;
         assert!(matches!(gone, Err(Broken::Gone(_))), "it was cancelled: {gone:?}");
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 
     #[tokio::test]
     async fn messages_before_a_refused_one_are_read_and_the_refused_one_uses_no_memory() {
         let budget = Budget::new();
         let whole = || {
-            let mut share = budget.announce(1 << 20, Purpose::Create)?;
+            let mut share = budget.announce(1 << 20)?;
             share.grow(1 << 20).map(|()| share)
         };
         let held: Vec<Share> = std::iter::from_fn(|| whole().ok()).collect();
-        let full = budget.used();
-        assert!(full < BUDGET_BYTES_MAX, "the rest is reserved");
+        let full = budget.pool.used();
         let empty = framed(&[]);
         let large = framed(&PushRequest { seq: 1, ..Default::default() }.encode_to_vec());
         let mut requests = requests(&budget, vec![Ok(Bytes::from([empty, large].concat()))]);
@@ -220,8 +219,8 @@ mod tests {
         let failure = refused(requests.next().await);
         assert_eq!((failure.kind, &*failure.reason), (Kind::Overloaded, reason::OVERLOADED));
         assert!(failure.retry_after.is_some());
-        assert_eq!(budget.used(), full);
+        assert_eq!(budget.pool.used(), full);
         drop(held);
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 }

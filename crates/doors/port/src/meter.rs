@@ -36,7 +36,7 @@ use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_types::{Failure, Kind};
 
-use crate::budget::{Budget, Purpose, Share};
+use crate::budget::{Budget, Share};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
 
 /// How long a message can take to arrive. The largest message needs 14 Mbit/s for that.
@@ -74,7 +74,6 @@ impl From<Failure> for Broken {
 pub(crate) struct Meter {
     inner: Body,
     budget: Budget,
-    purpose: Purpose,
     /// The method that is called. None for the answers of other hosts.
     of: Option<(Schema, Method)>,
     shares: Shares,
@@ -103,11 +102,10 @@ struct Arriving {
 
 impl Meter {
     /// Returns a body whose messages count against the budget.
-    pub(crate) fn new(inner: Body, budget: Budget, purpose: Purpose) -> Self {
+    pub(crate) fn new(inner: Body, budget: Budget) -> Self {
         Self {
             inner,
             budget,
-            purpose,
             of: None,
             shares: Shares::default(),
             prefix: [0; PREFIX_BYTES],
@@ -255,7 +253,7 @@ impl Meter {
     fn begin(&self) -> Result<Arriving, Failure> {
         let [_, length @ ..] = self.prefix;
         let length = u32::from_be_bytes(length) as usize;
-        let share = self.budget.announce(length, self.purpose)?;
+        let share = self.budget.announce(length)?;
         let reader = self.of.as_ref().map(|(schema, method)| schema.reader(*method));
         Ok(Arriving { share, reader, length, left: length, end: None })
     }
@@ -324,7 +322,6 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
-    use crate::budget::BUDGET_BYTES_MAX;
 
     /// A request body that consists of these frames and then never ends.
     struct Frames(VecDeque<Bytes>);
@@ -342,7 +339,7 @@ mod tests {
     }
 
     fn metered(budget: &Budget, frames: impl IntoIterator<Item = Bytes>) -> Meter {
-        Meter::new(Body::new(Frames(frames.into_iter().collect())), budget.clone(), Purpose::Create)
+        Meter::new(Body::new(Frames(frames.into_iter().collect())), budget.clone())
     }
 
     fn message(length: usize) -> Vec<u8> {
@@ -365,12 +362,16 @@ mod tests {
         half.truncate(50);
         let mut meter = metered(&budget, [half.into()]);
         next(&mut meter).await.expect("passes");
-        assert_eq!(budget.used(), 45, "only bytes that have arrived count, not those that were announced");
+        assert_eq!(
+            budget.pool.used(),
+            45,
+            "only bytes that have arrived count, not those that were announced"
+        );
         let begun = Instant::now();
         let failure = next(&mut meter).await.expect_err("no more comes");
         assert_eq!((&*failure.reason, begun.elapsed()), (reason::DEADLINE_EXCEEDED, PIECE_MAX));
         drop(meter);
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 
     #[tokio::test]
@@ -394,28 +395,28 @@ mod tests {
             let shares = std::iter::from_fn(|| meter.next_share()).map(|share| share.bytes());
             assert_eq!(shares.collect::<Vec<_>>(), sizes);
         }
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 
     #[tokio::test]
     async fn a_large_message_for_which_there_is_no_room_is_refused_and_holds_nothing() {
         let budget = Budget::new();
-        let mut held = budget.announce(12 << 20, Purpose::Other).expect("free");
+        let mut held = budget.announce(12 << 20).expect("free");
         held.grow(12 << 20).expect("room");
         let mut held = vec![held];
-        while let Ok(mut share) = budget.announce(1 << 20, Purpose::Other) {
+        while let Ok(mut share) = budget.announce(1 << 20) {
             if share.grow(1 << 20).is_err() {
                 break;
             }
             held.push(share);
         }
-        assert_eq!(budget.used(), BUDGET_BYTES_MAX);
+        assert_eq!(budget.pool.used(), budget.pool.size());
         let all = [message(0), message(2 << 20)].concat();
         let mut meter = metered(&budget, all.chunks(1 << 16).map(Bytes::copy_from_slice));
         assert_eq!(next(&mut meter).await.expect("needs no room").len(), PREFIX_BYTES);
         let failure = next(&mut meter).await.expect_err("no room");
         assert_eq!((failure.kind, &*failure.reason), (Kind::Overloaded, reason::OVERLOADED));
         drop(held);
-        assert_eq!(budget.used(), 0);
+        assert_eq!(budget.pool.used(), 0);
     }
 }

@@ -25,6 +25,10 @@ use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{Method, Request};
 use z4_net::{Proof, Remote};
 
+/// In the extensions of a request that came as a GET. A method that only sometimes changes something must look for it.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadOnly;
+
 /// The names to which a host answers over HTTP, besides `localhost` and IP addresses. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct HostNames(Arc<[String]>);

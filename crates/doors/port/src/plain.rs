@@ -22,11 +22,11 @@ use tonic::codegen::http::{Request, Response, StatusCode};
 use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_service::CALL_MAX;
+use z4_service::{CALL_MAX, Purpose};
 use z4_types::{Failure, Kind};
 
-use crate::answer::{AnswerBody, FREE_BYTES, Places, ToStatus};
-use crate::budget::{Budget, Purpose, REQUEST_BYTES_MAX, Share};
+use crate::answer::{AnswerBody, FREE_BYTES, ToStatus};
+use crate::budget::{Budget, REQUEST_BYTES_MAX, Share};
 use crate::calls::Calls;
 use crate::connections::Link;
 use crate::counts::{End, code_of};
@@ -61,8 +61,10 @@ impl Plain {
             }
             let visitor = calls.logins.admit(&link, &mut request).await?;
             session = visitor.session();
-            places = Some(calls.places(&link, visitor, false)?);
-            while_allowed(session.as_ref(), self.routed(calls, request)).await?
+            let is_stream = self.streams.iter().any(|known| **known == *path);
+            let taken = places.insert(calls.places(&link, visitor, Purpose::Other, is_stream)?);
+            let budget = calls.budget(taken.claim());
+            while_allowed(session.as_ref(), self.routed(&budget, is_stream, request)).await?
         };
         let status =
             self.statuses.iter().find(|(start, _)| path.starts_with(start)).map(|(_, status)| status);
@@ -76,11 +78,7 @@ impl Plain {
         let room = match size {
             Some(..=FREE_BYTES) => Ok(()),
             Some(size) => link.answer(size).map(|unread| counted = Some(unread)),
-            None => calls.room.enter().map(|entered| {
-                if let Some(Places::Client { waiting, .. }) = &mut places {
-                    *waiting = Some(entered);
-                }
-            }),
+            None => places.as_mut().map_or(Ok(()), |places| calls.make_lasting(places)),
         };
         if let Err(failure) = room {
             answer = http_error(&failure.to_status());
@@ -99,17 +97,16 @@ impl Plain {
     /// Reads the request and hands it to its route.
     async fn routed(
         &self,
-        calls: &Calls,
+        budget: &Budget,
+        is_stream: bool,
         request: Request<Body>,
     ) -> Result<Response<axum::body::Body>, Failure> {
         let (parts, body) = request.into_parts();
-        if self.streams.iter().any(|path| path == parts.uri.path()) {
-            // Its answer may begin only with an event.
-            let _waiting = calls.room.enter()?;
+        if is_stream {
             let Ok(answer) = self.routes.clone().call(Request::from_parts(parts, body)).await;
             return Ok(answer);
         }
-        let (body, _share) = read(&parts, body, &calls.budget, Purpose::Other).await?;
+        let (body, _share) = read(&parts, body, budget).await?;
         let request = Request::from_parts(parts, axum::body::Body::from(body));
         let Ok(answer) = timeout(CALL_MAX, self.routes.clone().call(request)).await else {
             return Err(z4_host::Error::Unknown.into());
@@ -120,17 +117,12 @@ impl Plain {
 }
 
 /// Reads the whole body of a request. Its bytes count as used memory until the returned share is dropped.
-pub(crate) async fn read(
-    head: &Parts,
-    mut body: Body,
-    budget: &Budget,
-    purpose: Purpose,
-) -> Result<(Bytes, Share), Failure> {
+pub(crate) async fn read(head: &Parts, mut body: Body, budget: &Budget) -> Result<(Bytes, Share), Failure> {
     // If the request announces no length, it counts as one of the largest size.
     let announced = || head.headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok();
     let length =
         body.size_hint().exact().or_else(announced).map_or(REQUEST_BYTES_MAX, |length| length as usize);
-    let mut share = budget.announce(length, purpose)?;
+    let mut share = budget.announce(length)?;
     let mut all = BytesMut::new();
     let end = Instant::now() + MESSAGE_MAX;
     loop {

@@ -23,13 +23,12 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::body::Body;
 use tonic::server::NamedService;
 use z4_net::{Listener, Stream};
-use z4_service::Service;
+use z4_service::{PoolKind, Purpose, Service};
 
-use crate::budget::{Budget, Purpose};
 use crate::calls::{Calls, Serve, Served};
 use crate::cluster::Membership;
 use crate::connect::{Connect, ConnectConfig};
-use crate::connections::{CONNECTIONS_MAX, Connections, Link};
+use crate::connections::{Connections, Link};
 use crate::door::{Door, DoorConfig};
 
 use crate::answer::ToStatus;
@@ -61,14 +60,12 @@ const CA_PATH: &str = "/ca.pem";
 /// A port that will be opened for clients. The documentation of the crate has an example.
 pub struct Port {
     service: Service,
-    budget: Budget,
     doors: Vec<(DoorConfig, Schema)>,
     /// The gRPC services of all APIs on the port, by name.
     services: Vec<(&'static str, Arc<dyn Serve>)>,
     routes: Router,
     streams: Vec<String>,
     host_names: HostNames,
-    connections_max: usize,
     exempt: BTreeMap<String, Needs>,
     statuses: Vec<(&'static str, ToStatus)>,
     connect: Option<ConnectConfig>,
@@ -80,22 +77,15 @@ impl Port {
     pub fn new(service: Service) -> Self {
         Self {
             service,
-            budget: Budget::new(),
             doors: Vec::new(),
             services: Vec::new(),
             routes: Router::new().fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND)),
             streams: Vec::new(),
             host_names: HostNames::default(),
-            connections_max: CONNECTIONS_MAX,
             exempt: BTreeMap::new(),
             statuses: Vec::new(),
             connect: None,
         }
-    }
-
-    /// Sets how many connections the port accepts. The default is 1,024.
-    pub fn limit_connections(&mut self, max: usize) {
-        self.connections_max = max.min(CONNECTIONS_MAX);
     }
 
     /// Sets the names under which plain HTTP is answered. By default, these are only `localhost` and IP addresses.
@@ -106,7 +96,7 @@ impl Port {
     /// Adds an API. Its gRPC services need the returned [`Door`].
     pub fn open(&mut self, config: DoorConfig) -> Door {
         self.doors.push((config, Schema::new(config.descriptors)));
-        Door { service: self.service.clone(), budget: self.budget.clone(), status: config.status }
+        Door { service: self.service.clone(), status: config.status }
     }
 
     /// Adds a gRPC service of an API: the type that tonic has generated for it.
@@ -155,28 +145,22 @@ impl Port {
             self.add_routes(Router::new().route(CA_PATH, axum::routing::get(async move || tls.ca_pem())));
             self.exempt(Needs::Tls, [CA_PATH]);
         }
-        let (service, connections) = (self.service.clone(), Connections::new(self.connections_max));
+        let (service, connections) = (self.service.clone(), Connections::new(self.service.handle().pools()));
         let calls = Arc::new(self.into_calls());
         let watching = tokio::spawn(health.run(service.clone(), connections.clone()));
         // Each connection has a sender. So the receiver ends when all connections are closed.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let mut stop = pin!(service.stopping());
-        let mut refused = 0_u64;
         loop {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
                 () = &mut stop => break,
             };
-            let Some((stream, peer)) = accepted else { continue };
-            let Some(place) = connections.enter() else {
-                refused += 1;
-                if refused.is_power_of_two() {
-                    tracing::warn!(%peer, refused, "too many busy connections; refusing new ones");
-                }
-                continue;
-            };
+            let Some((stream, _)) = accepted else { continue };
+            tokio::spawn(serve(stream, connections.enter(), Arc::clone(&calls), open.clone()));
 
-            tokio::spawn(serve(stream, place, Arc::clone(&calls), open.clone()));
+            // When a whole fleet connects, its handshakes must not all get ahead of the calls and of Raft's messages.
+            tokio::task::yield_now().await;
         }
         // Clients that connect now should go elsewhere at once.
         drop((listener, open));
@@ -204,19 +188,38 @@ impl Port {
 
     /// Builds the table of all methods and routes.
     fn into_calls(self) -> Calls {
+        // Doors can share their descriptors, so what one of them says about a method holds in all.
+        let is_listed = |list: fn(&DoorConfig) -> &[&str], path: &str| {
+            self.doors.iter().any(|(config, _)| list(config).contains(&path))
+        };
+
         let mut methods = HashMap::new();
         for (service, (name, _)) in self.services.iter().enumerate() {
             let before = methods.len();
             for (config, schema) in &self.doors {
                 let own = format!("/{name}/");
                 for (path, method) in schema.methods().filter(|(path, _)| path.starts_with(&own)) {
-                    let creates = config.creates.contains(&path);
-                    let waits = config.waits.contains(&path);
-                    let purpose = if creates { Purpose::Create } else { Purpose::Other };
+                    let waits = is_listed(|door| door.waits, path);
+                    let is_long_poll = is_listed(|door| door.long_polls, path);
+                    let purpose = if is_listed(|door| door.acks, path) {
+                        Purpose::Ack
+                    } else if is_long_poll || is_listed(|door| door.creates, path) {
+                        Purpose::Load
+                    } else {
+                        Purpose::Other
+                    };
                     let path: Arc<str> = path.into();
                     let (schema, status) = (schema.clone(), config.status);
-                    let served =
-                        Served { path: path.clone(), schema, method, purpose, waits, status, service };
+                    let served = Served {
+                        path: path.clone(),
+                        schema,
+                        method,
+                        purpose,
+                        waits,
+                        is_long_poll,
+                        status,
+                        service,
+                    };
                     methods.insert(path, served);
                 }
             }
@@ -227,10 +230,11 @@ impl Port {
             cluster: Membership::default(),
             logins: Logins { service: self.service.clone(), exempt: self.exempt },
             handle: self.service.handle().clone(),
-            budget: self.budget,
             methods,
             services: self.services.into_iter().map(|(_, service)| service).collect(),
-            connect: self.connect.map(Connect::new),
+            connect: self
+                .connect
+                .map(|config| Connect::new(config, self.service.pool(PoolKind::Conversions).clone())),
             plain: Plain {
                 routes: self.routes,
                 streams: self.streams,
@@ -251,7 +255,8 @@ async fn serve(
 ) {
     let mut stop = pin!(calls.room.closed());
     let opening = async {
-        let mut socket = Socket::open(stream, place, calls.handle.tls()).await?;
+        // The handshake is in a box, so that an open connection does not keep its memory.
+        let mut socket = Box::pin(Socket::open(stream, place, calls.handle.tls())).await?;
         socket.speaks_http2().await.map(|speaks_http2| (socket, speaks_http2))
     };
     let opened = tokio::select! {
@@ -260,7 +265,9 @@ async fn serve(
     };
     let ended = match opened {
         Ok((socket, true)) => http2::serve(socket, &calls, stop).await.map_err(|error| error.to_string()),
-        Ok((socket, false)) => serve_http1(socket, &calls, stop).await.map_err(|error| error.to_string()),
+        Ok((socket, false)) => {
+            Box::pin(serve_http1(socket, &calls, stop)).await.map_err(|error| error.to_string())
+        }
         Err(error) => Err(error.to_string()),
     };
     if let Err(error) = ended {

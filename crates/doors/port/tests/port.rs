@@ -34,8 +34,8 @@ impl Served {
     /// Starts a port with a few routes, and with the services that every port has.
     async fn start(connections: usize) -> Self {
         let open = move |Door { service, listener }| {
+            service.pool(z4_service::PoolKind::Connections).resize(connections);
             let mut port = Port::new(service);
-            port.limit_connections(connections);
             let routes = Router::new()
                 .route("/version", get(async || "1"))
                 .route("/length", post(async |body: Bytes| body.len().to_string()))
@@ -141,6 +141,9 @@ async fn connections_without_a_complete_request_make_room_for_others() {
     let mut slow = z4.connect().await;
     slow.write_all(b"GET /version HTTP/1.1\r\nhos").await.expect("writes");
     let mut clients = Vec::new();
+    for _ in 0..300 {
+        clients.push(z4.connect().await);
+    }
     for _ in 0..2 {
         let mut client = z4.connect().await;
         client.write_all(b"GET /version HTTP/1.1\r\nhost: localhost\r\n\r\n").await.expect("writes");
@@ -166,7 +169,6 @@ async fn streams_on_all_connections_do_not_lock_out_other_clients() {
         watching.message().await.expect("no error").expect("the first status");
         streams.push((client, watching));
     }
-    // The call is refused at first, because the port cannot know yet that the streams will last.
     let answered = async { while !z4.ask(&get_of("/version")).await.ends_with("1") {} };
     timeout(SOON, answered).await.expect("gets in");
     for (_, watching) in &mut streams[..CONNECTIONS / 4 * 3] {

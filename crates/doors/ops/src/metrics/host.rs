@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{Cause, Fullness, Handle};
+use z4_host::{Cause, Fullness, Handle, Pool, PoolKind};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
@@ -31,14 +31,29 @@ pub(super) fn process(page: &mut Page, service: &Service) {
     }
     page.single(
         Metric::gauge("z4_request_bytes", Sum, "Bytes of requests that are being handled."),
-        handle.router().local.budget().used(),
+        service.pool(PoolKind::Inbox).used(),
     );
+    pools(page, service);
     if let Some(bytes) = resident_bytes() {
         page.single(
             Metric::gauge("process_resident_memory_bytes", Sum, "Resident memory of the process."),
             bytes,
         );
     }
+}
+
+fn pools(page: &mut Page, service: &Service) {
+    let mut add = |metric, read: fn(&Pool) -> u64| {
+        page.by(metric, "pool", PoolKind::ALL.iter().map(|kind| (kind.name(), read(service.pool(*kind)))));
+    };
+    add(Metric::gauge("z4_pool_size", Sum, "The size of each shared pool, without its reserves."), |pool| {
+        pool.size() as u64
+    });
+    add(Metric::gauge("z4_pool_used", Sum, "How much of it is in use."), |pool| pool.used() as u64);
+    add(Metric::gauge("z4_pool_waiting", Sum, "Callers who wait for their turn in it."), |pool| {
+        pool.waiting() as u64
+    });
+    add(Metric::counter("z4_pool_refusals_total", "How often it has refused a caller."), Pool::refusals);
 }
 
 /// Adds what keeps the host from making progress.
@@ -88,7 +103,21 @@ pub(super) fn storage(page: &mut Page, handle: &Handle) {
         ("z4_log_fsync_seconds", "Duration of an fdatasync of the log.", &threads.fsync),
         ("z4_apply_seconds", "Time to apply the entries that were committed together.", &threads.apply),
         ("z4_checkpoint_seconds", "Duration of a checkpoint of all shards.", &threads.checkpoint),
+        ("z4_driver_held_seconds", "CPU time for which all shards of the host had to wait.", &threads.held),
+        (
+            "z4_long_turn_seconds",
+            "CPU time of long work for which only its own shard had to wait.",
+            &threads.long_turns,
+        ),
     ];
+    page.single(
+        Metric::gauge(
+            "z4_driver_held_max_seconds",
+            Max,
+            "The most CPU time for which all shards had to wait at once.",
+        ),
+        threads.held_ns_max.load(Relaxed) as f64 / 1e9,
+    );
     for (name, meaning, histogram) in histograms {
         page.histogram(Metric::histogram(name, meaning), histogram.buckets(), histogram.sum_seconds());
     }

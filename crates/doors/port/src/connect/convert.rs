@@ -5,17 +5,16 @@
 //! large answer is converted one item at a time.
 //!
 //! Converting some MiB also takes too long for a thread that serves other calls. Large messages go to other threads,
-//! and only `LANES` at once.
+//! and take turns.
 //!
 //! # Invariants
-//! - The trees of large requests together take at most about `LANES` × `DECODED_BYTES_MAX`.
+//! - The tree of a large request takes at most about `DECODED_BYTES_MAX`, and a place in the pool `json_conversions`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 use prost_reflect::MessageDescriptor;
-use tokio::sync::Semaphore;
+use z4_host::{Claim, Pool};
 use z4_proto::reason;
 use z4_types::{Failure, Kind};
 
@@ -26,24 +25,22 @@ use crate::schema::DECODED_BYTES_MAX;
 /// Messages of up to this many bytes are converted on the spot, and in one piece. That takes about a millisecond at
 /// most.
 const SMALL_BYTES_MAX: usize = 16 << 10;
-/// How many larger messages are converted at once. With two, one huge message does not hold up all others.
-const LANES: usize = 2;
 /// How much memory an object takes in the tree, in bytes: one node of a B-tree.
 const OBJECT_BYTES: usize = 768;
 /// How much memory a field or an element of a list takes in the tree, not counting its text.
 const ITEM_BYTES: usize = 128;
 
-/// Runs conversions.
-pub(super) struct Lanes(Arc<Semaphore>);
+/// Runs conversions between JSON and protobuf. Large ones get another thread and a place in this pool.
+pub struct Lanes(pub Pool);
 
 impl Lanes {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(LANES)))
-    }
-
     /// Runs the conversion of a message that has this many `bytes`.
-    pub(super) async fn run<T: Send + 'static>(
+    ///
+    /// # Errors
+    /// Those of `convert`.
+    pub async fn run<T: Send + 'static>(
         &self,
+        claim: Claim,
         bytes: usize,
         convert: impl FnOnce() -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
@@ -51,7 +48,7 @@ impl Lanes {
             return convert();
         }
         // The thread keeps the lane, because it goes on if the client leaves.
-        let lane = Arc::clone(&self.0).acquire_owned().await.expect("it is never closed");
+        let lane = self.0.turn(claim).await;
         let converting = tokio::task::spawn_blocking(move || (convert(), drop(lane)).0);
         converting.await.unwrap_or_else(|error| Err(cannot_convert(error)))
     }
@@ -62,6 +59,15 @@ pub(super) fn from_json(json: &Json, message: &MessageDescriptor, text: &[u8]) -
     if text.is_empty() {
         return Ok(Vec::new());
     }
+    check_json_size(text)?;
+    json.text_to_protobuf(message.clone(), text).map_err(|why| mistakes::find(json, message, text, &why))
+}
+
+/// Checks that a text is small enough to be parsed into a tree.
+///
+/// # Errors
+/// `Invalid` if it has too many objects and items.
+pub fn check_json_size(text: &[u8]) -> Result<(), Failure> {
     if tree_bytes(text) > DECODED_BYTES_MAX {
         let what = format!(
             "the request has too many items: parsed, they would need more than {DECODED_BYTES_MAX} bytes. Split it into \
@@ -69,7 +75,7 @@ pub(super) fn from_json(json: &Json, message: &MessageDescriptor, text: &[u8]) -
         );
         return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
     }
-    json.text_to_protobuf(message.clone(), text).map_err(|why| mistakes::find(json, message, text, &why))
+    Ok(())
 }
 
 /// Returns about how much memory the tree of a JSON text takes, not counting its strings.

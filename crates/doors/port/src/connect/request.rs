@@ -16,7 +16,7 @@ use z4_proto::reason;
 use z4_types::{Failure, Kind, cut};
 
 use super::refusal::Refusal;
-use crate::budget::{Budget, Purpose, Share};
+use crate::budget::{Budget, Share};
 
 /// The longest timeout that gRPC can write in milliseconds. No call gets that much time anyway.
 const TIMEOUT_MS_MAX: u64 = 99_999_999;
@@ -116,13 +116,13 @@ impl Sent {
     }
 
     /// Returns the body without compression, and the share of the budget for the memory that this has taken.
-    pub(super) fn unpack(self, budget: &Budget, purpose: Purpose) -> Result<(Bytes, Option<Share>), Failure> {
+    pub(super) fn unpack(self, budget: &Budget) -> Result<(Bytes, Option<Share>), Failure> {
         let Some(length) = self.unpacked_bytes() else { return Ok((self.body, None)) };
         let broken = |why: &dyn std::fmt::Display| malformed(format!("the request is not valid gzip: {why}"));
         if !self.body.starts_with(&[0x1f, 0x8b]) {
             return Err(broken(&"it is not compressed, so leave out Content-Encoding"));
         }
-        let mut share = budget.announce(length, purpose)?;
+        let mut share = budget.announce(length)?;
         share.grow(length)?;
         // A few KiB can hold gigabytes, and can lie about it. So we stop right after the stated length.
         let mut body = Vec::with_capacity(length + 1);
