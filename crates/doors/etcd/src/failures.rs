@@ -60,6 +60,11 @@ pub(crate) fn status(failure: Failure) -> Status {
             ErrorDetails::with_localized_message("en", failure.message),
         );
     }
+    let details = match failure.kind {
+        // Nor do they say which limit was reached.
+        Kind::Overloaded => ErrorDetails::with_localized_message("en", &failure.message),
+        _ => ErrorDetails::new(),
+    };
     let (code, text) = match &*failure.reason {
         AS_IS => (failure.code(), failure.message),
         OUT_OF_RANGE => (Code::OutOfRange, failure.message),
@@ -74,7 +79,9 @@ pub(crate) fn status(failure: Failure) -> Status {
                 reason::MESSAGE_MALFORMED if failure.message.ends_with("recursion limit reached") => {
                     (Code::InvalidArgument, "etcdserver: too many operations in txn request")
                 }
-                reason::OVERLOADED => (Code::ResourceExhausted, "etcdserver: too many requests"),
+                reason::OVERLOADED | reason::HOST_FULL => {
+                    (Code::ResourceExhausted, "etcdserver: too many requests")
+                }
                 reason::DISK_FULL => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
                 reason::DRAINING => (Code::Unavailable, "etcdserver: server stopped"),
                 reason::DEADLINE_EXCEEDED => (Code::DeadlineExceeded, "context deadline exceeded"),
@@ -88,7 +95,7 @@ pub(crate) fn status(failure: Failure) -> Status {
         }
     };
     // The details repeat both. Clients in Go only look there.
-    Status::with_error_details(code, text, ErrorDetails::new())
+    Status::with_error_details(code, text, details)
 }
 
 /// Returns etcd's code and text, if the failure is about the caller's login or rights.

@@ -29,15 +29,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use prost::Name;
+use prost::{Message as _, Name};
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
-use z4_port::{Json, JsonStyle, http_error};
+use z4_host::{Claim, PoolKind};
+use z4_port::{Json, JsonStyle, Lanes, check_json_size, http_error};
+use z4_types::Failure;
 
 use crate::store::Store;
-use crate::{DESCRIPTORS, failures, kv, pb};
+use crate::{DESCRIPTORS, failures, kv};
 
 pub(crate) use routes::open;
 
@@ -74,9 +76,12 @@ impl Gateway {
         A: Name + 'static,
     {
         let (this, service) = (self.clone(), Arc::clone(service));
-        let answer = async move |head: Parts, body: Bytes| {
-            let answer = this.call(head, &body, |request| method(&service, request)).await;
-            answer.map_or_else(|status| http_error(&status), |answer| text(this.write(&answer)))
+        let answer = async move |head: Parts, body: Bytes| match this
+            .call(head, body, |request| method(&service, request))
+            .await
+        {
+            Ok((claim, answer)) => this.respond(claim, answer).await,
+            Err(status) => http_error(&status),
         };
         post(answer).fallback(not_allowed)
     }
@@ -85,17 +90,22 @@ impl Gateway {
     fn range(&self) -> MethodRouter {
         let this = self.clone();
         let answer = async move |head: Parts, body: Bytes| {
-            let (head, rest) =
-                match this.call(head, &body, |request| this.store.unary(request, kv::range)).await {
-                    Ok((whole, None)) => return text(this.write(&whole)),
-                    Ok((head, Some(rest))) => (this.write(&head), rest),
+            let (claim, head, rest) =
+                match this.call(head, body, |request| this.store.unary(request, kv::range)).await {
+                    Ok((claim, (whole, None))) => return this.respond(claim, whole).await,
+                    Ok((claim, (head, Some(rest)))) => (claim, this.write(&head), rest),
                     Err(status) => return http_error(&status),
                 };
             let head = format!("{},\"kvs\":[", head.strip_suffix('}').expect("it is an object"));
+            let parts = rest.parts().and_then(move |part| {
+                this.clone().in_lane(claim, part.encoded_len(), move |this| {
+                    let pairs: Vec<String> = part.kvs.iter().map(|pair| this.write(pair)).collect();
+                    (pairs.join(","), part.more)
+                })
+            });
             let mut separator = "";
-            let parts = rest.parts().map_ok(move |pb::RangeResponse { kvs, more, .. }| {
-                let pairs: Vec<String> = kvs.iter().map(|pair| this.write(pair)).collect();
-                (std::mem::replace(&mut separator, ",").to_owned() + &pairs.join(","), more)
+            let parts = parts.map_ok(move |(pairs, more)| {
+                (std::mem::replace(&mut separator, ",").to_owned() + &pairs, more)
             });
             // The end of the list follows the part that has `more`, or the last one.
             let mut is_closed = false;
@@ -113,17 +123,52 @@ impl Gateway {
         post(answer).fallback(not_allowed)
     }
 
-    /// Calls `method` with the request in `body`, within the limits that the headers set.
-    async fn call<R: Name + Default, A, Called: Future<Output = Result<tonic::Response<A>, Status>>>(
+    /// Calls `method` with the request in `body`, within the limits that the headers set. Also returns who pays.
+    async fn call<
+        R: Name + Default + 'static,
+        A,
+        Called: Future<Output = Result<tonic::Response<A>, Status>>,
+    >(
         &self,
         head: Parts,
-        body: &[u8],
+        body: Bytes,
         method: impl FnOnce(Request<R>) -> Called,
-    ) -> Result<A, Status> {
+    ) -> Result<(Claim, A), Status> {
         let options = Options::of(&head.headers)?;
-        let request = request(head, self.read(body)?);
+        let (claim, request) = self.receive(head, body).await?;
+
         self.require_leader(options)?;
-        options.in_time(method(request)).await?.map(tonic::Response::into_inner)
+        let answer = options.in_time(method(request)).await??;
+        Ok((claim, answer.into_inner()))
+    }
+
+    /// Returns who pays for a request, and its form for gRPC.
+    async fn receive<R: Name + Default + 'static>(
+        &self,
+        head: Parts,
+        body: Bytes,
+    ) -> Result<(Claim, Request<R>), Status> {
+        let request = request(head, ());
+        let claim = self.store.of(&request).session.claim();
+        let reading = self.clone().in_lane(claim, body.len(), move |this| this.read(&body));
+        let message = reading.await.map_err(failures::status)??;
+        Ok((claim, request.map(|()| message)))
+    }
+
+    async fn respond<A: Name + 'static>(&self, claim: Claim, answer: A) -> Response {
+        let writing = self.clone().in_lane(claim, answer.encoded_len(), move |this| this.write(&answer));
+        writing.await.map_or_else(|failure| http_error(&failures::status(failure)), text)
+    }
+
+    /// Converts a message of so many `bytes`. A large one would hold up all connections that share this thread.
+    async fn in_lane<T: Send + 'static>(
+        self,
+        claim: Claim,
+        bytes: usize,
+        convert: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let lanes = Lanes(self.store.service().handle().pools()[PoolKind::Conversions].clone());
+        lanes.run(claim, bytes, move || Ok(convert(&self))).await
     }
 
     fn require_leader(&self, options: Options) -> Result<(), Status> {
@@ -136,6 +181,7 @@ impl Gateway {
 
     /// Reads the first value of `body` as a request. What follows it is ignored.
     fn read<R: Name + Default>(&self, body: &[u8]) -> Result<R, Status> {
+        check_json_size(body).map_err(failures::status)?;
         let value = serde_json::Deserializer::from_slice(body).into_iter().next().unwrap_or(Ok(Value::Null));
         value
             .map_err(|error| error.to_string())
@@ -155,7 +201,8 @@ pub(crate) fn converter() -> Json {
 
 /// Converts JSON to a request, as etcd does.
 fn convert<R: Name + Default>(json: &Json, value: &Value) -> Result<R, String> {
-    json.read(&dialect::standard(&json.descriptor::<R>(), value)?)
+    // An error quotes the wrong value, which can be as large as the request.
+    json.read(&dialect::standard(&json.descriptor::<R>(), value).map_err(|why| format!("{why:.200}"))?)
 }
 
 /// Returns the gRPC request for `message`, with the headers and extensions of the HTTP request that has brought it.

@@ -82,7 +82,8 @@ pub fn open(port: &mut Port) -> Upkeep {
         descriptors: DESCRIPTORS,
         creates: &CREATES,
         waits: &WAITS,
-
+        acks: &["/etcdserverpb.Lease/LeaseKeepAlive", "/etcdserverpb.Lease/LeaseRevoke"],
+        long_polls: &[],
         status: failures::status,
     });
     let (store, hub) = (Store::new(door), Arc::new(Hub::default()));

@@ -96,7 +96,8 @@ fn compare(compare: pb::Compare) -> Result<Compare, Error> {
 pub(crate) fn watch(request: &pb::WatchCreateRequest) -> Watch {
     let has = |filter: pb::watch_create_request::FilterType| request.filters.contains(&filter.into());
     Watch {
-        range: KeyRange { key: request.key.clone(), end: request.range_end.clone() },
+        // These are copies, because a part of the request would keep all of it in memory.
+        range: KeyRange { key: request.key.to_vec().into(), end: request.range_end.to_vec().into() },
         start: request.start_revision,
         id: request.watch_id,
         puts: !has(pb::watch_create_request::FilterType::Noput),

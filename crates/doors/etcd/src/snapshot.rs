@@ -64,6 +64,8 @@ pub(crate) fn snapshot(store: Store) -> ReceiverStream<Part> {
 /// Creates and sends the snapshot file. Returns when everything was sent, or the client has disconnected.
 async fn send(store: &Store, parts: &mpsc::Sender<Part>) -> Result<(), Failure> {
     store.may_read(&KeyRange::prefix(b""))?;
+    store.call().audit_series("keys-exported", "", 1, || "read all keys for a snapshot".into()).await;
+
     let revision = store.own().ask_here(&Question::Status).await?.revision;
     let leases = leases(store).await?;
     // The first time only to learn what the head says.

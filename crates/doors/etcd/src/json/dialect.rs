@@ -11,7 +11,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
 /// Base64 as Go reads it.
 const LENIENT: GeneralPurpose =
@@ -64,9 +64,10 @@ fn single(field: &FieldDescriptor, value: &Value) -> Result<Value, String> {
         (Kind::Enum(of), Value::String(text)) => {
             of.get_value_by_name(text).map(|known| known.number().into())
         }
-        (kind, Value::String(text)) => match serde_json::from_str(text) {
-            Ok(Value::Null) => Some(0.into()),
-            parsed => parsed.ok().and_then(|number| integer(&kind, &number)),
+        // Parsed as any value, a text could become a tree that nobody has counted.
+        (kind, Value::String(text)) => match serde_json::from_str::<Option<Number>>(text) {
+            Ok(None) => Some(0.into()),
+            parsed => parsed.ok().and_then(|number| integer(&kind, &number.into())),
         },
         (kind, _) => integer(&kind, value),
     };

@@ -30,11 +30,12 @@ impl Gateway {
         method: impl Fn(Request<R>) -> BoxStream<'static, Result<A, Status>> + Clone + Send + Sync + 'static,
     ) -> MethodRouter {
         let this = self.clone();
-        let answer = async move |head: Parts, body: Bytes| match Options::of(&head.headers)
-            .and_then(|options| Ok((options, this.read(&body)?)))
-        {
-            Ok((options, message)) => this.lines(options, method(request(head, message))).await,
-            Err(status) => http_error(&status),
+        let answer = async move |head: Parts, body: Bytes| match (
+            Options::of(&head.headers),
+            this.receive(head, body).await,
+        ) {
+            (Ok(options), Ok((_, request))) => this.lines(options, method(request)).await,
+            (Err(status), _) | (_, Err(status)) => http_error(&status),
         };
         post(answer).fallback(not_allowed)
     }

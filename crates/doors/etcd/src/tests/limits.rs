@@ -194,3 +194,42 @@ async fn a_range_of_any_size_reaches_the_client_of_a_follower_and_other_large_an
     assert_eq!(client.ask::<pb::RangeResponse>("KV/Range", &range(0)).await.expect("fits").count, 0);
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_with_too_many_sorted_ranges_is_refused_and_changes_nothing() {
+    use pb::request_op::Request;
+
+    let txn = |requests: Vec<Request>| pb::TxnRequest {
+        success: requests.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect(),
+        ..Default::default()
+    };
+    let cluster = Cluster::start(1).await;
+    let client = Client::new(&cluster.members[0].address());
+    for hundred in 0..10 {
+        let puts =
+            (0..100).map(|number| Request::RequestPut(put(format!("key{hundred}/{number}"), Vec::new())));
+        client.ask::<pb::TxnResponse>("KV/Txn", &txn(puts.collect())).await.expect("is done");
+    }
+
+    let sorted = Request::RequestRange(pb::RangeRequest {
+        key: "key".into(),
+        range_end: "kez".into(),
+        limit: 1,
+        sort_target: pb::range_request::SortTarget::Value.into(),
+        ..Default::default()
+    });
+    let nested = |width| {
+        let mut requests = vec![Request::RequestTxn(txn(vec![sorted.clone(); width])); width];
+        requests.push(Request::RequestPut(put("new".into(), Vec::new())));
+        txn(requests)
+    };
+
+    // The first has too many ranges, and the second too many keys in them.
+    for width in [62, 16] {
+        let refusal = client.ask::<pb::TxnResponse>("KV/Txn", &nested(width)).await.expect_err("is refused");
+        assert!(refusal.message().contains("would visit too many keys"), "{refusal}");
+    }
+    let done = client.ask::<pb::TxnResponse>("KV/Txn", &nested(3)).await.expect("is done");
+    assert_eq!(done.header.map(|header| header.revision), Some(12));
+    cluster.stop();
+}

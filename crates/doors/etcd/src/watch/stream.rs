@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use z4_kv::{Body, History, KeyRange, NO_WATCHER, Notice, NoticeKind, Question, Revision, Watchers};
 use z4_port::{Broken, Messages};
 use z4_proto::reason;
+use z4_service::{Held, PoolKind};
 use z4_types::{Failure, Kind};
 
 use super::fragment::fragments;
@@ -33,6 +34,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the leader may be missing before the stream ends, if its client wants that.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// About how much memory a watcher takes besides its keys, in its stream and in the hub.
+const WATCHER_BYTES: usize = 768;
 /// Why etcd cancels a watcher whose keys the client may not read.
 const DENIED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
@@ -61,6 +64,7 @@ struct Wishes {
     fragment: bool,
     /// When the next progress report is due. None: the client does not want any.
     progress_at: Option<Instant>,
+    _memory: Held,
 }
 
 /// Where the requests of a watch stream come from.
@@ -199,16 +203,28 @@ impl Stream {
             range.key = [0][..].into();
         }
         match self.store.may_read(&range) {
-            Err(failure) if failure.kind == Kind::Denied => return self.deny().await,
+            Err(failure) if failure.kind == Kind::Denied => return self.refuse(DENIED).await,
             allowed => allowed?,
         }
+
+        let bytes = WATCHER_BYTES + range.key.len() + range.end.len();
+        let memory = match self.store.session.take(PoolKind::KeyWatchers, bytes) {
+            Ok(memory) => memory,
+            Err(full) => {
+                return self.refuse(&format!("etcdserver: too many watchers: {}", full.message)).await;
+            }
+        };
+
         // First the events of the other watchers, because the new one starts after them.
         let taken = self.subscription.watch(range.clone());
         self.deliver(taken).await?;
         let created = self.watchers.create(watch);
         if created.kind == NoticeKind::Created {
             let progress_at = create.progress_notify.then(|| Instant::now() + PROGRESS_EVERY);
-            self.wishes.insert(created.id, Wishes { range, fragment: create.fragment, progress_at });
+            self.wishes.insert(
+                created.id,
+                Wishes { range, fragment: create.fragment, progress_at, _memory: memory },
+            );
         } else {
             self.subscription.unwatch(&range);
         }
@@ -216,14 +232,14 @@ impl Stream {
         self.catch_up().await
     }
 
-    /// Refuses a new watcher whose keys the client may not read. As in etcd, the other watchers of the stream go on.
-    async fn deny(&self) -> Result<(), End> {
+    /// Refuses a new watcher. As in etcd, the other watchers of the stream go on.
+    async fn refuse(&self, why: &str) -> Result<(), End> {
         let response = pb::WatchResponse {
             header: self.store.headers().at(self.revision),
             watch_id: NO_WATCHER,
             created: true,
             canceled: true,
-            cancel_reason: DENIED.to_owned(),
+            cancel_reason: why.to_owned(),
             ..Default::default()
         };
         self.responses.send(Ok(vec![response])).await.map_err(|_| End::Gone)
