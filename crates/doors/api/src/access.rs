@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use z4_access::{BUILT_IN_ROLES, Command, Quota, Role, Scope, Target, User, Verb, Verbs};
+use z4_access::{BUILT_IN_ROLES, Command, Quota, Role, Scope, Target, Token, User, Verb, Verbs};
 use z4_port::Door;
 use z4_proto::v1::access_server::Access;
 use z4_proto::v1::target::Kind as TargetKind;
 use z4_proto::v1::{self, AccessChanged};
 use z4_service::{Call, Resource};
-use z4_types::{Failure, reason};
+use z4_types::{Failure, Millis, reason};
 
 use crate::convert::timestamp;
 
@@ -41,7 +41,7 @@ async fn who_am_i(call: Call<'_>, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResp
         registry.main_hosts().chain(registry.standby_hosts()).map(|host| service.address_of(&host.id)),
     );
     Ok(v1::WhoAmIResponse {
-        user: Some(pb_user(name, &user)),
+        user: Some(pb_user(name, &user, &own.last_used)),
         roles: user.roles.keys().filter_map(|name| Some(pb_role(name, own.role(name)?))).collect(),
         secured: tls.is_some(),
         ca_pem: tls.map(|tls| tls.ca_pem()).unwrap_or_default(),
@@ -52,17 +52,40 @@ async fn who_am_i(call: Call<'_>, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIResp
 
 async fn create_user(call: Call<'_>, request: v1::CreateUserRequest) -> Result<AccessChanged, Failure> {
     call.session.authorize(Verb::ManageUsers, Resource::Cluster)?;
-    let (token, stored) = (!request.without_token).then(|| call.users().new_token()).unzip();
+    let new = match (request.without_token, request.expires_in) {
+        (false, lifetime) => Some(new_token(call, lifetime).await?),
+        (true, None) => None,
+        (true, Some(_)) => {
+            return Err(Failure::invalid(
+                "expires_in",
+                reason::FIELD_INVALID,
+                "needs a token; leave out without_token",
+            ));
+        }
+    };
+    let (token, stored) = new.unzip();
+    let token_expires_at = stored.as_ref().and_then(|token| token.expires_at).map(timestamp);
+
     let roles = request.roles.into_iter().map(user_role).collect::<Result<_, _>>()?;
     let user =
         User { roles, tokens: stored.into_iter().collect(), password: None, quota: quota(request.quota) };
     let changed = change(call, || Ok(Command::CreateUser { name: request.name, user })).await?;
-    Ok(AccessChanged { token: token.unwrap_or_default(), ..changed })
+    Ok(AccessChanged { token: token.unwrap_or_default(), token_expires_at, ..changed })
+}
+
+async fn new_token(call: Call<'_>, lifetime: Option<z4_proto::Duration>) -> Result<(String, Token), Failure> {
+    match lifetime {
+        Some(lifetime) => {
+            call.users().new_expiring_token(z4_proto::convert::duration(lifetime, "expires_in")?).await
+        }
+        None => Ok(call.users().new_token()),
+    }
 }
 
 async fn list_users(call: Call<'_>, _: v1::ListUsersRequest) -> Result<v1::ListUsersResponse, Failure> {
+    let table = call.users().table()?;
     Ok(v1::ListUsersResponse {
-        users: call.users().table()?.users.iter().map(|(name, user)| pb_user(name, user)).collect(),
+        users: table.users.iter().map(|(name, user)| pb_user(name, user, &table.last_used)).collect(),
     })
 }
 
@@ -85,9 +108,10 @@ async fn revoke_role(call: Call<'_>, request: v1::RevokeRoleRequest) -> Result<A
 }
 
 async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result<AccessChanged, Failure> {
-    let (token, stored) = call.users().new_token();
+    let (token, stored) = new_token(call, request.expires_in).await?;
     Ok(AccessChanged {
         token,
+        token_expires_at: stored.expires_at.map(timestamp),
         ..change(call, || Ok(Command::AddToken { user: request.user, token: stored })).await?
     })
 }
@@ -142,7 +166,7 @@ async fn change(
     let unconfirmed = call.users().change(command()?).await?;
     Ok(AccessChanged {
         unconfirmed_hosts: unconfirmed.into_iter().map(|host| host.0).collect(),
-        token: String::new(),
+        ..AccessChanged::default()
     })
 }
 
@@ -180,20 +204,22 @@ fn quota(given: Option<v1::Quota>) -> Quota {
     Quota { pushes_per_second, tasks, bytes, connections }
 }
 
-fn pb_user(name: &str, user: &User) -> v1::User {
+fn pb_user(name: &str, user: &User, last_used: &BTreeMap<u64, Millis>) -> v1::User {
     let Quota { pushes_per_second, tasks, bytes, connections } = user.quota;
     let role = |(role, scope): (&String, &Scope)| v1::UserRole {
         role: role.clone(),
         scope: scope.targets.iter().map(pb_target).collect(),
     };
+    let token = |token: &Token| v1::TokenInfo {
+        id: token.id(),
+        created_at: Some(timestamp(token.created_at)),
+        expires_at: token.expires_at.map(timestamp),
+        last_used_at: last_used.get(&token.number()).copied().map(timestamp),
+    };
     v1::User {
         name: name.into(),
         roles: user.roles.iter().map(role).collect(),
-        tokens: user
-            .tokens
-            .iter()
-            .map(|token| v1::TokenInfo { id: token.id(), created_at: Some(timestamp(token.created_at)) })
-            .collect(),
+        tokens: user.tokens.iter().map(token).collect(),
         has_password: user.password.is_some(),
         quota: Some(v1::Quota { pushes_per_second, tasks, bytes, connections }),
     }

@@ -22,13 +22,7 @@ pub(crate) use messages::{pb_role, pb_shard};
 /// How many shards an answer about moves describes. That is more than copy their data at a time.
 const MOVES_SHOWN_MAX: usize = 64;
 
-pub(crate) struct ClusterService(Door, changes::Watches);
-
-impl ClusterService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self(door, changes::Watches::new())
-    }
-}
+pub(crate) struct ClusterService(pub(crate) Door);
 
 z4_port::methods! {
     impl Cluster for ClusterService, in v1 {
@@ -57,7 +51,7 @@ z4_port::methods! {
         request: Request<v1::WatchChangesRequest>,
     ) -> Result<Response<Self::WatchChangesStream>, Status> {
         let unary = self.0.begin(&request, Duration::ZERO);
-        unary.end(self.1.open(unary.call(), request.into_inner()).await)
+        unary.end(changes::watch(unary.call(), request.into_inner()).await)
     }
 }
 

@@ -45,10 +45,12 @@ pub fn open(port: &mut Port) {
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
+        acks: &["/z4.v1.Tasks/Settle", "/z4.v1.Tasks/Pull"],
+        long_polls: &["/z4.v1.Tasks/LeaseTasks", "/z4.v1.Tasks/WaitTask", "/z4.v1.Events/ListEvents"],
         status: |failure| failure.to_status(),
     };
     let door = port.open(config);
-    let tasks = TasksServer::new(TasksService(door.clone()))
+    let tasks = TasksServer::new(TasksService::new(door.clone()))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(tasks);
@@ -56,7 +58,7 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(QUEUE_SETTINGS_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(queues);
-    let events = EventsServer::new(EventsService::new(door.clone()))
+    let events = EventsServer::new(EventsService(door.clone()))
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(events);
@@ -68,9 +70,7 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(QUESTION_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(insights);
-    port.add(
-        ClusterServer::new(ClusterService::new(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
-    );
+    port.add(ClusterServer::new(ClusterService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(AccessServer::new(AccessService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX));
     port.add(
         RecoveryServer::new(RecoveryService(door.clone()))
@@ -81,8 +81,7 @@ pub fn open(port: &mut Port) {
         UpgradesServer::new(UpgradesService(door.clone())).max_decoding_message_size(QUESTION_BYTES_MAX),
     );
     port.add(AdminServer::new(AdminService(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
-    let door =
-        port.open(DoorConfig { descriptors: z4_proto::keda::FILE_DESCRIPTOR_SET, creates: &[], ..config });
+    let door = port.open(DoorConfig::new(z4_proto::keda::FILE_DESCRIPTOR_SET));
     port.add(ExternalScalerServer::new(Scaler(door)).max_decoding_message_size(QUESTION_BYTES_MAX));
     crate::http::open(port);
 }

@@ -2,9 +2,6 @@
 
 mod watch;
 
-use std::sync::Arc;
-
-use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use z4_port::Door;
@@ -18,14 +15,7 @@ use z4_types::{Failure, Kind, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
 
-/// The second field limits how many watch streams can be open.
-pub(crate) struct EventsService(Door, Arc<Semaphore>);
-
-impl EventsService {
-    pub(crate) fn new(door: Door) -> Self {
-        Self(door, Arc::new(Semaphore::new(watch::WATCHES_MAX)))
-    }
-}
+pub(crate) struct EventsService(pub(crate) Door);
 
 z4_port::methods! {
     impl EventsApi for EventsService, in v1 {
@@ -35,7 +25,7 @@ z4_port::methods! {
     type WatchStream = ReceiverStream<Result<v1::WatchResponse, Status>>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let watching = watch::watch(self.0.session(&request), &self.1, request.into_inner());
+        let watching = watch::watch(self.0.session(&request), request.into_inner());
         watching.map(Response::new).map_err(|failure| failure.to_status())
     }
 }

@@ -2,6 +2,7 @@
 
 mod changes;
 mod create;
+mod crowds;
 mod names;
 mod pull;
 mod push;
@@ -19,7 +20,13 @@ use z4_types::{Failure, ShardId, reason};
 use crate::convert::{consumer_name, lease_wish, millis, page_size, queue_name, task_id, timestamp, wait};
 use crate::{explain, messages};
 
-pub(crate) struct TasksService(pub(crate) Door);
+pub(crate) struct TasksService(Door, crowds::Crowds);
+
+impl TasksService {
+    pub(crate) fn new(door: Door) -> Self {
+        Self(door, crowds::Crowds::default())
+    }
+}
 
 z4_port::methods! {
     impl Tasks for TasksService, in v1 {
@@ -52,7 +59,8 @@ z4_port::methods! {
 
     async fn pull(&self, request: Request<Streaming<v1::PullRequest>>) -> Result<Response<pull::Replies>, Status> {
         let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
-        Ok(Response::new(pull::pull(self.0.session(&request), request.extensions().get::<Link>().cloned(), requests)))
+        let link = request.extensions().get::<Link>().cloned();
+        Ok(Response::new(pull::pull(self.0.session(&request), link, self.1.clone(), requests)))
     }
 }
 

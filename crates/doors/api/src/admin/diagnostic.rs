@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
+use z4_host::PoolKind;
 use z4_port::Door;
 use z4_proto::v1;
 use z4_service::{Call, Snapshot};
@@ -118,10 +119,10 @@ fn json(door: &Door, snapshot: &Snapshot) -> Value {
             "checkpoint_failures": threads.checkpoint_failures.load(Relaxed),
             "stalled_ms": threads.stalled_ns.load(Relaxed) / 1_000_000,
         },
-        "calls": door.budget().calls(),
-        "waiting_calls": service.room().taken(),
-        "message_bytes": door.budget().used(),
-        "request_bytes": handle.router().local.budget().used(),
+        "calls": service.pool(PoolKind::Calls).used() + service.pool(PoolKind::Streams).used(),
+        "waiting_calls": service.pool(PoolKind::Waiting).used() + service.pool(PoolKind::Streams).used(),
+        "message_bytes": service.pool(PoolKind::Requests).used(),
+        "request_bytes": service.pool(PoolKind::Inbox).used(),
         "wall_ahead_ms": threads.wall_ahead_ms.load(Relaxed).cast_signed(),
     })
 }

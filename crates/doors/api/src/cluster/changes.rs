@@ -5,22 +5,19 @@
 //! memory. A host that is cut off would report for ever that nothing happens. So it ends its watches when it knows no
 //! leader of the registry, and the clients go to another host.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_service::{Call, Service, Session};
-use z4_types::{Failure, Kind, ShardId};
+use z4_service::{Call, PoolKind, Service, Session};
+use z4_types::{Failure, ShardId};
 
 use crate::convert::timestamp;
 
-/// How many watches can be open. Each holds at most two pages.
-const WATCHES_MAX: usize = 64;
 /// How many changes a page can have. These are usually 25 KiB.
 const PAGE_CHANGES: u32 = 256;
 /// How often a watch sends a message if nothing changes.
@@ -39,35 +36,21 @@ pub(super) async fn list(
     page(call, request.after, size).await
 }
 
-/// The open watches of this host.
-pub(super) struct Watches(Arc<Semaphore>);
-
-impl Watches {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(WATCHES_MAX)))
-    }
-
-    pub(super) async fn open(
-        &self,
-        call: Call<'_>,
-        request: v1::WatchChangesRequest,
-    ) -> Result<ReceiverStream<Message>, Failure> {
-        let place = Arc::clone(&self.0).try_acquire_owned().map_err(|_| {
-            let what =
-                format!("{WATCHES_MAX} clients already watch the cluster on this host; use another host");
-            Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(HEARTBEAT)
-        })?;
-        let after = request.after.unwrap_or_else(|| call.service().handle().registry().sequence);
-        refuse_future(call, after).await?;
-        let (session, (sender, receiver)) = (call.session.clone(), mpsc::channel(1));
-        tokio::spawn(async move {
-            if let Err(failure) = send_pages(&session, after, &sender).await {
-                drop(sender.send(Err(failure.to_status())).await);
-            }
-            drop(place);
-        });
-        Ok(ReceiverStream::new(receiver))
-    }
+pub(super) async fn watch(
+    call: Call<'_>,
+    request: v1::WatchChangesRequest,
+) -> Result<ReceiverStream<Message>, Failure> {
+    let place = call.session.take(PoolKind::ClusterWatches, 1)?;
+    let after = request.after.unwrap_or_else(|| call.service().handle().registry().sequence);
+    refuse_future(call, after).await?;
+    let (session, (sender, receiver)) = (call.session.clone(), mpsc::channel(1));
+    tokio::spawn(async move {
+        if let Err(failure) = send_pages(&session, after, &sender).await {
+            drop(sender.send(Err(failure.to_status())).await);
+        }
+        drop(place);
+    });
+    Ok(ReceiverStream::new(receiver))
 }
 
 /// Sends pages until the client is gone.

@@ -12,23 +12,20 @@
 //! # Caveats
 //! - If the shard has no leader for longer than `TIMEOUT`, the stream ends, and the client has to open it again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_service::{Answerer, Pauses, Session};
-use z4_types::{Failure, Kind};
+use z4_service::{Answerer, Held, Pauses, PoolKind, Session};
+use z4_types::Failure;
 
 use super::list;
 use crate::convert::{duration, event_filter, events_start, pb_duration, queue_name};
 
-/// How many watch streams can be open. Their memory is part of the limits that `budget.rs` in `z4-port` adds up.
-pub(super) const WATCHES_MAX: usize = 256;
 /// How many events one message of a watch stream can have. These are usually 20 KiB, and enough for a hundred
 /// thousand events per second.
 const PAGE_EVENTS: u32 = 64;
@@ -40,8 +37,6 @@ const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
 const WAIT: Duration = Duration::from_secs(5);
 /// How long to wait for a leader. An election takes less, so after this time the client should try another host.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a client that was refused should wait before it tries again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 type Reply = Result<v1::WatchResponse, Status>;
 
@@ -49,11 +44,7 @@ type Reply = Result<v1::WatchResponse, Status>;
 ///
 /// # Errors
 /// If the request is not valid, or there are too many streams. Errors of the queue are reported in the stream.
-pub(super) fn watch(
-    session: Session,
-    places: &Arc<Semaphore>,
-    request: v1::WatchRequest,
-) -> Result<ReceiverStream<Reply>, Failure> {
+pub(super) fn watch(session: Session, request: v1::WatchRequest) -> Result<ReceiverStream<Reply>, Failure> {
     let queue = queue_name(&request.queue, "queue")?;
     events_start(&queue, &request.resume_token, request.from)?;
     event_filter(&request.types, &request.task_id)?;
@@ -66,12 +57,7 @@ pub(super) fn watch(
     if session.service().is_stopping() {
         return Err(z4_host::Error::Stopping.into());
     }
-    let place = Arc::clone(places).try_acquire_owned().map_err(|_| {
-        let what = format!(
-            "this host has {WATCHES_MAX} open watches, the limit; use another host, or try again later"
-        );
-        Failure::new(Kind::Overloaded, reason::OVERLOADED, what).with_retry_after(RETRY_AFTER)
-    })?;
+    let place = session.take(PoolKind::EventWatches, 1)?;
     let pages = Pages {
         session,
         request: v1::ListEventsRequest {
@@ -90,12 +76,7 @@ pub(super) fn watch(
 }
 
 /// Sends pages until the client is gone or an error ends the stream.
-async fn run(
-    mut pages: Pages,
-    heartbeat: Duration,
-    replies: mpsc::Sender<Reply>,
-    _place: OwnedSemaphorePermit,
-) {
+async fn run(mut pages: Pages, heartbeat: Duration, replies: mpsc::Sender<Reply>, _place: Held) {
     let mut due = Instant::now();
     loop {
         // We only ask for a page when the client has room for it.

@@ -44,7 +44,7 @@ use tonic::Status;
 use z4_port::{Broken, Link, Messages, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
-use z4_proto::v1::pull_reply::{Draining, Message as Out, Opened, Settled, Tasks};
+use z4_proto::v1::pull_reply::{Crowded, Draining, Message as Out, Opened, Settled, Tasks};
 use z4_proto::v1::pull_request::{Message as In, Open, Settle};
 use z4_service::{Answerer, Arrival, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
 use z4_task_shard::Origin;
@@ -52,6 +52,7 @@ use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUME
 use z4_types::{Failure, Kind, Token, reason};
 
 use super::changes::settle;
+use super::crowds::{Crowds, Member};
 use crate::convert::{consumer_name, lease_wish, pb_duration, queue_name};
 use crate::messages::{self, leased_task};
 
@@ -80,7 +81,8 @@ enum Outgoing {
 
 /// The messages that are sent to a consumer over its stream. HTTP/2 polls this for the next message.
 pub(crate) struct Replies {
-    answers: mpsc::Receiver<Outgoing>,
+    /// In boxes, because a channel makes room for 32 messages at once, and most streams are idle.
+    answers: mpsc::Receiver<Box<Outgoing>>,
     arrivals: Option<Arrivals>,
     /// Set when no more tasks may be sent to the consumer, even if it has asked for some.
     void: Arc<AtomicBool>,
@@ -94,7 +96,8 @@ pub(crate) struct Replies {
 struct Reader {
     session: Session,
     link: Option<Link>,
-    answers: mpsc::Sender<Outgoing>,
+    crowds: Crowds,
+    answers: mpsc::Sender<Box<Outgoing>>,
     settles: Arc<Semaphore>,
     void: Arc<AtomicBool>,
     consumer: Option<Consumer>,
@@ -112,11 +115,24 @@ enum Ended {
 }
 
 /// Serves one pull stream in the background, in a tokio task of its own.
-pub(super) fn pull(session: Session, link: Option<Link>, requests: Messages<v1::PullRequest>) -> Replies {
+pub(super) fn pull(
+    session: Session,
+    link: Option<Link>,
+    crowds: Crowds,
+    requests: Messages<v1::PullRequest>,
+) -> Replies {
     let (answers, receiver) = mpsc::channel(SETTLES_MAX);
     let (void, settles) = (Arc::new(AtomicBool::new(false)), Arc::new(Semaphore::new(SETTLES_MAX)));
-    let reader =
-        Reader { session, link, answers, settles, void: Arc::clone(&void), consumer: None, detached: false };
+    let reader = Reader {
+        session,
+        link,
+        crowds,
+        answers,
+        settles,
+        void: Arc::clone(&void),
+        consumer: None,
+        detached: false,
+    };
     tokio::spawn(reader.run(requests));
     Replies { answers: receiver, arrivals: None, void, leaving: None, ended: false }
 }
@@ -125,7 +141,7 @@ impl Replies {
     /// Waits for an answer. None if there will be no more.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Option<Reply>> {
         loop {
-            match ready!(self.answers.poll_recv(cx)) {
+            match ready!(self.answers.poll_recv(cx)).map(|boxed| *boxed) {
                 Some(Outgoing::Reply(reply)) => return Poll::Ready(Some(reply)),
                 Some(Outgoing::Opened(opened, arrivals)) => {
                     self.arrivals = Some(arrivals);
@@ -210,7 +226,7 @@ impl Reader {
         };
         if let Some(answer) = answer {
             // If the client is gone, so is the receiver.
-            drop(self.answers.send(answer).await);
+            drop(self.answers.send(Box::new(answer)).await);
         }
     }
 
@@ -228,32 +244,40 @@ impl Reader {
             Some(_) => return refused("the first message of a pull stream must be `open`"),
             None => return Ok(Ended::Closed),
         };
+
         let watched = self.link.clone().filter(|_| open.managed);
+        let managed_queue = open.managed.then(|| open.queue.clone());
         let consumer = tokio::select! {
-            opened = self.open(open) => opened?,
+            opened = Box::pin(self.open(open)) => opened?,
             () = self.answers.closed() => return Ok(Ended::Lost),
         };
         let mut silent = pin!(silence(watched, consumer.lease));
+        let mut member = managed_queue.map(|queue| self.crowds.join(queue));
         self.consumer = Some(consumer);
+
         let service = self.session.service().clone();
         let gone = self.answers.clone();
         let mut stopping = pin!(service.stopping());
         loop {
             let message = tokio::select! {
-                                       message = requests.next() => message?,
-                                       () = gone.closed() => return Ok(Ended::Lost),
-                                       () = &mut stopping => break,
-                                       why = &mut silent => {
-
-                                           // At once, because the answer may have to wait for a client that does not
-                                           // read.
-            self.consumer.take().into_iter().for_each(Consumer::give_up);
-                                           return Err(Broken::Refused(why));
-                                       }
-                                   };
+                message = requests.next() => message?,
+                () = gone.closed() => return Ok(Ended::Lost),
+                () = &mut stopping => break,
+                why = &mut silent => {
+                    // At once, because the answer may have to wait for a client that does not read.
+                    self.consumer.take().into_iter().for_each(Consumer::give_up);
+                    return Err(Broken::Refused(why));
+                }
+            };
             let Some((request, _share)) = message else { return Ok(Ended::Closed) };
             self.take(request).await?;
+
+            // Even an idle consumer sends something every ten seconds.
+            if let Some(spread) = member.as_mut().and_then(Member::new_spread) {
+                self.answer(Ok(reply(Out::Crowded(Crowded { spread: Some(pb_duration(spread)) })))).await;
+            }
         }
+
         self.take_no_more();
         self.answer(Ok(reply(Out::Draining(Draining {})))).await;
         let mut grace = pin!(sleep(DRAIN_GRACE));
@@ -297,7 +321,7 @@ impl Reader {
             forwarded_to: answerer.address(self.session.service()),
         };
         // If the client is gone, the next read of its stream tells.
-        drop(self.answers.send(Outgoing::Opened(opened, arrivals)).await);
+        drop(self.answers.send(Box::new(Outgoing::Opened(opened, arrivals))).await);
         Ok(consumer)
     }
 
@@ -338,7 +362,7 @@ impl Reader {
                 Ok(reply) => settled.errors = reply.errors,
                 Err(failure) => settled.failure = Some(failure.to_pb()),
             }
-            drop(answers.send(Outgoing::Reply(Ok(reply(Out::Settled(settled))))).await);
+            drop(answers.send(Box::new(Outgoing::Reply(Ok(reply(Out::Settled(settled)))))).await);
             drop(place);
         });
         // The first poll sends them, so they are sent in the order of the stream. See `push.rs`.
@@ -358,7 +382,7 @@ impl Reader {
 
     async fn answer(&self, answer: Reply) {
         // If the client is gone, nobody needs the answer.
-        drop(self.answers.send(Outgoing::Reply(answer)).await);
+        drop(self.answers.send(Box::new(Outgoing::Reply(answer))).await);
     }
 }
 

@@ -37,7 +37,7 @@ async fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(0);
     // The host stays connected, so it does not count as silent.
-    cluster.machines[1].handle().router().offer("cluster.report", |_, _| std::future::pending());
+    cluster.machines[1].handle().router().offer("cluster.report", |_, _, _| std::future::pending());
     let without_b = until("the others answer in time", async || {
         let answer = tokio::time::timeout(Duration::from_secs(5), reporting(&client)).await;
         Some(answer.expect("nobody waits for the deadline of the call")).filter(|hosts| hosts.len() > 1)

@@ -359,13 +359,19 @@ async fn quotas_hold_over_all_hosts() {
     let cluster = Secured::start(3).await;
     let token = cluster.add_ann(&["producer"]).await;
     let set = async |quota| cluster.change(Command::SetQuota { user: "ann".into(), quota }).await;
-    let through = |at: usize| {
-        cluster.hosts[at].session().service().login(&encrypted(), Some(token.as_bytes())).expect("logs in")
+    let through = async |at: usize| {
+        cluster.hosts[at]
+            .session()
+            .service()
+            .login(&encrypted(), Some(token.as_bytes()))
+            .await
+            .expect("logs in")
     };
     let push = async |at, bytes| {
         let task = z4_tasks::command::NewTask { payload: vec![0; bytes].into(), ..Default::default() };
         let queue = z4_types::QueueName::new("mail/a").expect("is valid");
         through(at)
+            .await
             .call()
             .tasks()
             .push(queue, None, &[task])
@@ -378,12 +384,12 @@ async fn quotas_hold_over_all_hosts() {
         assert!(why == reason::QUOTA_EXCEEDED && text.contains(words), "{text}");
     };
 
-    // Her own pushes have no bytes, so only the reports of other hosts can have this effect.
+    // Her own pushes have no payloads, so only the reports of other hosts can have this effect.
     cluster.push("pay/x").await;
-    cluster.push("mail/b").await;
-    set(Quota { bytes: 6, ..Quota::default() }).await;
+    cluster.admin.create("mail/b", NewTask::new(vec![0; 700_000])).await.expect("is created");
+    set(Quota { bytes: 600_000, ..Quota::default() }).await;
     for at in 0..3 {
-        refused(at, 0, "6 stored bytes, and its queues would have 7").await;
+        refused(at, 0, "600000 stored bytes").await;
     }
     cluster.admin.purge_queue("mail/b", &[v1::PurgeState::Waiting]).await.expect("purges");
     until("there is room again", async || push(1, 6).await.is_none()).await;
@@ -403,14 +409,16 @@ async fn quotas_hold_over_all_hosts() {
     let (first, second) = (connect().expect("is valid"), connect().expect("is valid"));
     until("the first connects", async || first.ping().await.map(Some)).await;
     assert_eq!(
-        through(0).count_connection(&mut Vec::new()).expect_err("is one too many").reason,
+        through(0).await.count_connection(&mut Vec::new()).expect_err("is one too many").reason,
         reason::QUOTA_EXCEEDED
     );
     drop(first);
     until("its place is free", async || second.ping().await.map(Some)).await;
 
-    let calls: Vec<_> = std::iter::from_fn(|| through(0).count_call().ok()).take(10_000).collect();
-    assert_eq!(calls.len() as u64, z4_service::USER_CALLS_MAX);
+    let session = through(0).await;
+    let calls: Vec<_> =
+        std::iter::from_fn(|| session.take(z4_service::PoolKind::Calls, 1).ok()).take(10_000).collect();
+    assert_eq!(calls.len(), 4_096);
     assert!(second.who_am_i().await.is_err());
     cluster.push("mail/c").await;
     drop(calls);
