@@ -1,29 +1,27 @@
 //! Answers a request for the dashboard: finds the page, logs the visitor in, and sets the headers that protect it.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::request::Parts;
 use axum::http::{Method, Request, StatusCode};
-use axum::response::{IntoResponse, Response};
-use tokio::sync::Semaphore;
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use tokio::time::timeout;
 use z4_cron::Zone;
 use z4_net::Remote;
 use z4_port::Local;
-use z4_service::Service;
+use z4_service::{PoolKind, Service, Session};
 use z4_types::{Failure, Kind, reason};
 
 use crate::clock::Clock;
 use crate::frame::{Answer, Page};
 use crate::link::Link;
+use crate::login::{Login, cookie};
 use crate::visit::Visit;
-use crate::{actions, login, pages};
+use crate::{actions, pages};
 
-/// How many pages are made at the same time. This bounds what viewers can cost a host.
-const PAGES_MAX: usize = 8;
 /// How long a request may take to arrive, and how long it waits for its turn.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The largest form, bytes. The longest field is the payload of a schedule.
@@ -60,18 +58,23 @@ static ASSETS_VERSION: LazyLock<u64> = LazyLock::new(|| {
 pub struct Dashboard {
     service: Service,
     api: Local,
-    places: Arc<Semaphore>,
 }
 
 impl Dashboard {
     /// Returns the dashboard. `api` must have the services of `z4.v1`, including `Sql`.
     #[must_use]
     pub fn new(service: Service, api: Local) -> Self {
-        Self { service, api, places: Arc::new(Semaphore::new(PAGES_MAX)) }
+        Self { service, api }
     }
 
     /// Answers a request from `remote`. The caller must have refused it if it comes from a foreign web page.
-    pub async fn answer(&self, remote: &Remote, request: Request<Body>) -> Response {
+    /// `logged_in` is told who the visitor is, before the page is made.
+    pub async fn answer(
+        &self,
+        remote: &Remote,
+        request: Request<Body>,
+        logged_in: &(dyn Fn(&Session) + Sync),
+    ) -> Response {
         let (head, body) = request.into_parts();
         let link = Link::parse(head.uri.path_and_query().map_or("/", |path| path.as_str()));
         let (mut response, keep) = match ASSETS.iter().find(|(name, ..)| *name == link.page) {
@@ -81,7 +84,7 @@ impl Dashboard {
                 let keep = if is_ours { "max-age=31536000, immutable" } else { "no-cache" };
                 (([(header::CONTENT_TYPE, kind)], content).into_response(), keep)
             }
-            None => (self.page(remote, &head, link, body).await, "no-store"),
+            None => (self.page(remote, &head, link, body, logged_in).await, "no-store"),
         };
         for (name, value) in PROTECTION.into_iter().chain([(header::CACHE_CONTROL, keep)]) {
             response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -89,7 +92,14 @@ impl Dashboard {
         response
     }
 
-    async fn page(&self, remote: &Remote, head: &Parts, link: Link, body: Body) -> Response {
+    async fn page(
+        &self,
+        remote: &Remote,
+        head: &Parts,
+        link: Link,
+        body: Body,
+        logged_in: &(dyn Fn(&Session) + Sync),
+    ) -> Response {
         let is_post = head.method == Method::POST;
         if !is_post && head.method != Method::GET && head.method != Method::HEAD {
             return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD, POST")]).into_response();
@@ -100,27 +110,20 @@ impl Dashboard {
             return respond(Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what)), None);
         };
         let link = link.and_form(&form);
-        match link.page.as_str() {
-            "login" if is_post => return respond(login::log_in(&self.service, remote, &link), None),
-            "logout" if is_post => return respond(Ok(login::log_out()), None),
-            _ => {}
-        }
-        let token = z4_port::token(&head.headers).map(<[u8]>::to_vec);
-        let token = token.or_else(|| cookie(head, login::COOKIE).map(String::into_bytes));
-        let session = match self.service.login(remote, token.as_deref()) {
+        let login = Login { service: &self.service, remote, head, link: &link };
+        let session = match Box::pin(login.session()).await {
             Ok(session) => session,
-            // A form is not sent again after the login, so it leads to the overview.
-            Err(failure) => {
-                let next = if is_post { Link::to("") } else { link };
-                return respond(login::refused(remote, token.is_some(), failure, &next), None);
-            }
+            Err(answer) => return respond(Ok(answer), None),
         };
+
+        logged_in(&session);
         let zone = cookie(head, "z4_zone").and_then(|name| Zone::named(&name).ok()).unwrap_or_else(Zone::utc);
         let clock = Clock { now: self.service.handle().wall(), zone };
         let visit = Visit { session, link, clock, from: remote.address.ip(), api: self.api.clone() };
         let answer = async {
-            let _call = visit.session.count_call()?;
-            let _place = timeout(WAIT_MAX, self.places.acquire()).await.map_err(|_| {
+            let _call = visit.session.take(PoolKind::Calls, 1)?;
+            let turn = self.service.pool(PoolKind::Pages).turn(visit.session.claim());
+            let _place = timeout(WAIT_MAX, turn).await.map_err(|_| {
                 let what =
                     "this host is busy with other pages; try again, or use the dashboard of another host";
                 Failure::new(Kind::Overloaded, reason::OVERLOADED, what)
@@ -146,13 +149,8 @@ fn respond(answer: Result<Answer, Failure>, visit: Option<&Visit>) -> Response {
             ([(header::CONTENT_TYPE, "application/jsonl")], saved_as, lines).into_response()
         }
         Answer::See(link) => see(link).into_response(),
-        Answer::SeeWithCookie(link, cookie) => ([(header::SET_COOKIE, cookie)], see(link)).into_response(),
+        Answer::WithHeader(answer, name, value) => {
+            (AppendHeaders([(name, value)]), respond(Ok(*answer), visit)).into_response()
+        }
     }
-}
-
-fn cookie(head: &Parts, name: &str) -> Option<String> {
-    let lines = head.headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes);
-    let pairs = lines.flat_map(|line| line.split(|byte| *byte == b';'));
-    let mut pairs = pairs.filter_map(|pair| form_urlencoded::parse(pair.trim_ascii()).next());
-    pairs.find(|(known, _)| known == name).map(|(_, value)| value.into_owned())
 }

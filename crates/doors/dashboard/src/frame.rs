@@ -1,7 +1,7 @@
 //! A page, and the frame around it: the navigation, the search box and the visitor's name.
 
 use askama::Template;
-use axum::http::StatusCode;
+use axum::http::{HeaderName, StatusCode};
 use z4_service::{Realm, Resource, Verb};
 use z4_types::{Failure, Kind};
 
@@ -40,8 +40,8 @@ pub(crate) enum Answer {
     Page(Box<Page>),
     /// The browser should go to another page.
     See(Link),
-    /// The same, with the value of `Set-Cookie`.
-    SeeWithCookie(Link, String),
+    /// Another answer, with one more header.
+    WithHeader(Box<Answer>, HeaderName, String),
     /// Lines of JSON, which the browser should save.
     File {
         name: String,
@@ -193,6 +193,12 @@ impl Page {
             }
         });
         html(&Frame { page: self, assets, visitor }).to_string()
+    }
+}
+
+impl Answer {
+    pub(crate) fn with_header(self, name: HeaderName, value: String) -> Self {
+        Self::WithHeader(Box::new(self), name, value)
     }
 }
 

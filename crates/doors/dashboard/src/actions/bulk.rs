@@ -175,7 +175,15 @@ impl Bulk {
         let skipped = if dry_run || ids.is_empty() {
             0
         } else {
-            self.change(visit, None, ids, etags).await?.1.len() as u64
+            // The service sees only ids, so the filter would be missing in the audit trail.
+            let (kind, verb) = match self {
+                Self::Retry => ("tasks-redriven", "redrive"),
+                Self::Run => ("tasks-run", "run"),
+                Self::Cancel | Self::Purge => ("tasks-cancelled", "cancel"),
+            };
+            let text = format!("{verb} {} of all queues where {filter}", things(matched, "task"));
+            let change = self.change(visit, None, ids, etags);
+            visit.session.call().audited(kind, text, change).await?.1.len() as u64
         };
         Ok(Matched { changed: matched - skipped, skipped, next_page_token: found.next_page_token })
     }

@@ -1,4 +1,4 @@
-//! A prompt for SQL. Statements only read, so they can be in the URL.
+//! A prompt for SQL. Statements are in the URL, so they may only read.
 
 use z4_proto::v1::{self, QueryResponse, query_response::Kind};
 use z4_types::{Failure, TaskId};
@@ -46,12 +46,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let mut page =
         Page::new("SQL").add(Card::plain().add(Form::get(visit.link.clone(), "Run").primary().field(field)));
     if !statement.is_empty() {
-        page = match visit
-            .sql()
-            .query(v1::QueryRequest { statement: statement.to_owned(), stale: false })
-            .await
-            .answer()
-        {
+        let mut request =
+            tonic::Request::new(v1::QueryRequest { statement: statement.to_owned(), stale: false });
+        request.extensions_mut().insert(z4_port::ReadOnly);
+        page = match visit.sql().query(request).await.answer() {
             Ok(result) => page.add(card(&result)).add(command(&Command::z4t("sql").value(statement))),
             Err(failure) => page.failed(&failure),
         };

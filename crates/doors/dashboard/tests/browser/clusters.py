@@ -6,7 +6,8 @@ import json
 import os
 import pty
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,24 @@ def program(name: str = "z4") -> Path:
     path = z4 if name == "z4" else z4.with_name(name)
     assert path.exists(), f"there is no {path}: run `cargo build`, or set Z4_BINARY to the path of z4"
     return path
+
+
+def installed(package: str) -> Path:
+    """Installs somebody else's programs, and returns their folder."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    folder = Path(os.environ.get("Z4_TOOLS") or cache / "z4-tools") / "real" / package
+    subprocess.run([REPOSITORY / "testing/e2e/real-programs/install", folder, package], check=True)
+    return folder / "bin"
+
+
+@contextmanager
+def running(*command: object, **options: Any) -> Iterator[subprocess.Popen[str]]:
+    """Runs a program in the background, and kills it in the end."""
+    with subprocess.Popen(list(map(str, command)), text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 def environment(**more: str) -> dict[str, str]:
@@ -79,6 +98,16 @@ class Cluster:
 
     def z4t(self, *arguments: object) -> str:
         return output(program("z4t"), "--timeout", "30s", *arguments, env=self._env)
+
+    def attempt(self, *arguments: object) -> subprocess.CompletedProcess[str]:
+        """Runs a command of `z4t` that may fail. Its errors are in `stdout` too."""
+        command = list(map(str, [program("z4t"), *arguments]))
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        return subprocess.run(command, env=self._env, text=True, timeout=WITHIN, check=False, **pipes)
+
+    def url_without_login(self) -> str:
+        """Returns a connection string with the CA of a secured cluster."""
+        return "z4://" + self._target.partition("@")[2]
 
     def rows(self, *arguments: str) -> list[dict[str, Any]]:
         """Returns what `z4t` lists."""

@@ -2,7 +2,7 @@
 
     cargo build && pytest crates/doors/dashboard/tests/browser
 
-They need `chromium-headless-shell`, `jq`, `etcdctl`, the Python client, and the packages `playwright` and
+They need `chromium-headless-shell`, `jq`, `etcdctl`, the Python client, and the packages `playwright`, `PyJWT` and
 `axe-playwright-python`. `. .ci/tools` installs these. `Z4_BINARY` names another `z4` than that in `target/debug`, with
 `z4t` beside it.
 
@@ -23,7 +23,7 @@ from visitors import chromium
 
 expect.set_options(timeout=WITHIN * 500)
 # The Python client must not find the login of whoever runs the tests.
-for _name in ("URL", "TARGET", "TOKEN", "CA_FILE", "CERT_FILE", "KEY_FILE", "SECRET_FILE", "CONTEXT"):
+for _name in ("URL", "TARGET", "TOKEN", "TOKEN_FILE", "CA_FILE", "CERT_FILE", "KEY_FILE", "SECRET_FILE", "CONTEXT"):
     os.environ.pop(f"Z4_{_name}", None)
 
 

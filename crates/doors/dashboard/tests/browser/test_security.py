@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import json
 import socket
+import ssl
 from collections.abc import Iterator
 from html import escape
 from pathlib import Path
 from typing import Callable
 
+import pymysql
 import pytest
 from cases import prepare, prepare_in_all_queues
 from clusters import Cluster
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect
 from proxy import serve
 from servers import until
 from visitors import (
     ACTIONS,
     ACTIONS_IN_ORDER,
+    cookies,
     crawl,
     link,
     links,
@@ -51,6 +55,17 @@ def admin(cluster: Cluster) -> str:
     return cluster.z4t("user", "create", "adam", "--role", "admin")
 
 
+@pytest.fixture(scope="module")
+def sessions(browser: Browser, cluster: Cluster, viewer: str, admin: str) -> dict[str, str]:
+    """The cookies of a session for each token."""
+    found = {}
+    for token in (viewer, admin):
+        with browser.new_page(ignore_https_errors=True) as page:
+            log_in(page, token, cluster.url)
+            found[token] = cookies(page)
+    return found
+
+
 def log_in(page: Page, token: str, url: str | None = None) -> None:
     if url:
         page.goto(url)
@@ -78,6 +93,33 @@ def test_log_in_and_out(page: Page, cluster: Cluster, viewer: str) -> None:
     assert page.goto(wanted).status == 401
 
 
+def test_a_logout_ends_the_session_on_all_hosts(page: Page, cluster: Cluster, viewer: str) -> None:
+    urls = [f"https://127.0.0.1:{host.metrics_port}/cluster" for host in cluster.hosts]
+    log_in(page, viewer, urls[0])
+    stolen = cookies(page)
+    assert [request(url, Cookie=stolen)[0] for url in urls] == [200] * 3
+
+    page.goto(urls[1])
+    page.get_by_role("button", name="Log out").click()
+    expect(page.get_by_label("Token")).to_be_visible()
+    assert [request(url, Cookie=stolen)[0] for url in urls] == [401] * 3
+    assert viewer not in stolen
+
+
+def test_no_link_kills_a_connection(cluster: Cluster, admin: str) -> None:
+    host, login = cluster.hosts[0], f"Bearer {admin}"
+    tls = ssl.create_default_context(cadata=cluster.z4t("ca"))
+    with pymysql.connect(host="127.0.0.1", port=host.sql_port, user="adam", password=admin, ssl=tls) as victim:
+        kill = f"KILL {victim.thread_id()}"
+        by_page = link(cluster.url + "sql", statement=f"SET @a = 1; {kill}")
+        by_api = link(f"https://{host.address}/z4.v1.Sql/Query", message=json.dumps({"statement": kill}))
+        for url in (by_page, by_api):
+            assert "any link could run it" in request(url, Authorization=login)[1]
+            victim.ping(reconnect=False)
+
+        cluster.z4t("sql", kill)
+
+
 def test_an_open_page_ends_when_its_token_is_revoked(page: Page, cluster: Cluster) -> None:
     log_in(page, cluster.z4t("user", "create", "leaver", "--role", "viewer"), cluster.url + "cluster")
     expect(rows(page, "Hosts")).to_have_count(3)
@@ -87,12 +129,12 @@ def test_an_open_page_ends_when_its_token_is_revoked(page: Page, cluster: Cluste
     expect(rows(page, "Hosts")).to_have_count(0)
 
 
-def test_without_tls_it_says_what_to_do(page: Page, cluster: Cluster, admin: str) -> None:
+def test_without_tls_it_says_what_to_do(page: Page, cluster: Cluster, admin: str, sessions: dict[str, str]) -> None:
     plain = cluster.url.replace("https", "http")
     page.goto(plain)
     expect(main(page)).to_contain_text("https://")
     expect(page.get_by_label("Token")).to_have_count(0)
-    assert request(plain + "queues", Cookie=f"z4_token={admin}")[0] == 401
+    assert request(plain + "queues", Cookie=sessions[admin])[0] == 401
 
 
 def test_a_viewer_sees_no_buttons_and_no_payloads(
@@ -129,21 +171,23 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
 
 
 @pytest.mark.parametrize("action", ACTIONS_IN_ORDER)
-def test_a_viewer_can_do_no_action_by_hand(cluster: Cluster, viewer: str, admin: str, action: str) -> None:
+def test_a_viewer_can_do_no_action_by_hand(
+    cluster: Cluster, viewer: str, admin: str, sessions: dict[str, str], action: str
+) -> None:
     for make in (prepare, prepare_in_all_queues) if action.endswith("-tasks") else (prepare,):
         case = make(cluster, action)
         url, form = cluster.url + action, {**case.values, **case.typed}
-        assert request(url, form, Cookie=f"z4_token={viewer}")[0] == 403
+        assert request(url, form, Cookie=sessions[viewer])[0] == 403
         assert request(url, form, Authorization=f"Bearer {viewer}")[0] == 403
         assert request(url, form)[0] == 401
-        assert request(link(url, **form), Cookie=f"z4_token={viewer}")[0] == 403
+        assert request(link(url, **form), Cookie=sessions[viewer])[0] == 403
         # Not even an admin changes anything with a GET, or from another site.
-        assert request(link(url, **form), Cookie=f"z4_token={admin}")[0] == 200
-        assert request(url, form, Cookie=f"z4_token={admin}", Origin="https://evil.example")[0] == 403
+        assert request(link(url, **form), Cookie=sessions[admin])[0] == 200
+        assert request(url, form, Cookie=sessions[admin], Origin="https://evil.example")[0] == 403
         assert not case.is_done()
 
         # This shows that nothing else was wrong with these requests.
-        assert request(url, form, Cookie=f"z4_token={admin}")[0] in (200, 303)
+        assert request(url, form, Cookie=sessions[admin])[0] in (200, 303)
         until(case.is_done, "the effect of the admin's request")
 
 

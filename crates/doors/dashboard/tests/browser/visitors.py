@@ -130,3 +130,8 @@ def request(url: str, form: dict[str, str] | None = None, **headers: str) -> tup
         return response.status, response.read().decode()
     finally:
         connection.close()
+
+
+def cookies(page: Page) -> str:
+    """Returns a copy of the visitor's cookies, as a thief would send them."""
+    return "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in page.context.cookies())
