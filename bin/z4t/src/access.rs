@@ -87,10 +87,14 @@ pub(crate) fn target_text(grant: &Grant) -> &str {
 
 pub(crate) fn user_json(user: &User) -> Value {
     let role = |role: &UserRole| json!({ "role": role.role, "scope": role.scope.iter().map(target_json).collect::<Value>() });
-    let tokens = user
-        .tokens
-        .iter()
-        .map(|token| json!({ "id": token.id, "created_at": millis(token.created_at).map(format_time) }));
+    let tokens = user.tokens.iter().map(|token| {
+        json!({
+            "id": token.id,
+            "created_at": millis(token.created_at).map(format_time),
+            "expires_at": millis(token.expires_at).map(format_time),
+            "last_used_at": millis(token.last_used_at).map(format_time),
+        })
+    });
     json!({
         "name": user.name, "roles": user.roles.iter().map(role).collect::<Value>(), "tokens": tokens.collect::<Value>(),
         "has_password": user.has_password, "quota": quota_json(user.quota.unwrap_or_default()),

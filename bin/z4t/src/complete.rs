@@ -101,6 +101,7 @@ impl Request {
             token: text("--token"),
             ca_file: file("--ca-file"),
             secret_file: file("--secret-file"),
+            token_file: file("--token-file"),
             cert_file: file("--cert-file"),
             key_file: file("--key-file"),
         }

@@ -28,6 +28,8 @@ pub(crate) struct Connection {
     #[serde(with = "whole_url")]
     pub(crate) url: Url,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) token_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ca_file: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) secret_file: Option<PathBuf>,
@@ -50,7 +52,7 @@ impl Connection {
             let context = Contexts::read()?.connection(name)?;
             // A script whose login has gone missing must not run as the person who has started it.
             let is_empty = |name: &&str| std::env::var_os(name).is_some_and(|value| value.is_empty());
-            match ["Z4_URL", "Z4_TOKEN"].into_iter().find(is_empty) {
+            match ["Z4_URL", "Z4_TOKEN", "Z4_TOKEN_FILE"].into_iter().find(is_empty) {
                 Some(empty) if context.is_some() && flags.context.is_none() => Err(Failure::Usage(format!(
                     "{empty} is set, but empty; give it a value, or unset it to use the context"
                 ))),
@@ -117,14 +119,15 @@ impl Connection {
         if level.ca_file.is_some() {
             url.ca_hashes.clear();
         }
-        let files = [&level.ca_file, &level.secret_file, &level.cert_file, &level.key_file];
+        let files =
+            [&level.token_file, &level.ca_file, &level.secret_file, &level.cert_file, &level.key_file];
         if files.into_iter().flatten().any(|path| z4_net::is_secret(&path.to_string_lossy())) {
             return Err(Failure::Usage(
                 "a secret or a key was given in place of a file name; name the file that has it".into(),
             ));
         }
-        let [ca_file, secret_file, cert_file, key_file] = files.map(Clone::clone);
-        Ok(Self { url, ca_file, secret_file, cert_file, key_file, named_by: named_by.to_owned() })
+        let [token_file, ca_file, secret_file, cert_file, key_file] = files.map(Clone::clone);
+        Ok(Self { url, token_file, ca_file, secret_file, cert_file, key_file, named_by: named_by.to_owned() })
     }
 
     /// Takes from `lower` what this level does not say.
@@ -132,8 +135,10 @@ impl Connection {
         if self.url.addresses.is_empty() {
             (self.url.addresses, self.named_by) = (lower.url.addresses, lower.named_by);
         }
-        if self.url.token.is_none() && self.secret_file.is_none() && self.cert_file.is_none() {
-            (self.url.token, self.cert_file) = (lower.url.token, lower.cert_file);
+        if self.login().is_empty() {
+            self.url.token = lower.url.token;
+            self.token_file = lower.token_file;
+            self.cert_file = lower.cert_file;
         }
         if self.url.ca_hashes.is_empty() && self.ca_file.is_none() {
             (self.url.ca_hashes, self.ca_file) = (lower.url.ca_hashes, lower.ca_file);
@@ -162,7 +167,10 @@ impl Connection {
             secrets: file(&self.secret_file),
             certificate,
         };
-        let builder = ClientBuilder::from_url(self.url.clone());
+        let mut builder = ClientBuilder::from_url(self.url.clone());
+        if let Some(path) = &self.token_file {
+            builder = builder.token_file(path);
+        }
         Ok(if tls == ClientTls::default() { builder } else { builder.tls(tls) })
     }
 
@@ -178,7 +186,7 @@ impl Connection {
     /// Returns in a word how the client logs in. Empty if it does not.
     pub(crate) fn login(&self) -> &'static str {
         match self {
-            _ if self.url.token.is_some() => "token",
+            _ if self.url.token.is_some() || self.token_file.is_some() => "token",
             _ if self.cert_file.is_some() => "certificate",
             _ if self.secret_file.is_some() => "secret",
             _ => "",
@@ -195,6 +203,7 @@ fn variables() -> ConnectionFlags {
         url: text("Z4_URL"),
         context: text("Z4_CONTEXT"),
         token: text("Z4_TOKEN"),
+        token_file: file("Z4_TOKEN_FILE"),
         ca_file: file("Z4_CA_FILE"),
         secret_file: file("Z4_SECRET_FILE"),
         cert_file: file("Z4_CERT_FILE"),

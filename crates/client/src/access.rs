@@ -7,16 +7,28 @@
 //! - z4 does not keep tokens. So a call that makes one is not repeated if its outcome is unknown: a lost token has to
 //!   be revoked.
 
+use std::time::Duration;
+
 use z4_proto::v1::access_client::AccessClient;
-use z4_proto::{MESSAGE_BYTES_MAX, v1};
+use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
 
 use crate::call::Idempotency;
 use crate::channel::Channel;
 use crate::endpoints::RouteKey;
-use crate::{AccessChanged, Client, Error, Grant, NewUser, Quota, Role, User, UserRole, WhoAmI};
+use crate::{AccessChanged, Client, Error, Grant, Kind, NewUser, Quota, Role, User, UserRole, WhoAmI};
 
 fn access(channel: Channel) -> AccessClient<Channel> {
     AccessClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// A host of z4 0.1 skips the field with the lifetime, and makes a token that is valid for ever.
+fn require_expiry(changed: AccessChanged) -> Result<AccessChanged, Error> {
+    if changed.token_expires_at.is_some() {
+        return Ok(changed);
+    }
+    let what = "this host is too old for tokens that expire. The token that it has made was thrown away, so nobody \
+                can use it; revoke it, and make another one after the upgrade";
+    Err(Error::new(Kind::Conflict, reason::UPGRADE_NEEDED, what))
 }
 
 impl Client {
@@ -36,7 +48,9 @@ impl Client {
     /// `AlreadyExists`; `NotFound` if a role does not exist; any other kind.
     pub async fn create_user(&self, user: NewUser) -> Result<AccessChanged, Error> {
         let send = |c, r| async move { access(c).create_user(r).await };
-        self.call(RouteKey::Nothing, Idempotency::IfNotDone, user, send).await
+        let must_expire = user.expires_in.is_some();
+        let changed = self.call(RouteKey::Nothing, Idempotency::IfNotDone, user, send).await?;
+        if must_expire { require_expiry(changed) } else { Ok(changed) }
     }
 
     /// Returns all users, by name.
@@ -84,9 +98,27 @@ impl Client {
     /// # Errors
     /// `NotFound` if there is no such user; any other kind.
     pub async fn create_token(&self, user: &str) -> Result<AccessChanged, Error> {
-        let request = v1::CreateTokenRequest { user: user.into() };
+        let request = v1::CreateTokenRequest { user: user.into(), expires_in: None };
         let send = |c, r| async move { access(c).create_token(r).await };
         self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
+    }
+
+    /// Does the same as [`Client::create_token`] for a token that expires after `lifetime`.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such user; `Conflict` until an upgrade from z4 0.1 has finished; any other kind.
+    pub async fn create_expiring_token(
+        &self,
+        user: &str,
+        lifetime: Duration,
+    ) -> Result<AccessChanged, Error> {
+        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
+        let request = v1::CreateTokenRequest {
+            user: user.into(),
+            expires_in: Some(lifetime.try_into().map_err(too_long)?),
+        };
+        let send = |c, r| async move { access(c).create_token(r).await };
+        require_expiry(self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?)
     }
 
     /// Makes a token invalid, and ends the calls that use it. [`Client::list_users`] shows the ids of tokens.

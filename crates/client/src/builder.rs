@@ -6,9 +6,9 @@
 //! # Invariants
 //! - A token is never sent without TLS, and `Debug` does not show it.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use tonic::codegen::http::HeaderValue;
 use z4_net::{ClientTls, Source};
 use z4_proto::reason;
 use z4_types::Kind;
@@ -16,7 +16,7 @@ use z4_types::Kind;
 use crate::call::{Rules, SPAN_MAX};
 use crate::channel::Login;
 use crate::endpoints::Endpoints;
-use crate::url::is_token;
+use crate::token::Token;
 use crate::{Client, Error, Url};
 
 /// The deadline of a call if the builder sets none.
@@ -30,6 +30,8 @@ const ADDRESS_DEFAULT: &str = "localhost:6355";
 pub struct ClientBuilder {
     /// The error is that of an address which is a wrong URL.
     url: Result<Url, Error>,
+    /// It counts before the token of the URL.
+    token: Option<Source>,
     tls: Option<ClientTls>,
     rules: Rules,
 }
@@ -47,6 +49,7 @@ impl ClientBuilder {
     /// | `Z4_URL` | a [`Url`] |
     /// | `Z4_TARGET` | without `Z4_URL`: addresses, separated by commas. The default is `localhost:6355` |
     /// | `Z4_TOKEN` | a token, in place of that in the URL |
+    /// | `Z4_TOKEN_FILE` | a file with the token, in place of both. See [`ClientBuilder::token_file`] |
     /// | `Z4_CA_FILE` | a file with the trusted CAs, in place of the hashes in the URL |
     /// | `Z4_CERT_FILE`, `Z4_KEY_FILE` | a certificate that names a user, and its key |
     ///
@@ -76,11 +79,15 @@ impl ClientBuilder {
         if tls.ca.is_some() {
             url.ca_hashes.clear();
         }
-        Ok(Self { tls: Some(tls).filter(|tls| *tls != ClientTls::default()), ..Self::from_url(url) })
+        Ok(Self {
+            token: file("Z4_TOKEN_FILE"),
+            tls: Some(tls).filter(|tls| *tls != ClientTls::default()),
+            ..Self::from_url(url)
+        })
     }
 
     fn new(url: Result<Url, Error>) -> Self {
-        Self { url, tls: None, rules: Rules { timeout: TIMEOUT_DEFAULT, fail_fast: false } }
+        Self { url, token: None, tls: None, rules: Rules { timeout: TIMEOUT_DEFAULT, fail_fast: false } }
     }
 
     /// Makes the client speak TLS. It also trusts the CAs of its URL, if it has one.
@@ -92,7 +99,14 @@ impl ClientBuilder {
     /// Logs in with a token, in place of that in the URL. The client then speaks TLS. If you name no CA, it trusts
     /// those of the system.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.url = self.url.map(|url| Url { token: Some(token.into()), ..url });
+        self.token = Some(Source::Text(token.into()));
+        self
+    }
+
+    /// Does the same with the token in a file, such as that of a Kubernetes service account. The file is read again
+    /// about once a second, so the token can be replaced before it expires.
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.token = Some(Source::File(path.into()));
         self
     }
 
@@ -115,11 +129,15 @@ impl ClientBuilder {
     /// `Invalid` if an address is not `host:port`, there is none, or the token or a file for TLS cannot be used.
     pub fn build(self) -> Result<Client, Error> {
         let Url { addresses, token, ca_hashes } = self.url?;
+        let token = self.token.or(token.map(Source::Text));
         let login = if self.tls.is_some() || token.is_some() || !ca_hashes.is_empty() {
             let mut tls = self.tls.unwrap_or_default();
             tls.hashes.extend(ca_hashes);
             tls.check().map_err(|why| invalid(&why.to_string()))?;
-            Some(Login { tls, authorization: token.as_deref().map(authorization).transpose()? })
+            Some(Login {
+                tls,
+                token: token.as_ref().map(Token::new).transpose().map_err(|why| invalid(&why))?,
+            })
         } else {
             None
         };
@@ -167,15 +185,6 @@ fn joined(addresses: impl Iterator<Item = String>) -> Result<Url, Error> {
         (Some(url), 1) => url.parse(),
         (Some(_), _) => Err(invalid("give either addresses or one URL; a URL can have several addresses")),
     }
-}
-
-fn authorization(token: &str) -> Result<HeaderValue, Error> {
-    // A token that was read from a file ends with a newline.
-    let token = Some(token.trim()).filter(|token| is_token(token));
-    let value = token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok());
-    let mut value = value.ok_or_else(|| invalid("the token is empty or damaged; copy it again"))?;
-    value.set_sensitive(true);
-    Ok(value)
 }
 
 fn invalid(what: &str) -> Error {

@@ -166,6 +166,10 @@ pub(crate) fn learn(endpoints: &Endpoints, route_key: RouteKey<'_>, address: &st
     if error.is_failover() {
         // The host may be cut off, or it may be the next leader.
         endpoints.pass_over(address);
+    } else if error.reason() == reason::HOST_FULL {
+        // The next host may name this one as the leader, and we must not come back for that.
+        endpoints.shun(address);
+        endpoints.pass_over(address);
     } else if error.blames_host() {
         endpoints.failed(address);
     } else if error.kind() == Kind::Unavailable {

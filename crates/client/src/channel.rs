@@ -24,6 +24,7 @@ use z4_proto::{CLUSTER, MESSAGE_BYTES_MAX, SUCCESSOR_OF, gather};
 
 use crate::batches::Together;
 use crate::tls::Dial;
+use crate::token::Token;
 
 /// The server is told a deadline that is this much later than ours. Otherwise the timer of the gRPC library would end
 /// the call first, and its message does not name the host. A server answers up to 100 ms before the deadline it was
@@ -55,8 +56,7 @@ impl ClusterName {
 #[derive(Debug)]
 pub(crate) struct Login {
     pub(crate) tls: ClientTls,
-    /// The header with the token. It is marked as sensitive, so `Debug` does not show it.
-    pub(crate) authorization: Option<HeaderValue>,
+    pub(crate) token: Option<Token>,
 }
 
 /// See the documentation of the module. It reconnects by itself. Cheap to clone.
@@ -64,7 +64,7 @@ pub(crate) struct Login {
 pub(crate) struct Channel {
     inner: tonic::transport::Channel,
     cluster: Cluster,
-    authorization: Option<HeaderValue>,
+    token: Option<Token>,
     pub(crate) together: Together,
 }
 
@@ -78,11 +78,11 @@ impl Channel {
     /// Returns a channel that connects when it is first used. This must be called inside a tokio runtime.
     pub(crate) fn new(endpoint: &Endpoint, cluster: Cluster, login: Option<&Login>) -> Self {
         let together = Together::default();
-        let Some(Login { tls, authorization }) = login else {
-            return Self { inner: gather::channel(endpoint), cluster, authorization: None, together };
+        let Some(Login { tls, token }) = login else {
+            return Self { inner: gather::channel(endpoint), cluster, token: None, together };
         };
         let inner = endpoint.connect_with_connector_lazy(Dial(tls.clone()));
-        Self { inner, cluster, authorization: authorization.clone(), together }
+        Self { inner, cluster, token: token.clone(), together }
     }
 }
 
@@ -102,8 +102,8 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Answering {
-        if let Some(value) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        if let Some(token) = &self.token {
+            request.headers_mut().insert(AUTHORIZATION, token.header());
         }
         if let Some(name) = self.cluster.get() {
             request.headers_mut().insert(CLUSTER, name.clone());

@@ -250,22 +250,36 @@ impl Client {
     /// Asks for the hosts of the cluster from time to time, in the background. So the address of one host is
     /// enough, and if that host fails, the others are known.
     pub(crate) fn look_around(&self) {
+        self.look_around_over(None);
+    }
+
+    /// Does the same over a connection that is open anyway, so that a worker needs only one.
+    pub(crate) fn look_around_over(&self, open: Option<crate::channel::Channel>) {
         if !self.endpoints().look_around() {
             return;
         }
         let client = self.clone();
         tokio::spawn(async move {
             let rules = Rules { timeout: LOOK_TIMEOUT, fail_fast: true };
-            let send = |c, r| async move { admin(c).info(r).await };
             let request = v1::InfoRequest { without_shards: true, addresses_only: true };
-            let info =
-                call(client.endpoints(), rules, RouteKey::Nothing, Idempotency::IfNotDone, request, send)
-                    .await;
-            if let Ok(info) = &info {
+            let send = |c, r| async move { admin(c).info(r).await };
+            let info = match open {
+                Some(channel) => {
+                    let answer =
+                        tokio::time::timeout(LOOK_TIMEOUT, send(channel, tonic::Request::new(request))).await;
+                    answer.ok().and_then(Result::ok).map(tonic::Response::into_inner)
+                }
+                None => {
+                    call(client.endpoints(), rules, RouteKey::Nothing, Idempotency::IfNotDone, request, send)
+                        .await
+                        .ok()
+                }
+            };
+            if let Some(info) = &info {
                 client.endpoints().learn(services(info));
             }
             // Hosts that have just started have no address yet.
-            if !info.is_ok_and(|info| services(&info).count() == info.members.len()) {
+            if info.is_none_or(|info| services(&info).count() != info.members.len()) {
                 client.endpoints().look_soon();
             }
         });

@@ -234,7 +234,11 @@ impl Endpoints {
     /// next host does that for us, and knows when it is over.
     pub(crate) fn asked_to_wait(&self, error: &Error) -> Option<Duration> {
         let of_itself = error.blames_host() && error.kind() == Kind::Unavailable;
-        let others_can_help = of_itself || error.is_failover();
+        let may_find_room = error.reason() == reason::HOST_FULL && {
+            let state = self.state.lock();
+            state.usable(state.current, Instant::now())
+        };
+        let others_can_help = of_itself || may_find_room || error.is_failover();
         error.retry_after().filter(|_| !others_can_help || self.len() == 1)
     }
 
@@ -249,6 +253,15 @@ impl Endpoints {
         // A channel and all its connections stay in the runtime in which it was created.
         let _inside = STEADY.as_ref().map(Handle::enter);
         self.channel_to(route_key, true)
+    }
+
+    /// Lets the consumers' connection to `address` close when its last stream ends.
+    pub(crate) fn release_steady(&self, address: &str) {
+        let mut state = self.state.lock();
+        let is_needed = state.leaders.values().any(|leader| leader == address);
+        if let Some(at) = state.find(address).filter(|_| !is_needed) {
+            state.list[at].steady = None;
+        }
     }
 
     pub(crate) fn life(&self) -> Option<Life> {
@@ -286,13 +299,16 @@ impl Endpoints {
         if state.list[state.current].text == address {
             let count = state.list.len();
             let others = (1..count).map(|step| (state.current + step) % count);
-            if let Some(next) = others.into_iter().find(|at| state.usable(*at, now)) {
+
+            // If this address is left alone like all the others, they take turns.
+            let last_resort = others.clone().next().filter(|_| !state.usable(state.current, now));
+            if let Some(next) = others.into_iter().find(|at| state.usable(*at, now)).or(last_resort) {
                 state.current = next;
             }
         }
     }
 
-    /// Leaves `address` alone for a while, even if the user has given it, because TLS has failed there.
+    /// Leaves `address` alone for a while, even if the user has given it, because TLS has failed there or it is full.
     pub(crate) fn shun(&self, address: &str) {
         let mut state = self.state.lock();
         if let Some(at) = state.find(address) {

@@ -103,6 +103,7 @@ impl Error {
         let host = [
             reason::UNREACHABLE,
             reason::DRAINING,
+            reason::HOST_FULL,
             reason::STARTING,
             reason::NOT_JOINED,
             reason::OTHER_CLUSTER,

@@ -84,6 +84,7 @@ mod sql;
 mod stored;
 mod task;
 mod tls;
+mod token;
 mod trace;
 mod url;
 mod wait;

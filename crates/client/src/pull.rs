@@ -415,7 +415,7 @@ impl PullStream {
             Some(pull_reply::Message::Draining(_)) => self.ended = true,
             Some(pull_reply::Message::Revoked(revoked)) => self.revoked.extend(revocations(&revoked)),
             Some(pull_reply::Message::Paused(_)) => self.paused = true,
-            None => {}
+            Some(pull_reply::Message::Crowded(_)) | None => {}
         }
         Ok(Some(None))
     }

@@ -1,6 +1,7 @@
 //! The arguments of `user …`, `role …` and `audit`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
@@ -9,6 +10,7 @@ use z4_access::Verb;
 use super::Feed;
 use super::consent::Consent;
 use super::values::{Count, parse_size};
+use crate::time::parse_span;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
@@ -27,7 +29,7 @@ key-writer; `z4t role list` shows what they allow. With --queues, --keys,
     )]
     Create(Box<UserCreate>),
 
-    /// List the users with their roles, quotas and the IDs of their tokens
+    /// List the users with their roles, quotas and tokens, and when those were last used
     #[command(visible_alias = "ls", after_help = "Example:\n  z4t user list")]
     List,
 
@@ -56,7 +58,7 @@ key-writer; `z4t role list` shows what they allow. With --queues, --keys,
     /// Make and print another token for a user, or revoke one
     #[command(after_help = "\
 Example:
-  z4t user token shop > shop.token
+  z4t user token shop --expires 90d > shop.token
 
 A user can have two tokens. To replace one without a pause, make a new one, give
 it to your programs, and then revoke the old one with --revoke.")]
@@ -69,6 +71,9 @@ it to your programs, and then revoke the old one with --revoke.")]
         /// Print the whole value for Z4_URL instead of the token
         #[arg(long, conflicts_with = "revoke")]
         print_url: bool,
+        /// Let the token expire after this long, such as 90d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = parse_span, conflicts_with = "revoke")]
+        expires: Option<Duration>,
         #[command(flatten)]
         consent: Consent,
     },
@@ -132,12 +137,15 @@ pub(crate) struct UserCreate {
     /// Name of the new user: up to 64 letters, digits and . _ - @ :
     pub(crate) name: String,
     /// A role for the user. Repeat it for more
-    #[arg(long = "role", required = true, value_delimiter = ',', value_name = "ROLE")]
+    #[arg(long = "role", required_unless_present = "no_token", value_delimiter = ',', value_name = "ROLE")]
     pub(crate) roles: Vec<String>,
     /// Print the whole value for Z4_URL instead of the token
     #[arg(long)]
     pub(crate) print_url: bool,
-    /// Make no token, because the user logs in with a certificate
+    /// Let the token expire after this long, such as 90d [default: never]
+    #[arg(long, value_name = "DURATION", value_parser = parse_span, conflicts_with = "no_token")]
+    pub(crate) expires: Option<Duration>,
+    /// Make no token, because the user logs in with a certificate or a JWT
     #[arg(long)]
     pub(crate) no_token: bool,
     #[command(flatten, next_help_heading = "Limit the roles to")]
@@ -167,10 +175,10 @@ pub(crate) struct QuotaFlags {
     /// How many tasks the user may push in a second
     #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) pushes_per_second: Option<u64>,
-    /// How many unfinished tasks its queues may have
+    /// How many tasks its queues may have, including finished ones that are kept
     #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
     pub(crate) tasks: Option<u64>,
-    /// How large their payloads may be together, such as 500MB or 2GiB
+    /// How much its queues and keys may store, such as 500MB or 2GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(crate) bytes: Option<u64>,
     /// How many connections it may have to each host

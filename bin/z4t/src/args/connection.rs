@@ -27,6 +27,10 @@ pub(crate) struct ConnectionFlags {
     #[arg(long, global = true, hide = true)]
     pub(crate) token: Option<String>,
 
+    /// Log in with the token in this file, which may be replaced meanwhile
+    #[arg(long, global = true, hide = true, value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+
     /// Trust the CAs in this file
     #[arg(long, global = true, hide = true, value_name = "FILE")]
     pub(crate) ca_file: Option<PathBuf>,
@@ -55,6 +59,7 @@ impl ConnectionFlags {
             ("--url", is_url.then(|| r#""$Z4_URL""#.to_owned())),
             ("--token", self.token.as_ref().map(|_| r#""$Z4_TOKEN""#.to_owned())),
             ("--context", self.context.as_deref().map(quoted)),
+            ("--token-file", file(&self.token_file)),
             ("--ca-file", file(&self.ca_file)),
             ("--secret-file", file(&self.secret_file)),
             ("--cert-file", file(&self.cert_file)),
@@ -96,8 +101,8 @@ Examples:
   z4t context add laptop -t localhost:6355
   z4t context add prod -t a,b,c --secret-file z4.secret
 
-This saves what --url, -t, --token, --ca-file, --secret-file, --cert-file and
---key-file say, or their variables. To keep a token out of the shell's history,
+This saves what --url, -t, --token and the options with files, such as
+--ca-file, say, or their variables. To keep a token out of the shell's history,
 have it in Z4_URL. Of a file, only the name is saved."
     )]
     Add {

@@ -99,6 +99,7 @@ Options
       --url URL                 z4://TOKEN@a,b,c?ca=HASH [env: Z4_URL]
       --context NAME            a saved cluster and login [env: Z4_CONTEXT]
       --token TOKEN             log in with a token [env: Z4_TOKEN]
+      --token-file FILE         the same from a file [env: Z4_TOKEN_FILE]
       --secret-file FILE        log in as an admin [env: Z4_SECRET_FILE]
       --cert-file FILE          log in with a certificate [env: Z4_CERT_FILE]
       --key-file FILE           the key of that certificate [env: Z4_KEY_FILE]

@@ -99,16 +99,22 @@ fn to_keep(all: &Everywhere) -> Result<Connection, Failure> {
     let has_ca = !kept.url.ca_hashes.is_empty() || kept.ca_file.is_some();
     if all.connection.secret_file.is_none()
         && has_ca
-        && (kept.url.token.is_some() || kept.cert_file.is_some())
+        && (kept.url.token.is_some() || kept.token_file.is_some() || kept.cert_file.is_some())
     {
         kept.secret_file = None;
     }
     // A context that cannot be used, or cannot be read again, must not be saved.
     kept.builder()?.build()?;
     kept.url = kept.url.reveal().parse()?;
-    for path in [&mut kept.ca_file, &mut kept.secret_file, &mut kept.cert_file, &mut kept.key_file]
-        .into_iter()
-        .flatten()
+    for path in [
+        &mut kept.token_file,
+        &mut kept.ca_file,
+        &mut kept.secret_file,
+        &mut kept.cert_file,
+        &mut kept.key_file,
+    ]
+    .into_iter()
+    .flatten()
     {
         *path = absolute(&path)
             .map_err(|error| Failure::Failed(format!("cannot find {}: {error}", path.display())))?;
@@ -161,6 +167,7 @@ fn show(format: Option<Format>, connection: &Connection) -> Result<(), Failure> 
     pairs.extend([
         ("CA file", shown(&connection.ca_file).into()),
         ("secret file", shown(&connection.secret_file).into()),
+        ("token file", shown(&connection.token_file).into()),
         ("cert file", shown(&connection.cert_file).into()),
         ("key file", shown(&connection.key_file).into()),
     ]);
@@ -168,11 +175,12 @@ fn show(format: Option<Format>, connection: &Connection) -> Result<(), Failure> 
 }
 
 fn to_json(connection: &Connection) -> Value {
-    let Connection { url, ca_file, secret_file, cert_file, key_file, .. } = connection;
+    let Connection { url, token_file, ca_file, secret_file, cert_file, key_file, .. } = connection;
     json!({
         "addresses": url.addresses, "login": Some(connection.login()).filter(|login| !login.is_empty()),
         "ca_hashes": url.ca_hashes.iter().map(CaHash::to_string).collect::<Value>(), "ca_file": shown(ca_file),
         "secret_file": shown(secret_file), "cert_file": shown(cert_file), "key_file": shown(key_file),
+        "token_file": shown(token_file),
     })
 }
 

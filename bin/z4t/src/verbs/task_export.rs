@@ -1,6 +1,9 @@
 //! `task export QUEUE…`: prints tasks as lines of JSON, which `task import` reads.
 
 use std::collections::BTreeSet;
+use std::fs::{File, Permissions};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 
 use z4_client::Client;
 use z4_proto::v1::ExportTasksRequest;
@@ -12,6 +15,9 @@ use crate::session::Session;
 
 pub(super) async fn export(z4: &Session, queues: &[String]) -> Result<(), Failure> {
     super::json_only(z4)?;
+    // The file may belong to somebody else, or to a file system without permissions.
+    drop(protect_output());
+
     let mut result = Ok(());
     for queue in queues {
         z4.client.get_queue(queue).await?;
@@ -35,6 +41,16 @@ pub(super) async fn export(z4: &Session, queues: &[String]) -> Result<(), Failur
         }
     }
     result
+}
+
+/// If the output goes to a new file, makes it readable only by its owner, because it gets payloads.
+fn protect_output() -> std::io::Result<()> {
+    let output = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+    let found = output.metadata()?;
+    if found.is_file() && found.len() == 0 {
+        output.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(())
 }
 
 /// Reads the tasks of a queue, page by page.

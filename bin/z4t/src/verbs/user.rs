@@ -20,6 +20,7 @@ use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text, things};
 use crate::session::Session;
 use crate::settings::millis;
+use crate::time::format_time;
 
 pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
     let client = &z4.client;
@@ -65,9 +66,15 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
         UserVerb::Token { consent, .. } if consent.dry_run => {
             Err(Failure::Usage("--dry-run goes with --revoke".to_owned()))
         }
-        UserVerb::Token { user, revoke: None, print_url, .. } => {
+        UserVerb::Token { user, revoke: None, print_url, expires, .. } => {
             let said = format!("made a token for user {user}");
-            hand_out(z4, &user, print_url, &said, client.create_token(&user)).await
+            let change = async {
+                match expires {
+                    Some(lifetime) => client.create_expiring_token(&user, lifetime).await,
+                    None => client.create_token(&user).await,
+                }
+            };
+            hand_out(z4, &user, print_url, &said, change).await
         }
         UserVerb::Quota { user, quota } => self::quota(z4, &user, &quota).await,
         UserVerb::Certificate { user, out, days } => user_certificate::run(z4, &user, &out, days),
@@ -75,7 +82,7 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
             if !agreed_to_remove(z4, &user, consent).await? {
                 return Ok(());
             }
-            let said = format!("removed user {user}");
+            let said = format!("removed user {user}{}", claims_note(&user));
             report(z4, &client.remove_user(&user).await?, json!({ "user": user, "removed": true }), &said)
         }
     }
@@ -87,7 +94,23 @@ async fn agreed_to_remove(z4: &Session, name: &str, consent: Consent) -> Result<
     preview.line("removes", format!("user {name} with {}", things(user.tokens.len() as u64, "token")));
     preview.line("roles", some_of(user.roles.iter().map(role_text)));
     preview.fact("user", user_json(&user));
-    preview.agreed(z4, consent, &format!("Remove user {name}? Its programs will be refused at once."))
+    let effect =
+        if has_claims(name) { "Its claims will count again" } else { "Its programs will be refused at once" };
+    preview.agreed(z4, consent, &format!("Remove user {name}? {effect}."))
+}
+
+/// Returns whether an issuer can give this user roles, even if the cluster has no user with that name.
+fn has_claims(name: &str) -> bool {
+    name.starts_with("oidc:")
+}
+
+fn claims_note(name: &str) -> String {
+    if !has_claims(name) {
+        return String::new();
+    }
+    format!(
+        "\nit can still log in with the roles of its claims; to lock it out: z4t user create {name} --no-token"
+    )
 }
 
 async fn agreed_to_revoke(z4: &Session, name: &str, id: &str, consent: Consent) -> Result<bool, Failure> {
@@ -108,18 +131,24 @@ async fn agreed_to_revoke(z4: &Session, name: &str, id: &str, consent: Consent) 
 
 async fn named(z4: &Session, name: &str) -> Result<User, Failure> {
     let user = z4.client.list_users().await?.into_iter().find(|user| user.name == name);
-    user.ok_or_else(|| Failure::NotFound(format!("there is no user {name}; `z4t user list` shows the users")))
+    let missing = format!("there is no user {name}; `z4t user list` shows the users{}", claims_note(name));
+    user.ok_or(Failure::NotFound(missing))
 }
 
 async fn create(z4: &Session, create: UserCreate) -> Result<(), Failure> {
-    let UserCreate { name, roles, print_url, no_token, scope, quota } = create;
+    let UserCreate { name, roles, print_url, expires, no_token, scope, quota } = create;
     let roles: Vec<_> = roles.iter().map(|role| scope.limit(role)).collect();
-    let said = format!("created user {name}: {}", roles.iter().map(role_text).collect::<Vec<_>>().join(", "));
+    let said = match Vec::from_iter(roles.iter().map(role_text)).join(", ") {
+        roles if roles.is_empty() => format!("created user {name} without any role"),
+        roles => format!("created user {name}: {roles}"),
+    };
+    let too_long = |_| Failure::Usage("--expires is too long; leave it out".to_owned());
     let user = NewUser {
         name: name.clone(),
         roles,
         quota: Some(quota.applied_to(Quota::default())),
         without_token: no_token,
+        expires_in: expires.map(TryInto::try_into).transpose().map_err(too_long)?,
     };
     hand_out(z4, &name, print_url, &said, z4.client.create_user(user)).await
 }
@@ -146,12 +175,17 @@ async fn hand_out(
     })?;
     let token = Some(changed.token.clone()).filter(|token| !token.is_empty());
     let url = url.map(|url| Url { token: token.clone(), ..url }.reveal());
+    let expires_at = millis(changed.token_expires_at).map(format_time);
     let printed = match (z4.is_json(), if print_url { &url } else { &token }) {
-        (true, _) => output::json(
-            &json!({ "user": user, "token": token, "url": url, "unconfirmed_hosts": changed.unconfirmed_hosts }),
-        ),
+        (true, _) => output::json(&json!({
+            "user": user, "token": token, "expires_at": expires_at, "url": url,
+            "unconfirmed_hosts": changed.unconfirmed_hosts,
+        })),
         (false, Some(line)) => {
             output::talk(format_args!("{said}"));
+            if let Some(at) = &expires_at {
+                output::talk(format_args!("the token expires at {at}"));
+            }
             output::line(line)
         }
         (false, None) => output::line(said),
@@ -165,6 +199,7 @@ async fn hand_out(
             "the cluster has no secret yet, so it asks nobody for a login",
         ),
         Some(_) if !is_watched => {}
+        Some(_) if token.is_none() && matches!(user.split_once(':'), Some(("oidc" | "k8s", _))) => {}
         Some(_) if token.is_none() => {
             output::talk(format_args!("next: z4t user certificate {user} --out {user}"))
         }
@@ -202,22 +237,27 @@ async fn list(z4: &Session) -> Result<(), Failure> {
         Column::name("USER"),
         Column::text("ROLES", 32).always(),
         Column::word("TOKENS"),
+        Column::word("USED"),
+        Column::word("EXPIRES"),
         Column::text("QUOTA", 12),
     ];
     let mut table = Table::new(z4.format, columns);
     for user in &users {
-        let made = |at| millis(at).map(|at| clock.when(at)).unwrap_or_default();
-        let tokens = user.tokens.iter().map(|token| format!("{} ({})", token.id, made(token.created_at)));
+        let when = |at| millis(at).map(|at| clock.when(at)).unwrap_or_default();
+        let tokens = user.tokens.iter().map(|token| format!("{} ({})", token.id, when(token.created_at)));
         let tokens: Vec<String> = tokens.chain(user.has_password.then(|| "a password".to_owned())).collect();
         let quota = quota_text(user.quota.unwrap_or_default());
         let limits: Vec<&str> = quota.split(", ").collect();
         // Each role, token and limit has a line of its own, so that none is cut off.
         for line in 0..user.roles.len().max(tokens.len()).max(limits.len()) {
             let name = Text::from((line == 0).then_some(user.name.as_str()));
+            let token = user.tokens.get(line);
             table.row([
                 name,
                 user.roles.get(line).map(role_text).into(),
                 tokens.get(line).cloned().into(),
+                token.map(|token| when(token.last_used_at)).into(),
+                token.map(|token| when(token.expires_at)).into(),
                 limits.get(line).copied().into(),
             ]);
         }

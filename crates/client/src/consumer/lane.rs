@@ -23,16 +23,16 @@ use z4_types::{Kind, Token};
 use z4_worker::{Delivery, LaneId, Lease, Stop};
 
 use super::leases::Leases;
-use super::link::Link;
+use super::link::{Link, answers, silence};
 use super::outbox::{Answer, Outbox};
 use super::process::Books;
 use super::{Connection, ConsumerBuilder, Counts};
 use crate::backoff::Backoff;
 use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
-use crate::endpoints::RouteKey;
+use crate::endpoints::{CONNECT_TIMEOUT, RouteKey};
 use crate::pull::{Pull, lease_of, over, revocations};
 use crate::tls::Round;
-use crate::{Client, Error, Settlement, Task, Verdict};
+use crate::{Client, Error, Settlement, Task, Verdict, random};
 
 /// How long to wait before we try again if the stream's queue is full. Nothing tells us when there is room again.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(20);
@@ -44,6 +44,9 @@ const AWAY_MAX: Duration = Duration::from_millis(CONSUMER_ABSENCE_MS / 4);
 const STEADY: Duration = Duration::from_secs(10);
 /// How long we leave a queue alone that matches a pattern, but that we have no right to consume.
 const DENIED_PAUSE: Duration = Duration::from_secs(60);
+/// An idle worker whose attempts keep timing out waits for a random time: up to this long for each of them.
+const SPREAD_STEP_MS: u64 = 3_000;
+const SPREAD_MS_MAX: u64 = 10_000;
 
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
@@ -67,6 +70,8 @@ pub(super) struct Lane {
     paused_until: Instant,
     /// How often in a row we have left a stream for another leader.
     hops: u32,
+    /// How many attempts have run out of time since a stream was last open.
+    timeouts: u32,
     leases: Leases,
     outbox: Outbox,
 }
@@ -89,6 +94,7 @@ impl Lane {
             round: Round::default(),
             paused_until: Instant::now(),
             hops: 0,
+            timeouts: 0,
             leases: Leases::new(lease.unwrap_or(Duration::from_millis(LEASE_MS_DEFAULT))),
             outbox: Outbox::default(),
         }
@@ -191,6 +197,14 @@ impl Lane {
                 Err(status) => self.link_failed(Some(status.into()), books)?,
             }
         }
+        if let Some(link) = &mut self.link
+            && let Some(Poll::Ready(is_reached)) =
+                link.reaching.as_mut().map(|leader| leader.as_mut().poll(cx))
+        {
+            link.reaching = None;
+            heard = true;
+            if is_reached { self.hop() } else { self.stay(books) }
+        }
         if let Some((seq, settling)) = &mut self.settling
             && let Poll::Ready(answer) = settling.as_mut().poll(cx)
         {
@@ -241,6 +255,9 @@ impl Lane {
                 revocations(&revoked).for_each(|(token, stop)| self.revoked(token, stop, books));
             }
             Some(pull_reply::Message::Paused(_)) => books.pool.paused(self.id),
+            Some(pull_reply::Message::Crowded(crowded)) => {
+                link.spread = crowded.spread.and_then(|spread| spread.try_into().ok()).unwrap_or_default();
+            }
             None => {}
         }
     }
@@ -254,13 +271,34 @@ impl Lane {
         self.round = Round::default();
         self.leases.duration = lease_of(opened, self.leases.duration);
         let (endpoints, about) = (self.client.endpoints(), RouteKey::Queue(&self.queue));
-        self.client.look_around();
+        self.client.look_around_over(Some(link.channel.clone()));
+        link.silence = silence(self.leases.duration);
         endpoints.leads(about, &opened.forwarded_to);
-        if !opened.forwarded_to.is_empty() && self.hops < HOPS_MAX && endpoints.to(about).0 != link.address {
-            self.hops += 1;
-            self.link = None;
-            return;
+        let may_hop = !opened.forwarded_to.is_empty() && self.hops < HOPS_MAX;
+        if !may_hop || endpoints.to(about).0 == link.address {
+            return self.stay(books);
         }
+        if self.leases.is_empty() {
+            return self.hop();
+        }
+
+        // We lose our tasks two seconds after leaving this stream. A leader that a whole fleet is connecting to can
+        // take longer for the handshake, so that comes first.
+        link.reaching = Some(Box::pin(answers(endpoints.steady_to(about).1)));
+    }
+
+    /// Leaves a forwarded stream, so that the next one goes to the leader.
+    fn hop(&mut self) {
+        if let Some(link) = self.link.take() {
+            self.client.endpoints().release_steady(&link.address);
+            self.hops += 1;
+        }
+    }
+
+    /// Begins to use the stream.
+    fn stay(&mut self, books: &mut Books) {
+        let Some(link) = &mut self.link else { return };
+        self.timeouts = 0;
         (link.opened, self.known, self.hops, self.connection) = (true, true, 0, Connection::Open);
         self.leases.extend_all(&mut self.outbox);
         books.pool.connected(self.id);
@@ -373,9 +411,14 @@ impl Lane {
         let led = error.as_ref().is_some_and(|error| learn(endpoints, about, &link.address, error));
         if !link.draining && !error.as_ref().is_some_and(spares_host) {
             endpoints.failed(&link.address);
+            self.timeouts += u32::from(!link.opened && link.since + CONNECT_TIMEOUT <= now);
+            if endpoints.to(about).0 != link.address {
+                endpoints.release_steady(&link.address);
+            }
         }
         tracing::debug!(address = link.address, "pull stream ended; opening another");
-        if led && self.hops < HOPS_MAX {
+        let must_spread = self.is_settled() && !link.spread.is_zero();
+        if led && self.hops < HOPS_MAX && !must_spread {
             self.hops += 1;
             return Ok(());
         }
@@ -387,6 +430,15 @@ impl Lane {
             + self
                 .backoff
                 .next_within(longest, error.as_ref().and_then(|error| endpoints.asked_to_wait(error)));
+
+        // A crowd gets in only if it spreads out, and workers with tasks go first. If no host has told us of a crowd,
+        // repeated timeouts are a sign of one.
+        if must_spread {
+            self.paused_until += Duration::from_millis(random::below(link.spread.as_millis() as u64));
+        } else if self.is_settled() && self.timeouts > 1 {
+            let spread_ms = (u64::from(self.timeouts) * SPREAD_STEP_MS).min(SPREAD_MS_MAX);
+            self.paused_until += Duration::from_millis(random::below(spread_ms));
+        }
         self.connection = Connection::Broken(error.unwrap_or_else(over));
         Ok(())
     }
@@ -394,6 +446,6 @@ impl Lane {
 
 /// Returns whether the error only says that this host is not the leader, or that the stream has to be opened again.
 fn spares_host(error: &Error) -> bool {
-    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED, reason::RIGHTS_CHANGED]
+    [reason::NOT_LEADER, reason::NO_LEADER, reason::BUCKET_MOVED, reason::RIGHTS_CHANGED, reason::OVERLOADED]
         .contains(&error.reason())
 }

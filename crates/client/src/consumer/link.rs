@@ -1,11 +1,13 @@
 //! One stream of a lane: what was asked for over it, and which answers are missing.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use z4_proto::v1;
 
 use super::outbox::Outbox;
+use crate::channel::Channel;
 use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::RouteKey;
@@ -20,15 +22,43 @@ const FRAMES_MAX: usize = 4;
 /// How many requests can wait to be sent: the frames above, the requests for tasks between them, and some more.
 const REQUESTS_QUEUED_MAX: usize = 32;
 
-/// If we have not asked for tasks for this long, we ask for none, to show that we are alive. Pings do that too, but a
-/// proxy answers them itself.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// See [`silence`]. The server waits for five seconds even if the lease is shorter.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// Some proxies end a stream after half a minute without a message.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// If a leader needs longer than this for a handshake and an answer, it is too busy for us to move there safely.
+const REACH_MAX: Duration = Duration::from_secs(1);
+
+/// Returns after how long without a request for tasks we ask for none, to show that we are alive. Pings do that too,
+/// but a proxy answers them itself.
+pub(super) fn silence(lease: Duration) -> Duration {
+    (lease / 3).clamp(SILENCE_MIN, SILENCE_MAX)
+}
+
+/// Connects a channel. Returns whether its host answers soon, even with an error.
+pub(super) async fn answers(channel: Channel) -> bool {
+    let mut admin = v1::admin_client::AdminClient::new(channel);
+    let request = v1::InfoRequest { without_shards: true, addresses_only: true };
+    match tokio::time::timeout(REACH_MAX, admin.info(request)).await {
+        Ok(Ok(_)) => true,
+        Ok(Err(status)) => !crate::Error::from(status).is_retryable(),
+        Err(_) => false,
+    }
+}
 
 /// The stream's queue of requests is full.
 pub(super) struct Full;
 
 pub(super) struct Link {
     pub(super) address: String,
+    pub(super) channel: Channel,
+    /// See [`silence`].
+    pub(super) silence: Duration,
+    /// If the stream is forwarded: says whether the leader can be reached directly.
+    pub(super) reaching: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
+    /// The longest wait before the next stream if we are idle then. The host asks for it if we are one of a crowd.
+    pub(super) spread: Duration,
     pub(super) since: Instant,
     /// Whether the server has opened the stream. Before that, we do not ask for tasks, because this may be the wrong
     /// host.
@@ -52,11 +82,16 @@ impl Link {
     /// Begins to open a stream, at the leader if we know it.
     pub(super) fn open(client: &Client, pull: &Pull, now: Instant) -> Self {
         let (address, channel) = client.endpoints().steady_to(RouteKey::Queue(&pull.queue));
-        let open = |requests| async move { tasks(channel).pull(requests).await };
+        let mut tasks = tasks(channel.clone());
+        let open = |requests| async move { tasks.pull(requests).await };
         let stream = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), open);
         stream.try_send(pull.open_request()).expect("the queue of a new stream is empty");
         Self {
             address,
+            channel,
+            silence: SILENCE_MIN,
+            reaching: None,
+            spread: Duration::ZERO,
             since: now,
             opened: false,
             stream,
@@ -87,7 +122,7 @@ impl Link {
 
     /// Returns when [`Link::send`] has to send a sign of life.
     pub(super) fn timer(&self) -> Option<Instant> {
-        (self.opened && !self.is_closed()).then_some(self.asked_at + SILENCE_MAX)
+        (self.opened && !self.is_closed()).then_some(self.asked_at + self.silence)
     }
 
     /// Sends settlements, and then asks for tasks. `room` is how many more bytes of payloads the lane can hold. It is
@@ -106,7 +141,7 @@ impl Link {
         // We ask for a new task together with the settlement of an old one, but never before it.
         let wanted = |room: i64| (self.unsent.saturating_sub(outbox.ending()), (room - self.bytes).max(0));
         let (tasks, bytes) = room.filter(|_| !self.draining).map_or((0, 0), wanted);
-        if tasks > 0 || (bytes > 0 && self.bytes <= 0) || self.asked_at + SILENCE_MAX <= now {
+        if tasks > 0 || (bytes > 0 && self.bytes <= 0) || self.asked_at + self.silence <= now {
             self.stream.try_send(credit(tasks, bytes.unsigned_abs())).map_err(|_| Full)?;
             self.asked_at = now;
             self.unsent -= tasks;

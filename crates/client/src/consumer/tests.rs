@@ -439,6 +439,39 @@ async fn a_refused_consumer_ends_with_the_reason() {
 }
 
 #[tokio::test]
+async fn a_consumer_with_a_task_keeps_a_forwarded_stream_if_the_leader_does_not_answer() {
+    let mut follower = Fake::start().await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
+    let _consumer = builder(&follower).run(|_| std::future::pending::<Result<(), _>>()).expect("consumer");
+    let mut session = follower.pull().await;
+    opened(&mut session).await;
+    deliver(&session, [1]).await;
+    drop(session);
+
+    let mut session = follower.pull().await;
+    session.next().await.expect("opens");
+    let forwarded_to = silent.local_addr().expect("bound").to_string();
+    send(&session, pull_reply::Message::Opened(pull_reply::Opened { forwarded_to, ..Default::default() }))
+        .await;
+    let next = session.next().await.and_then(|request| request.message);
+    assert!(matches!(next, Some(pull_request::Message::Settle(_))), "it extends its lease here: {next:?}");
+}
+
+#[tokio::test]
+async fn a_consumer_with_a_task_does_not_wait_for_its_crowd() {
+    let mut fake = Fake::start().await;
+    let _consumer = builder(&fake).run(|_| std::future::pending::<Result<(), _>>()).expect("consumer");
+    let mut session = fake.pull().await;
+    opened(&mut session).await;
+    let spread = Duration::from_secs(1_000_000).try_into().ok();
+    send(&session, pull_reply::Message::Crowded(pull_reply::Crowded { spread })).await;
+    deliver(&session, [1]).await;
+    drop(session);
+
+    fake.pull().await.next().await.expect("opens");
+}
+
+#[tokio::test]
 async fn a_consumer_leaves_a_forwarded_stream_for_the_leader_before_it_asks_for_tasks() {
     let (mut follower, mut leader) = (Fake::start().await, Fake::start().await);
     let consumer = builder(&follower).run(|_| async { Ok(()) }).expect("consumer");
