@@ -85,6 +85,14 @@ def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None
     assert play([BROKEN, DONE], Effect.WRITES_ONCE) == ["a:1", "CheckFirst"]
 
 
+def test_a_full_host_gives_way_even_if_it_leads() -> None:
+    endpoints = Endpoints(["a:1", "b:1"])
+    full = refusal(grpc.StatusCode.RESOURCE_EXHAUSTED, "no room", "HOST_FULL")
+    assert play([full, DONE], Effect.WRITES_ONCE, endpoints) == ["a:1", "b:1", "= 7"]
+    assert not endpoints.leads("mail", "a:1")
+    assert play([full, full, DONE], Effect.WRITES) == ["a:1", "b:1", "a:1", "= 7"]
+
+
 def test_a_refusal_ends_the_call() -> None:
     wrong = refusal(grpc.StatusCode.INVALID_ARGUMENT, "priority", "FIELD_INVALID")
     assert play([wrong, DONE], Effect.WRITES) == ["a:1", "FixRequest"]

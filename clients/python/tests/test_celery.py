@@ -268,6 +268,8 @@ def test_queues_are_added_and_removed(shared: Site) -> None:
     assert shared.send("add", 3).get(WITHIN) == 3
     assert second.state == "PENDING"
     shared.command(worker, "add_consumer", queue="all", exchange="all", exchange_type="fanout")
+    # Celery answers before it has added the queue.
+    until(lambda: "all" in [each["name"] for each in shared.command(worker, "active_queues")], "the new queue")
     with closing(Celery()) as other:
         other.conf.update(shared.settings, task_queues=[Broadcast("all")])
         assert other.send_task("add", [4], queue="all").get(WITHIN) == 4

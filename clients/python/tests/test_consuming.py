@@ -144,6 +144,46 @@ def test_it_goes_to_the_leader_before_it_asks_for_tasks() -> None:
     ]
 
 
+def test_with_tasks_it_keeps_a_forwarded_stream() -> None:
+    world = World()
+    world.reply(opened=OPENED)
+    world.deliver(1)
+    world.take(Ended(world.streams[0], refusal(grpc.StatusCode.UNAVAILABLE, "not me", "NOT_LEADER", "b:1")))
+    world.reply(opened=pb.PullReply.Opened(forwarded_to="c:1"))
+    assert (world.streams[-1].address, world.streams[-1].state) == ("b:1", "open")
+
+
+@pytest.mark.parametrize("has_task", [False, True])
+def test_an_idle_crowd_spreads_out_when_connections_time_out(has_task: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("random.random", lambda: 0.9)
+    world = opened()
+    if has_task:
+        world.deliver(1)
+
+    is_back = []
+    for _ in range(3):
+        world.pass_time(2)
+        world.take(Ended(world.streams[-1], refusal(grpc.StatusCode.UNAVAILABLE, "timed out", "UNREACHABLE")))
+        world.pass_time(1)
+        is_back.append(world.streams[-1].state == "open")
+    assert is_back == [True, True, has_task]
+
+
+@pytest.mark.parametrize("has_task", [False, True])
+def test_an_idle_crowd_spreads_out_as_its_host_has_asked(has_task: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("random.random", lambda: 0.5)
+    world = opened()
+    world.reply(crowded=pb.PullReply.Crowded(spread={"seconds": 8}))
+    if has_task:
+        world.deliver(1)
+
+    world.take(Ended(world.streams[-1], refusal(grpc.StatusCode.UNAVAILABLE, "reset", "UNREACHABLE")))
+    world.pass_time(3)
+    assert (world.streams[-1].state == "open") == has_task
+    world.pass_time(2)
+    assert world.streams[-1].state == "open"
+
+
 def test_a_broken_stream_is_replaced_and_the_tasks_are_kept() -> None:
     world = World()
     world.reply(opened=OPENED)
@@ -275,8 +315,9 @@ def test_a_task_that_came_while_the_process_stood_still_does_not_begin() -> None
 
 def test_an_idle_stream_is_never_quiet_for_long() -> None:
     world = opened()
-    world.pass_time(world.wait or 0)
-    assert (world.now, world.last()) == (1002, pb.PullRequest(credit=pb.PullRequest.Credit()))
+    while world.now < 1010:
+        world.pass_time(world.wait or 0)
+    assert (world.now, world.last()) == (1010, pb.PullRequest(credit=pb.PullRequest.Credit()))
 
 
 def test_refused_extensions_tell_the_functions() -> None:

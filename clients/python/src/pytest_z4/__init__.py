@@ -20,7 +20,16 @@ if TYPE_CHECKING:
     from z4 import Client
     from z4.testing import DevServer
 
-_LOGIN = ("Z4_URL", "Z4_TOKEN", "Z4_CA_FILE", "Z4_CERT_FILE", "Z4_KEY_FILE", "Z4_SECRET_FILE", "Z4_CONTEXT")
+_LOGIN = (
+    "Z4_URL",
+    "Z4_TOKEN",
+    "Z4_TOKEN_FILE",
+    "Z4_CA_FILE",
+    "Z4_CERT_FILE",
+    "Z4_KEY_FILE",
+    "Z4_SECRET_FILE",
+    "Z4_CONTEXT",
+)
 
 
 @pytest.fixture

@@ -193,7 +193,7 @@ def learn(endpoints: Endpoints, queue: str, address: str, error: Error) -> bool:
         # The host may be cut off, or it may be the next leader.
         endpoints.failed(address, may_return=True)
     elif blames_host(error):
-        endpoints.failed(address)
+        endpoints.failed(address, is_full=error.reason == "HOST_FULL")
     elif isinstance(error, TryAgain):
         endpoints.forget(queue)
     return False
@@ -225,7 +225,7 @@ class Hosts:
     @property
     def metadata(self) -> Tuple[Tuple[str, str], ...]:
         """The metadata for each call."""
-        return self.endpoints.metadata + self._channels.login
+        return self.endpoints.metadata + self._channels.token.metadata()
 
     def failure(self, address: str, error: grpc.RpcError, began: float) -> Error:
         """Returns the error of a call that began at the time `began`, before it asked for its channel."""

@@ -33,6 +33,7 @@ import grpc.aio
 from z4 import _forking as forking
 from z4._target import Target
 from z4._tls import Files, Roots, fetch_roots, read_files
+from z4._token import Token
 from z4.errors import Error, FixRequest, TryAgain, Untrusted, from_rpc
 
 log = logging.getLogger("z4")
@@ -131,8 +132,8 @@ class Channels:
         self._loading: Dict[str, Future[Credentials]] = {}
         # Read now, so that a wrong path is noticed when the program starts.
         self._files = read_files(target) if target.is_secured else Files()
-        #: The metadata that logs a call in. Invariant: empty without TLS.
-        self.login = (("authorization", f"Bearer {target.token}"),) if target.token else ()
+        #: Invariant: empty without TLS.
+        self.token = Token(target)
 
     def ready(self, address: str) -> Optional[Channel]:
         """Returns the channel to a host, or None if the caller has to `load` and `open` it."""

@@ -80,19 +80,21 @@ class Endpoints:
         """Returns how many addresses we know."""
         return len(self._list)
 
-    def failed(self, address: str, may_return: bool = False) -> None:
+    def failed(self, address: str, may_return: bool = False, is_full: bool = False) -> None:
         """Stops using `address`, unless another call has done that already."""
         with self._lock:
             now = time.monotonic()
             self._leaders = {queue: leader for queue, leader in self._leaders.items() if leader != address}
             self._look_at = min(self._look_at, now + LOOK_AGAIN)
             found = self._find(address)
-            if found and not found.given and not may_return:
+            # The next host may name a full one as the leader, and we must not come back for that.
+            if found and (is_full or not (found.given or may_return)):
                 found.alone_until = now + LEFT_ALONE
             if self._current.text == address:
                 at = self._list.index(self._current)
                 others = self._list[at + 1 :] + self._list[:at]
-                self._current = next(filter(self._usable, others), self._current)
+                last_resort = others[0] if others and is_full else self._current
+                self._current = next(filter(self._usable, others), last_resort)
 
     def leads(self, queue: str, address: str) -> bool:
         """Remembers which host leads `queue`. Returns whether calls about it went elsewhere before."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 import math
 import os
+import random
 import socket
 import uuid
 from collections import deque
@@ -22,6 +23,7 @@ from typing import Deque, Dict, List, Optional, Protocol, Tuple
 from z4 import _convert as convert
 from z4._attempt import CANCELLED, EXPIRED, LEASE_LOST, TIME_LIMIT, Attempt
 from z4._calls import HOPS_MAX, Backoff, Distrust, learn
+from z4._channels import CONNECT_TIMEOUT
 from z4._endpoints import Endpoints
 from z4._rules import Rules, Source
 from z4._verdicts import cut
@@ -51,8 +53,12 @@ CREDIT_BYTES = 16 << 20
 """How many bytes of payload to hold at a time. The last task may exceed this."""
 AWAY_MAX = 0.5
 """The longest back-off while we hold tasks, in seconds: the server keeps our leases for two seconds."""
-QUIET_MAX = 2.0
-"""After so many seconds without a request, we send an empty one. A proxy does not pass our pings on."""
+QUIET_MIN = 2.0
+QUIET_MAX = 10.0
+"""The bounds of `_quiet`, in seconds. Some proxies end a stream after half a minute without a message."""
+SPREAD_STEP = 3.0
+SPREAD_MAX = 10.0
+"""An idle worker whose attempts keep timing out waits for a random time: up to a step for each, in seconds."""
 STEADY = 10.0
 """If a stream has lasted this many seconds, the back-off begins anew."""
 FAILURES_TO_WARN = 5
@@ -180,6 +186,8 @@ class _Link:
         self.opened = False
         #: The server is going to stop.
         self.draining = False
+        #: The longest wait before the next stream if we are idle then, in seconds. The host asks a crowd for it.
+        self.spread = 0.0
         #: We have said that we want no more tasks.
         self.told = False
         #: Tasks and bytes that we have asked for and not received.
@@ -218,6 +226,8 @@ class Lane:
         #: We cannot get another stream, so nothing more can be settled.
         self._is_locked_out = False
         self._hops = 0
+        #: How many attempts have run out of time since a stream was last open.
+        self._timeouts = 0
         self._backoff = Backoff()
         self._paused_until = 0.0
         #: The leases that are neither settled nor over, by token, and the size of their payloads.
@@ -253,6 +263,8 @@ class Lane:
                 self.revoke(lease.token, _REASONS.get(lease.reason, LEASE_LOST), now)
         elif kind == "paused":
             self._owner.paused(self, now)
+        elif kind == "crowded":
+            link.spread = reply.crowded.spread.ToNanoseconds() / 1e9
         elif kind == "draining":
             link.draining = True
             self._endpoints.failed(link.address)
@@ -273,7 +285,9 @@ class Lane:
         led = error is not None and learn(self._endpoints, self.queue, link.address, error)
         if not error and not link.draining:
             self._endpoints.failed(link.address)
-        if led and self._hops < HOPS_MAX:
+        is_idle = not (self._held or self._waiting)
+        must_spread = is_idle and link.spread > 0
+        if led and self._hops < HOPS_MAX and not must_spread:
             self._hops += 1
             return
         if link.since + STEADY <= now:
@@ -282,8 +296,16 @@ class Lane:
         why = error and self._distrust.clearest(error)
         log.log(level, "the consumer of queue %s has no connection and tries again: %s", self.queue, why)
         asked = error.retry_after if error and self._endpoints.count() == 1 else None
-        longest = AWAY_MAX if self._held or self._waiting else 2 * AWAY_MAX
+        longest = 2 * AWAY_MAX if is_idle else AWAY_MAX
         self._paused_until = now + self._backoff.next(asked, longest)
+
+        # A crowd gets in only if it spreads out, and workers with tasks go first. If no host has told us of a crowd,
+        # repeated timeouts are a sign of one.
+        self._timeouts += not link.opened and link.since + CONNECT_TIMEOUT <= now
+        if must_spread:
+            self._paused_until += random.random() * link.spread
+        elif self._timeouts > 1 and is_idle:
+            self._paused_until += random.random() * min(self._timeouts * SPREAD_STEP, SPREAD_MAX)
 
     def overslept(self, now: float) -> None:
         """Notes that our process has stood still, so that answers may have been waiting unread."""
@@ -294,12 +316,14 @@ class Lane:
         self._distrust = Distrust(self._endpoints)
         self._lease = opened.lease_duration.ToNanoseconds() / 1e9 or self._lease
         self._endpoints.leads(self.queue, opened.forwarded_to)
-        # Another host leads the queue. We have not asked for tasks yet, so we can go there.
-        if opened.forwarded_to and self._hops < HOPS_MAX and self._endpoints.address(self.queue) != link.address:
+        # Another host leads the queue. We have not asked for tasks yet, so we can go there. But not with tasks: we lose
+        # them two seconds after leaving, and a leader that a whole fleet is connecting to can take longer.
+        may_hop = self._hops < HOPS_MAX and not self._held
+        if opened.forwarded_to and may_hop and self._endpoints.address(self.queue) != link.address:
             self._hops += 1
             self.drop_link(sent=False)
             return
-        self._hops = 0
+        self._hops = self._timeouts = 0
         self._renew(now, older_than=0)
 
     def _delivered(self, link: _Link, tasks: pb.PullReply.Tasks, now: float) -> None:
@@ -447,6 +471,7 @@ class Lane:
             self.ended(CheckFirst(f"{link.address} did not answer in time", "DEADLINE_EXCEEDED"), now)
         elif link and link.draining and not self._held and not self._waiting and not self._in_flight:
             self.drop_link(sent=True)
+            self._paused_until = max(self._paused_until, now + random.random() * link.spread)
         if not self.link:
             self._open(now)
         elif self.link.opened and self._paused_until <= now and not self._closed_until:
@@ -481,7 +506,7 @@ class Lane:
         if self._paused_until > now:
             times.append(self._paused_until)
         elif self.link and self.link.opened and not self._closed_until:
-            times.append(self.link.sent_at + QUIET_MAX)
+            times.append(self.link.sent_at + _quiet(self._lease))
         if self._held:
             times.append(self._sweep_at)
         if self._limited:
@@ -567,7 +592,7 @@ class Lane:
             request.settle.settlements.extend([word.settlement for word in words])
             self._in_flight[self._next_seq] = (now, words)
             self._send(link, request, now)
-        if link.sent_at + QUIET_MAX <= now:
+        if link.sent_at + _quiet(self._lease) <= now:
             self._send(link, pb.PullRequest(credit=pb.PullRequest.Credit()), now)
 
     def _send(self, link: _Link, request: pb.PullRequest, now: float) -> None:
@@ -579,3 +604,8 @@ class Lane:
             word.in_doubt |= in_doubt
             self.ending += word.verdict != "extend"
             self._waiting.appendleft(word)
+
+
+def _quiet(lease: float) -> float:
+    """Returns after how many seconds without a request we send an empty one. A proxy does not pass our pings on."""
+    return min(max(lease / 3, QUIET_MIN), QUIET_MAX)

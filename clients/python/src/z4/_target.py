@@ -26,7 +26,7 @@ DEFAULT_PORT = 6355
 SCHEME = "z4://"
 FORM = "z4://TOKEN@host:port?ca=HASH"
 
-_PRIVATE = re.compile(r"@|z4token_|z4secret_")
+_PRIVATE = re.compile(r"@|z4token_|z4secret_|\.eyJ")
 """Finds text that may contain a token or a secret."""
 
 Addresses = Union[str, Iterable[str]]
@@ -47,11 +47,13 @@ class Target:
     #: Invariant: set if and only if `key_file` is.
     cert_file: str = ""
     key_file: str = ""
+    #: It counts before `token`.
+    token_file: str = ""
 
     @property
     def is_secured(self) -> bool:
         """Whether connections use TLS."""
-        return bool(self.token or self.ca_hashes or self.ca_file or self.cert_file)
+        return bool(self.token or self.token_file or self.ca_hashes or self.ca_file or self.cert_file)
 
 
 def resolve(
@@ -60,13 +62,15 @@ def resolve(
     ca_file: Optional[File] = None,
     cert_file: Optional[File] = None,
     key_file: Optional[File] = None,
+    token_file: Optional[File] = None,
     port: int = DEFAULT_PORT,
 ) -> Target:
     """Completes the arguments of a client from the environment. `port` is for addresses that have none."""
     if token is not None and not isinstance(token, str):
         what = f"token cannot be of type {type(token).__name__}; give a string"
         raise check.WrongType(what, "FIELD_INVALID", field="token")
-    for name, file in {"ca_file": ca_file, "cert_file": cert_file, "key_file": key_file}.items():
+    given = {"ca_file": ca_file, "cert_file": cert_file, "key_file": key_file, "token_file": token_file}
+    for name, file in given.items():
         # Not with its value, which may be the content of a key.
         if file is not None and not isinstance(file, (str, os.PathLike)):
             what = f"{name} cannot be of type {type(file).__name__}; give the path of a file"
@@ -74,6 +78,8 @@ def resolve(
     variable = os.environ.get
     named = _read(addresses or [variable("Z4_URL") or variable("Z4_TARGET") or "localhost"], port)
     in_code = named if addresses else Target(())
+    if token_file is None and token is None and not in_code.token:
+        token_file = variable("Z4_TOKEN_FILE")
     if token is None:
         token = in_code.token or variable("Z4_TOKEN") or named.token
     # A token that was read from a file ends with a line break.
@@ -88,7 +94,7 @@ def resolve(
         what = "a client certificate needs both cert_file and key_file, or both Z4_CERT_FILE and Z4_KEY_FILE"
         raise FixRequest(what, "FIELD_MISSING")
     # The files are read again later, when the program may be in another folder.
-    files = (os.path.abspath(file) if file else "" for file in (ca_file, cert_file, key_file))
+    files = (os.path.abspath(file) if file else "" for file in (ca_file, cert_file, key_file, token_file))
     return Target(named.addresses, token, () if ca_file else named.ca_hashes, *files)
 
 

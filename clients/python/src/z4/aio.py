@@ -38,8 +38,9 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
         ca_file: Optional[File] = None,
         cert_file: Optional[File] = None,
         key_file: Optional[File] = None,
+        token_file: Optional[File] = None,
     ) -> None:
-        target = resolve(addresses, token, ca_file, cert_file, key_file)
+        target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = AsyncCluster(target, check.seconds("timeout", timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Awaitable[Any]]]] = []
 

@@ -35,10 +35,11 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
     These arguments replace its parts. Each has a variable with the same meaning, such as `Z4_TOKEN` for `token`:
 
     * `token`: the token of a user.
+    * `token_file`: a file with the token, such as that of a Kubernetes service account.
     * `ca_file`: the CA that has signed the certificates of the hosts. Without any CA, those of the system are trusted.
     * `cert_file`, `key_file`: a certificate that names a user, and its key, in place of a token.
 
-    The files are in PEM format, and can be replaced while the client runs.
+    Certificates and keys are in PEM format. All files can be replaced while the client runs.
     """
 
     def __init__(
@@ -49,8 +50,9 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
         ca_file: Optional[File] = None,
         cert_file: Optional[File] = None,
         key_file: Optional[File] = None,
+        token_file: Optional[File] = None,
     ) -> None:
-        target = resolve(addresses, token, ca_file, cert_file, key_file)
+        target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = Cluster(target, check.seconds("timeout", timeout))
         self._consumers: List[Tuple[Rules, Callable[[Task], Any]]] = []
 

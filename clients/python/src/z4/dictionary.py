@@ -89,6 +89,7 @@ class DistributedDict(MutableMapping[str, Value]):
         ca_file: Optional[File] = None,
         cert_file: Optional[File] = None,
         key_file: Optional[File] = None,
+        token_file: Optional[File] = None,
     ) -> None:
         if refresh not in ("always", "on_request", "reads", "seconds"):
             raise FixRequest(f"refresh cannot be {refresh!r}; it can be always, on_request, reads or seconds")
@@ -96,7 +97,7 @@ class DistributedDict(MutableMapping[str, Value]):
             hosts: List[Addresses] = [] if port is None else ["localhost"]
         else:
             hosts = [map(_in_brackets, [host] if isinstance(host, str) else host)]
-        target = resolve(hosts, token, ca_file, cert_file, key_file, DEFAULT_PORT if port is None else port)
+        target = resolve(hosts, token, ca_file, cert_file, key_file, token_file, DEFAULT_PORT if port is None else port)
         self._cluster = Cluster(target, seconds(timeout))
         self._prefix = f"/z4/dict/{quote(name, safe='')}/".encode()
         # The first key that does not begin with the prefix: `0` comes after `/`.

@@ -188,6 +188,7 @@ _OF_ETCD = {
 _ABOUT_HOST = {
     "UNREACHABLE",
     "DRAINING",
+    "HOST_FULL",
     "STARTING",
     "NOT_JOINED",
     "OTHER_CLUSTER",

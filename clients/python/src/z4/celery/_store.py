@@ -150,7 +150,7 @@ def connect(url: str, token: Optional[str], options: Mapping[str, Any]) -> Store
     """Returns the store for a URL. Celery makes many connections, and all those of a process share one."""
     url, in_url = split_token(url)
     addresses, timeout = [] if url == SCHEME else [url], options.get("timeout", 10)
-    login = {name: options.get(name) for name in ("ca_file", "cert_file", "key_file")}
+    login = {name: options.get(name) for name in ("ca_file", "cert_file", "key_file", "token_file")}
     login["token"] = in_url or token or None
     key = (resolve(addresses, **login), timeout)  # type: ignore[arg-type]
     return _stores.get(key) or _stores.setdefault(key, Store(Client(*addresses, timeout=timeout, **login)))

@@ -18,6 +18,7 @@ from z4.tasks import TaskOptions, retry_policy
 DEFAULTS: Dict[str, Any] = {
     "URL": None,
     "TOKEN": None,
+    "TOKEN_FILE": None,
     "CA_FILE": None,
     "CERT_FILE": None,
     "KEY_FILE": None,
@@ -126,7 +127,7 @@ def _addresses(given: Mapping[str, Any]) -> Tuple[Any, ...]:
 
 
 def _login(given: Mapping[str, Any]) -> Dict[str, Any]:
-    return {name.lower(): given[name] for name in ("TOKEN", "CA_FILE", "CERT_FILE", "KEY_FILE")}
+    return {name.lower(): given[name] for name in ("TOKEN", "TOKEN_FILE", "CA_FILE", "CERT_FILE", "KEY_FILE")}
 
 
 def _target(given: Mapping[str, Any]) -> Target:

@@ -340,7 +340,7 @@ class PullRequest(_message.Message):
     def __init__(self, open: _Optional[_Union[PullRequest.Open, _Mapping]] = ..., credit: _Optional[_Union[PullRequest.Credit, _Mapping]] = ..., settle: _Optional[_Union[PullRequest.Settle, _Mapping]] = ..., drain: _Optional[_Union[PullRequest.Drain, _Mapping]] = ..., detach: _Optional[_Union[PullRequest.Detach, _Mapping]] = ...) -> None: ...
 
 class PullReply(_message.Message):
-    __slots__ = ("opened", "tasks", "settled", "draining", "revoked", "paused")
+    __slots__ = ("opened", "tasks", "settled", "draining", "revoked", "paused", "crowded")
     class Opened(_message.Message):
         __slots__ = ("consumer", "lease_duration", "id", "forwarded_to")
         CONSUMER_FIELD_NUMBER: _ClassVar[int]
@@ -377,19 +377,26 @@ class PullReply(_message.Message):
     class Paused(_message.Message):
         __slots__ = ()
         def __init__(self) -> None: ...
+    class Crowded(_message.Message):
+        __slots__ = ("spread",)
+        SPREAD_FIELD_NUMBER: _ClassVar[int]
+        spread: _duration_pb2.Duration
+        def __init__(self, spread: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
     OPENED_FIELD_NUMBER: _ClassVar[int]
     TASKS_FIELD_NUMBER: _ClassVar[int]
     SETTLED_FIELD_NUMBER: _ClassVar[int]
     DRAINING_FIELD_NUMBER: _ClassVar[int]
     REVOKED_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
+    CROWDED_FIELD_NUMBER: _ClassVar[int]
     opened: PullReply.Opened
     tasks: PullReply.Tasks
     settled: PullReply.Settled
     draining: PullReply.Draining
     revoked: PullReply.Revoked
     paused: PullReply.Paused
-    def __init__(self, opened: _Optional[_Union[PullReply.Opened, _Mapping]] = ..., tasks: _Optional[_Union[PullReply.Tasks, _Mapping]] = ..., settled: _Optional[_Union[PullReply.Settled, _Mapping]] = ..., draining: _Optional[_Union[PullReply.Draining, _Mapping]] = ..., revoked: _Optional[_Union[PullReply.Revoked, _Mapping]] = ..., paused: _Optional[_Union[PullReply.Paused, _Mapping]] = ...) -> None: ...
+    crowded: PullReply.Crowded
+    def __init__(self, opened: _Optional[_Union[PullReply.Opened, _Mapping]] = ..., tasks: _Optional[_Union[PullReply.Tasks, _Mapping]] = ..., settled: _Optional[_Union[PullReply.Settled, _Mapping]] = ..., draining: _Optional[_Union[PullReply.Draining, _Mapping]] = ..., revoked: _Optional[_Union[PullReply.Revoked, _Mapping]] = ..., paused: _Optional[_Union[PullReply.Paused, _Mapping]] = ..., crowded: _Optional[_Union[PullReply.Crowded, _Mapping]] = ...) -> None: ...
 
 class Revocation(_message.Message):
     __slots__ = ("token", "reason")
