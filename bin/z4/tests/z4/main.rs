@@ -11,6 +11,7 @@ mod server;
 mod shortages;
 mod sql_port;
 mod strangers;
+mod tenants;
 
 use std::process::Command;
 

@@ -209,6 +209,29 @@ async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn secured_data_is_not_served_without_the_secret() -> anyhow::Result<()> {
+    let mut servers = secured(1);
+    servers.start().await?;
+    let address = servers[0].metrics.address();
+    let is_open =
+        async || http(&address, "GET /metrics", &[], "").await.is_ok_and(|(status, _)| status == 200);
+
+    // After a kill, no checkpoint says that the host was secured.
+    let server = &mut servers[0];
+    server.kill()?;
+    server.command.env_remove("Z4_CLUSTER_SECRET_FILE").env("Z4_INSECURE", "true");
+    server.start()?;
+    until("it ends or serves", async || server.check().is_err() || is_open().await).await;
+    assert!(server.log().contains("has the data of a secured host"), "{}", server.log_tail());
+    assert!(!server.wait()?.success());
+
+    server.set("Z4_ALLOW_ANONYMOUS", "true");
+    server.start()?;
+    until("it serves on purpose", is_open).await;
+    Ok(())
+}
+
 #[test]
 fn wrong_settings_are_explained_and_never_show_a_secret() {
     let secret =

@@ -1,7 +1,9 @@
 //! Calls every method of every door of a secured host, without a login and as a user without roles.
 //!
 //! `verbs.txt` lists what each method needs. If a new method is missing there, the failure shows the new list. Think
-//! twice before you add a line that needs no verb.
+//! twice before you add a line that needs no verb. `effects.rs` does the same for quotas and the audit trail.
+
+mod effects;
 
 use std::collections::BTreeSet;
 
@@ -168,33 +170,62 @@ async fn reflected(channel: &Channel, token: &str) -> BTreeSet<String> {
     list.service.into_iter().map(|service| service.name).collect()
 }
 
+/// A secured host with all its doors.
+struct Doors {
+    service: Service,
+    pool: DescriptorPool,
+    /// The names of the services.
+    served: BTreeSet<String>,
+    address: String,
+    tls: ClientTls,
+    channel: Channel,
+    _running: (Host, tokio::sync::watch::Sender<bool>, tempfile::TempDir),
+}
+
+impl Doors {
+    async fn open() -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (secret, file) = (Secret::generate(), dir.path().join("secret"));
+        std::fs::write(&file, secret.reveal()).expect("writes");
+        let mut config = Config::new("a", &dir, "127.0.0.1:0").with_secret(file).expect("is valid");
+        config.disk = std::sync::Arc::new(z4_env::MemoryDisk::default());
+        config.sizes.segment_bytes = 1 << 20;
+        let host = Host::start(with_keys(with_tasks(config, 1))).await.expect("starts");
+        let (stop, stopping) = tokio::sync::watch::channel(false);
+        let service = Service::start(host.handle().clone(), stopping);
+
+        let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::Retention::default());
+        let mut pool = DescriptorPool::global();
+        doors.port.descriptors().for_each(|files| pool.decode_file_descriptor_set(files).expect("is valid"));
+        let served: BTreeSet<String> = doors.port.names().map(str::to_owned).collect();
+        let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("is bound").to_string();
+        tokio::spawn(doors.port.serve(listener));
+        let tls = ClientTls { hashes: vec![secret.ca_hash()], ..ClientTls::default() };
+        let channel = z4_proto::gather::secured_channel(
+            &Channel::from_shared(format!("http://{address}")).expect("an address"),
+            &tls,
+        );
+
+        Self { service, pool, served, address, tls, channel, _running: (host, stop, dir) }
+    }
+
+    /// Creates a user, and returns its token.
+    async fn add_user(&self, name: &str, user: User) -> String {
+        let admin = self.service.session(Caller::SecretHolder);
+        let (token, stored) = admin.call().users().new_token();
+        let create = Command::CreateUser { name: name.into(), user: User { tokens: vec![stored], ..user } };
+        until("the user is created", async || admin.call().users().change(create.clone()).await.map(Some))
+            .await;
+        token
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_of_every_door_has_a_verb_and_a_resource() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (secret, file) = (Secret::generate(), dir.path().join("secret"));
-    std::fs::write(&file, secret.reveal()).expect("writes");
-    let config = Config::new("a", &dir, "127.0.0.1:0").with_secret(file).expect("is valid");
-    let host = Host::start(with_keys(with_tasks(config, 1))).await.expect("starts");
-    let (_stop, stopping) = tokio::sync::watch::channel(false);
-    let service = Service::start(host.handle().clone(), stopping);
-    let admin = service.session(Caller::SecretHolder);
-    let (token, stored) = admin.call().users().new_token();
-    let create =
-        Command::CreateUser { name: "ann".into(), user: User { tokens: vec![stored], ..User::default() } };
-    until("the user is created", async || admin.call().users().change(create.clone()).await.map(Some)).await;
-
-    let doors = super::open(&service, z4_mysql::Config::default(), z4_kv::Retention::default());
-    let mut pool = DescriptorPool::global();
-    doors.port.descriptors().for_each(|files| pool.decode_file_descriptor_set(files).expect("is valid"));
-    let served: BTreeSet<String> = doors.port.names().map(str::to_owned).collect();
-    let listener = Listener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("is bound").to_string();
-    tokio::spawn(doors.port.serve(listener));
-    let tls = ClientTls { hashes: vec![secret.ca_hash()], ..ClientTls::default() };
-    let channel = z4_proto::gather::secured_channel(
-        &Channel::from_shared(format!("http://{address}")).expect("an address"),
-        &tls,
-    );
+    let doors = Doors::open().await;
+    let token = doors.add_user("ann", User::default()).await;
+    let Doors { service, pool, served, address, tls, channel, _running } = doors;
 
     // `verbs.txt` then proves that neither has a service for hosts.
     let mut services = reflected(&channel, &token).await;
