@@ -18,6 +18,9 @@ mod error;
 mod file;
 mod flags;
 mod keys;
+#[cfg(test)]
+mod limits_page;
+mod memory;
 mod resolve;
 mod settings;
 mod short;

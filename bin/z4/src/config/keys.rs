@@ -127,6 +127,77 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bool)
     },
     Key {
+        name: "oidc_issuer",
+        help: "URL of an OpenID Connect issuer whose JWTs log people and programs in, as users oidc:NAME",
+        value_name: "URL",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_audience",
+        default: || Some("z4".into()),
+        help: "The audience (aud) that the JWTs of programs must have",
+        value_name: "NAME",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_name_claim",
+        default: || Some("sub".into()),
+        help: "The claim that names the user, such as email",
+        value_name: "CLAIM",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_roles_claim",
+        default: || Some("roles".into()),
+        help: "The claim that gives the roles, such as groups or realm_access.roles",
+        value_name: "CLAIM",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_role_map",
+        help: "Which value of that claim gives which role: sre=admin,staff=viewer. Without it, the values are roles",
+        value_name: "VALUE=ROLE,…",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "oidc_client_id",
+        help: "The dashboard's client id at the issuer. With it, the login page offers single sign-on",
+        value_name: "ID",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_client_secret_file",
+        help: "File with the secret of that client, if it has one",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "oidc_scopes",
+        default: || Some("profile,email".into()),
+        help: "The scopes that the dashboard asks for, besides openid",
+        value_name: "SCOPE,…",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "oidc_ca_file",
+        help: "PEM file with CAs for the issuers, besides those of the system",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "oidc_kubernetes_issuer",
+        help: "URL of the issuer of Kubernetes' service accounts. They log in as users k8s:NAMESPACE:NAME",
+        value_name: "URL",
+        ..required(Kind::Name)
+    },
+    Key {
+        name: "oidc_kubernetes_account_dir",
+        default: || Some("/var/run/secrets/kubernetes.io/serviceaccount".into()),
+        help: "Folder with the ca.crt and the token with which this host asks the kube-apiserver for its keys",
+        value_name: "DIR",
+        ..required(Kind::Path)
+    },
+    Key {
         name: "insecure",
         default: || Some("false".into()),
         help: "Listen on other addresses than loopback without a cluster secret. Whoever reaches a port can then do everything",
@@ -342,16 +413,20 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bytes { least: 16 << 20 })
     },
     Key {
+        name: "memory",
+        help: "Memory from which the limits for clients and the caches follow. By default half of the machine's, or three quarters of the container's",
+        value_name: "BYTES",
+        ..required(Kind::Bytes { least: super::memory::LEAST_BYTES as u64 })
+    },
+    Key {
         name: "inbox_bytes",
-        default: || Some(size_text(model().sizes.inbox_bytes as u64)),
-        help: "Memory for requests that are being handled. When it is full, clients are told to wait",
+        help: "Memory for requests that are being handled. When it is full, clients are told to wait. By default it follows Z4_MEMORY",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 16 << 20 })
     },
     Key {
         name: "outbox_bytes",
-        default: || Some(size_text(model().sizes.outbox_bytes as u64)),
-        help: "Memory for tasks on their way to consumers. When it is full, no further tasks are delivered",
+        help: "Memory for tasks on their way to consumers. When it is full, no further tasks are delivered. By default it follows Z4_MEMORY",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 4 << 20 })
     },
@@ -390,8 +465,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
     Key {
         name: "cache_bytes",
-        default: || Some(size_text(model().sizes.cache_bytes as u64)),
-        help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition",
+        help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition. By default it follows Z4_MEMORY",
         value_name: "BYTES",
         ..required(Kind::Bytes { least: 1 << 20 })
     },
@@ -417,6 +491,7 @@ pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_TARGET",
     "Z4_URL",
     "Z4_TOKEN",
+    "Z4_TOKEN_FILE",
     "Z4_CA_FILE",
     "Z4_SECRET_FILE",
     "Z4_CERT_FILE",

@@ -1,5 +1,8 @@
 //! The settings with their types, as the server needs them.
 
+#[cfg(feature = "oidc")]
+mod oidc;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -35,6 +38,9 @@ pub(crate) struct Settings {
     pub(crate) metrics_queues: Vec<QueueName>,
     /// The scheduled backups, if any.
     pub(crate) backups: Option<Backups>,
+    /// The issuers for single sign-on, if any.
+    #[cfg(feature = "oidc")]
+    pub(crate) oidc: Option<z4_oidc::Config>,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -106,10 +112,11 @@ impl Settings {
             mode if mode == log_mode_name(LogMode::Inline) => LogMode::Inline,
             _ => LogMode::Thread,
         };
+        host.sizes = host.sizes.with_memory(read.size_or("memory", super::memory::default_bytes())?);
         host.sizes.segment_bytes = read.number("log_segment_bytes")?;
-        host.sizes.inbox_bytes = read.size("inbox_bytes")?;
-        host.sizes.outbox_bytes = read.size("outbox_bytes")?;
-        host.sizes.cache_bytes = read.size("cache_bytes")?;
+        host.sizes.inbox_bytes = read.size_or("inbox_bytes", host.sizes.inbox_bytes)?;
+        host.sizes.outbox_bytes = read.size_or("outbox_bytes", host.sizes.outbox_bytes)?;
+        host.sizes.cache_bytes = read.size_or("cache_bytes", host.sizes.cache_bytes)?;
         host.sizes.driver.checkpoint_bytes = read.size("checkpoint_bytes")?;
         host.sizes.driver.stall_bytes = read.size("stall_bytes")?;
         host.sizes.scrub_rate = read.number("scrub_rate")?;
@@ -128,6 +135,8 @@ impl Settings {
                 .optional("metrics_queues")
                 .and_then(|list| queues(&list))
                 .unwrap_or_default(),
+            #[cfg(feature = "oidc")]
+            oidc: oidc::config(&read)?,
             http_names: read.optional("http_names"),
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,
@@ -155,6 +164,8 @@ impl Settings {
         settings.check()?;
         settings.check_advertised_ports(resolved)?;
         settings.host.tls = settings.tls(&read)?;
+        settings.check_issuers(&read)?;
+        settings.host.may_drop_security = read.bool("allow_anonymous")?;
         Ok(settings)
     }
 
@@ -222,6 +233,22 @@ impl Settings {
             allows_anonymous: read.bool("allow_anonymous")?,
         };
         Tls::open(config).map(Some).map_err(|invalid| wrong(&invalid.to_string()))
+    }
+
+    /// Checks that an issuer is not ignored. Whoever has set one believes that callers must log in.
+    fn check_issuers(&self, read: &Reader<'_>) -> Result<(), Error> {
+        let has_issuer = read.optional("oidc_issuer").or(read.optional("oidc_kubernetes_issuer")).is_some();
+        if has_issuer && !cfg!(feature = "oidc") {
+            return Err(Error::Together(
+                "this z4 has no single sign-on; build it with the feature `oidc`".into(),
+            ));
+        }
+        if has_issuer && self.host.tls.is_none() {
+            return Err(Error::Together(
+                "single sign-on needs a secured cluster; set Z4_CLUSTER_SECRET_FILE".into(),
+            ));
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -356,6 +383,10 @@ impl Reader<'_> {
 
     fn size(&self, name: &str) -> Result<usize, Error> {
         Ok(usize::try_from(self.number(name)?).unwrap_or(usize::MAX))
+    }
+
+    fn size_or(&self, name: &str, default: usize) -> Result<usize, Error> {
+        if self.0.0.contains_key(name) { self.size(name) } else { Ok(default) }
     }
 
     fn port(&self, name: &str) -> Result<u16, Error> {

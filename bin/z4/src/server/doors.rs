@@ -1,6 +1,8 @@
 //! Opens all doors of a server. A new door is added here, and then the test below checks that it asks the policy.
 
 #[cfg(test)]
+mod shares;
+#[cfg(test)]
 mod tests;
 
 use std::sync::Arc;

@@ -72,6 +72,8 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
 
 async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
     let backups = settings.backups.as_ref().map(super::Backups::open).transpose()?;
+    #[cfg(feature = "oidc")]
+    let issuers = settings.oidc.as_ref().map(z4_oidc::Issuers::open).transpose()?;
     let ip = settings.bind;
     let bind = async |port, key| bind(SocketAddr::new(ip, port), key, purpose).await;
     let service = bind(settings.service_port, "service_port").await?;
@@ -104,10 +106,14 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
 
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
+    tokio::spawn(shortages::warn(calls.clone()));
     calls.task_metrics().always_count(&settings.metrics_queues);
-    tokio::spawn(shortages::warn(host.handle().clone()));
     if let Some(backups) = backups {
         backups.start(&calls);
+    }
+    #[cfg(feature = "oidc")]
+    if let Some(issuers) = issuers {
+        issuers.start(&calls);
     }
     let Doors { mut port, sql, more, dashboard } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());

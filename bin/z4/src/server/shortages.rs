@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_host::Handle;
-use z4_service::{Metric, Reading};
+use z4_service::{Metric, Reading, Service};
 
 use super::logs;
 
@@ -18,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 const SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// Keeps the warnings up to date, until the host stops.
-pub(super) async fn warn(handle: Handle) {
+pub(super) async fn warn(service: Service) {
+    let handle = service.handle();
     let host = &handle.identity().host;
     let mut before = logs::counts();
     let mut dropped = Losses::default();
@@ -38,7 +38,24 @@ pub(super) async fn warn(handle: Handle) {
              (`ulimit -n`, or LimitNOFILE)"
         );
         handle.set_warning("descriptors", shed.are_recent(z4_net::connections_shed()).then_some(warning));
+
+        handle.set_warning("pools", crowd(&service));
     }
+}
+
+/// Returns a warning if clients keep nearly all places, with the name of the user who has most.
+fn crowd(service: &Service) -> Option<String> {
+    let kind = service.handle().pools().nearly_full()?;
+    let pool = service.pool(kind);
+    let user = service.largest_user(kind).map(|name| format!(", most of them of user {name}"));
+    Some(format!(
+        "host {} has {} of {} {}{}; raise Z4_MEMORY and `ulimit -n`, or add hosts",
+        service.handle().identity().host,
+        pool.used(),
+        pool.size(),
+        kind.name(),
+        user.unwrap_or_default()
+    ))
 }
 
 pub(super) fn metrics() -> Vec<Reading> {
