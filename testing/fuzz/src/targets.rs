@@ -199,13 +199,14 @@ fn grpc_body(input: &[u8]) {
     let at_once = SCHEMA.reader(method).read(sent.get(meter::PREFIX_BYTES..).unwrap_or_default());
     assert_eq!(in_pieces.unwrap_or(0), at_once, "the pieces make no difference");
 
-    let (budget, body) =
-        (budget::Budget::new(), tonic::body::Body::new(axum::body::Body::from(sent.to_vec())));
-    let mut meter = meter::Meter::new(body, budget.clone(), budget::Purpose::Other).of(&SCHEMA, method);
+    let pool = z4_host::Pool::new(z4_host::PoolKind::Requests, 48 << 20);
+    let budget = budget::Budget { pool, claim: z4_host::Claim::NO_USER };
+    let body = tonic::body::Body::new(axum::body::Body::from(sent.to_vec()));
+    let mut meter = meter::Meter::new(body, budget.clone()).of(&SCHEMA, method);
     RUNTIME.block_on(async move {
         while let Some(Ok(_)) = std::future::poll_fn(|cx| meter.poll_next(cx)).await {}
     });
-    assert_eq!(budget.used(), 0, "all memory is given back");
+    assert_eq!(budget.pool.used(), 0, "all memory is given back");
 }
 
 fn body_examples() -> Vec<Vec<u8>> {

@@ -19,9 +19,10 @@ pub fn create_tasks(
     Write::Propose(TaskProposal {
         encoded,
         grows: true,
+        tenant: None,
         due_now: Some((queue, due_now)),
         reply,
-        permit: Some(permit.into()),
+        permit: Some(std::sync::Arc::new(permit)),
     })
 }
 

@@ -390,7 +390,11 @@ impl Clients {
             let reply = self.messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
             shell.write(
                 shard,
-                Write::Propose(TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()))),
+                Write::Propose(TaskProposal::new(
+                    &Command::Settle(settlements),
+                    reply,
+                    Some(Arc::new(permit)),
+                )),
             );
         }
     }
@@ -406,7 +410,7 @@ impl Clients {
         let Some(permit) = shell.budget.take_freeing(REQUEST_OVERHEAD + ITEM_OVERHEAD) else { return };
         let call = self.call(Waiting::Cancel(vec![id]));
         let reply = self.messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
-        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
+        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
         shell.write(shell.registry.shard_of_task(id), Write::Propose(proposal));
     }
 

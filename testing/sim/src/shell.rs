@@ -16,7 +16,10 @@
 //! - Restarts: see `world.rs`.
 
 mod machines;
+mod turns;
 mod views;
+
+pub use turns::FIRST_SEED_WITH_TURNS;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -97,6 +100,7 @@ pub struct Shell {
     works: VecDeque<SnapshotWork>,
     /// Jobs for users' state machines that have not run yet, and results that the driver has not seen yet.
     machine_work: Vec<machines::Work>,
+    turns: Option<turns::Turns>,
     /// The connection to other hosts, if there are any.
     port: Option<SimPort>,
     /// Log records that became durable since the last call of [`Self::take_synced`]. None if nobody wants to know
@@ -176,6 +180,7 @@ impl Shell {
             orders: Vec::new(),
             works: VecDeque::new(),
             machine_work: Vec::new(),
+            turns: None,
             port: None,
             synced: None,
             published,
@@ -287,6 +292,7 @@ impl Shell {
                     self.finish_batches()?;
                 }
             }
+            self.take_turns()?;
             let progress = self.driver.apply()?;
             if PlantedBug::OkBeforeFsync.is_on() && !self.threaded {
                 self.finish_batches()?;

@@ -449,7 +449,7 @@ impl Clients {
             let call = self.call(context, node, shard, Asked::Settle(settlements.clone()));
             let messages = context.nodes[node].messages.clone();
             let reply = messages.reply(move |answer| Message::Settled(call, answer.map(settled)));
-            let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(permit.into()));
+            let proposal = TaskProposal::new(&Command::Settle(settlements), reply, Some(Arc::new(permit)));
             context.write(node, shard, Write::Propose(proposal));
         }
     }
@@ -489,7 +489,7 @@ impl Clients {
         let call = self.call(context, node, shard, Asked::Cancel(vec![id]));
         let messages = context.nodes[node].messages.clone();
         let reply = messages.reply(move |answer| Message::Cancelled(call, answer.map(cancelled)));
-        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(permit.into()));
+        let proposal = TaskProposal::new(&Command::Cancel(vec![id]), reply, Some(Arc::new(permit)));
         context.write(node, shard, Write::Propose(proposal));
     }
 

@@ -272,7 +272,8 @@ impl Watch {
     fn settle(&mut self, settlements: Vec<Settlement>) {
         let Some(at) = self.leader() else { return };
         let permit = self.shell(at).budget.take_freeing(REQUEST_OVERHEAD).expect("the host is idle");
-        let proposal = TaskProposal::new(&Command::Settle(settlements), Box::new(drop), Some(permit.into()));
+        let proposal =
+            TaskProposal::new(&Command::Settle(settlements), Box::new(drop), Some(Arc::new(permit)));
         self.shell(at).write(SHARD, Write::Propose(proposal));
     }
 }

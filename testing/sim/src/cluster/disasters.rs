@@ -353,7 +353,14 @@ impl Run {
                 });
                 run.world.nodes[at].shell.as_mut().expect("it leads").write(
                     TASKS,
-                    Write::Propose(TaskProposal { encoded, grows: true, due_now: None, reply, permit: None }),
+                    Write::Propose(TaskProposal {
+                        encoded,
+                        grows: true,
+                        tenant: None,
+                        due_now: None,
+                        reply,
+                        permit: None,
+                    }),
                 );
             }
             run.confirmed.len() >= wanted
@@ -362,6 +369,7 @@ impl Run {
 
     fn tasks_on(&mut self, at: usize, among: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
         let mut found = BTreeSet::new();
+        self.world.nodes[at].shell.as_mut().expect("it is up").finish_turns().expect("its disk works");
         self.driver(at).for_each(|shard, _, store| {
             found.extend(
                 among.iter().filter(|id| {

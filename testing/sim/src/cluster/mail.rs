@@ -35,6 +35,7 @@ impl World {
         }
         // The place of an answer that was caused by an entry is the next mark of its shard.
         let mut unplaced = Vec::new();
+        let mut closed = Vec::new();
         for message in messages {
             match message {
                 Message::Applied(shard, index) => {
@@ -44,6 +45,8 @@ impl World {
                     }
                 }
                 message if message.tells_of_an_entry() => unplaced.push(message),
+                // A leadership that was lost during a turn closes its consumers between the deliveries and the mark.
+                message @ Message::Closed(_) if !unplaced.is_empty() => closed.push(message),
                 message => self.read_message(at, message, None)?,
             }
         }
@@ -61,7 +64,7 @@ impl World {
             let index = self.place(at, shard).next();
             self.read_message(at, message, Some((shard, index)))?;
         }
-        Ok(())
+        closed.into_iter().try_for_each(|message| self.read_message(at, message, None))
     }
 
     /// Drops the messages from host `at` to clients, because the network between them is cut.

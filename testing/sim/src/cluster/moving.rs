@@ -258,7 +258,7 @@ impl Scenario {
 
     fn ask(&mut self, bucket: BucketId, command: &Command, reply: Reply<z4_tasks::outcome::Outcome>) {
         let permit = Budget::new(1).take(0).expect("there is room");
-        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, Some(permit.into()))));
+        self.write(bucket, Write::Propose(TaskProposal::new(command, reply, Some(Arc::new(permit)))));
     }
 
     /// Sends a request to the leader of a bucket's shard. It uses the clients' routes, which may be out of date.

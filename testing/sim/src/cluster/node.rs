@@ -192,6 +192,9 @@ impl Node {
         self.placed = boot.driver.status().iter().map(|status| (status.shard, status.applied)).collect();
         let (disk, clock) = (&self.disk, &self.clock);
         let mut shell = Shell::around(boot, &swarm.sizes, &self.config, disk, clock, booted, latest);
+        if swarm.seed >= crate::shell::FIRST_SEED_WITH_TURNS {
+            shell.use_turns(self.rng.fork(booted.0));
+        }
         shell.connect(net.port_of(self.name.clone(), self.instance));
         self.shell = Some(shell);
         self.lives += 1;
@@ -353,8 +356,8 @@ impl Node {
     pub fn replicas(&mut self) -> (Vec<ReplicaStatus>, Vec<Term>) {
         let Some(shell) = self.shell.as_mut() else { return Default::default() };
         let replicas = shell.driver.status();
-        let mut terms = Vec::with_capacity(replicas.len());
-        shell.driver.for_each(|_, _, store| terms.push(store.meta().term));
+        let terms = shell.applied_terms();
+        let terms = replicas.iter().map(|replica| terms[&replica.shard]).collect();
         (replicas, terms)
     }
 

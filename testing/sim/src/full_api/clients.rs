@@ -228,10 +228,11 @@ impl Clients {
         let (encoded_here, grows) = (encoded.clone(), command.grows());
         let write = Write::Propose(TaskProposal {
             encoded: encoded_here,
+            tenant: None,
             grows,
             due_now,
             reply,
-            permit: Some(permit.into()),
+            permit: Some(Arc::new(permit)),
         });
         if is_own(&command) {
             context.ledger.sending(shard, &encoded);

@@ -1,7 +1,8 @@
 //! The threads of users' state machines. A job runs in one step, and its result reaches the driver in another. Jobs
 //! overtake each other, and anything can happen in between: checkpoints, snapshots, the removal of the replica.
 
-use z4_multiraft::{Fault, MachineDone, MachineJob};
+use z4_host::HostMachine;
+use z4_multiraft::{Fault, MachineDone, MachineJob, Turn};
 
 use super::Shell;
 
@@ -9,6 +10,7 @@ use super::Shell;
 pub(super) enum Work {
     Job(MachineJob),
     Done(MachineDone),
+    Turn(Box<Turn<HostMachine>>),
 }
 
 impl Shell {
@@ -27,6 +29,10 @@ impl Shell {
                 Work::Done(done) if runs() => {
                     has_results = true;
                     self.driver.machine_done(done)?;
+                }
+                Work::Turn(turn) if runs() => {
+                    has_results = true;
+                    self.end_turn(*turn)?;
                 }
                 work => self.machine_work.push(work),
             }

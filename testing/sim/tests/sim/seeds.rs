@@ -1,5 +1,6 @@
 //! Runs a few seeds completely: no promise is broken, and the same seed gives the same digest.
 
+use z4_sim::shell::FIRST_SEED_WITH_TURNS;
 use z4_sim::{cluster, world};
 
 #[test]
@@ -20,6 +21,13 @@ fn clusters_keep_every_promise_and_replay_to_the_same_digest() {
         assert!(first.facts > 0 && first.boots >= first.hosts, "seed {seed} shows something");
         assert_eq!(first.reached.count("kv history complete"), 1, "seed {seed} has a key-value store");
         assert_eq!(cluster::run(seed, false).digest, first.digest, "seed {seed} replays");
+    }
+}
+
+#[test]
+fn clusters_keep_every_promise_while_some_turns_take_long() {
+    for seed in (FIRST_SEED_WITH_TURNS..).take(5) {
+        assert_eq!(cluster::run(seed, false).violation, None, "seed {seed}");
     }
 }
 

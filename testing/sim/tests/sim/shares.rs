@@ -87,7 +87,7 @@ impl Rig {
         let set = SetGroup { queue: self.queue.clone(), group: group.to_owned(), patch };
         let permit = self.shell.budget.take(1_000).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
-        let proposal = TaskProposal::new(&Command::SetGroup(set), reply, Some(permit.into()));
+        let proposal = TaskProposal::new(&Command::SetGroup(set), reply, Some(Arc::new(permit)));
         self.shell.write(self.shard, Write::Propose(proposal));
         self.rest();
     }
@@ -137,7 +137,7 @@ impl Rig {
         }
         let permit = self.shell.budget.take(64 * acks.len()).expect("room");
         let reply = Box::new(|answer: Result<_, Error>| assert!(answer.is_ok()));
-        let proposal = TaskProposal::new(&Command::Settle(acks), reply, Some(permit.into()));
+        let proposal = TaskProposal::new(&Command::Settle(acks), reply, Some(Arc::new(permit)));
         self.shell.write(self.shard, Write::Propose(proposal));
         groups
     }

@@ -142,7 +142,13 @@ impl Request {
                 if matches!(step, Step::Release(_) | Step::Adopt(_)));
         let driver = &mut world.nodes[at].shell.as_mut().expect("it leads").driver;
         match action {
-            MoveAction::Read(read) => answer(Some(read.run(driver))),
+            MoveAction::Read(read) => {
+                let reading = driver.between_turns(shard, move |driver| {
+                    answer(Some(read.run(driver)));
+                    Ok(())
+                });
+                reading.expect("the read returns no fault");
+            }
             MoveAction::Source(step) | MoveAction::Target(step) => {
                 let write =
                     Mover::proposal(step, Box::new(move |state| answer(state.ok().map(MoveResult::State))));

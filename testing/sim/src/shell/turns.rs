@@ -1,0 +1,72 @@
+//! The turns of shards (ADR-0048). Most end at once, and some come back only after many steps, as long ones do on a
+//! real host. Anything can happen in between: elections, checkpoints, snapshots, the removal of the replica.
+
+use std::collections::BTreeMap;
+
+use z4_env::{Rng as _, SeededRng};
+use z4_host::HostMachine;
+use z4_multiraft::{Fault, Turn};
+use z4_types::{ShardId, Term};
+
+use super::Shell;
+use super::machines::Work;
+
+/// Clusters use turns from this seed on. Lower seeds are known to find certain bugs, so they run as they did.
+pub const FIRST_SEED_WITH_TURNS: u64 = 1_000_000;
+/// One turn in so many takes long.
+const LONG_EVERY: u64 = 20;
+
+/// What a host that uses turns remembers.
+pub(super) struct Turns {
+    rng: SeededRng,
+    /// The term of the last entry that each shard had applied before its turn.
+    terms: BTreeMap<ShardId, Term>,
+}
+
+impl Shell {
+    /// Lets the driver hand out turns from now on.
+    pub fn use_turns(&mut self, rng: SeededRng) {
+        self.driver.use_turns();
+        self.turns = Some(Turns { rng, terms: BTreeMap::new() });
+    }
+
+    /// Returns the term of the last entry that each replica has applied, also during its turn.
+    pub fn applied_terms(&mut self) -> BTreeMap<ShardId, Term> {
+        let mut terms = self.turns.as_ref().map(|turns| turns.terms.clone()).unwrap_or_default();
+        self.driver.for_each(|shard, _, store| _ = terms.insert(shard, store.meta().term));
+        terms
+    }
+
+    /// Ends all turns and those that follow, so that a checker can read every replica.
+    ///
+    /// # Errors
+    /// A fault that ends the host.
+    pub fn finish_turns(&mut self) -> Result<(), Fault> {
+        while self.driver.awaits_turns() {
+            self.machine_steps(|| true)?;
+            self.pass()?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn take_turns(&mut self) -> Result<(), Fault> {
+        while let Some(Turns { rng, terms }) = &mut self.turns {
+            self.driver.for_each(|shard, _, store| _ = terms.insert(shard, store.meta().term));
+            let Some(mut turn) = self.driver.next_turn(false) else { break };
+
+            turn.is_long = rng.chance(1, LONG_EVERY);
+            if turn.is_long {
+                self.machine_work.push(Work::Turn(Box::new(turn)));
+            } else {
+                self.end_turn(turn)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_turn(&mut self, mut turn: Turn<HostMachine>) -> Result<(), Fault> {
+        // The checkers must hear of each entry before the answers of the next one.
+        turn.run(&|| true);
+        self.driver.turn_done(turn)
+    }
+}
