@@ -12,7 +12,7 @@ pub(crate) enum Test {
     Docs,
     /// Test the Python client and Celery.
     Python,
-    /// Use the dashboard in Chromium, and check each page with axe-core.
+    /// Use the dashboard in Chromium, and check each page with axe-core. Log in at an OpenID Connect provider.
     Browser,
     /// Let Prometheus watch a cluster, and make the fault of each alert.
     Monitoring,
@@ -44,6 +44,8 @@ pub(crate) enum Test {
     Gateway,
     /// Use a secured cluster with etcdctl, grpcurl and Prometheus, and scan its TLS with sslyze.
     Secured,
+    /// Let one user try to stop the others in many ways. With --long: also judge the latency of another user.
+    Neighbours,
     /// Upgrade three hosts under load. With --long: from the previous release to a build with new formats.
     Upgrade,
     /// Test the backend for Django's tasks.
@@ -52,6 +54,10 @@ pub(crate) enum Test {
     Coredns,
     /// Kill a host at random moments under load, and check that no task is lost.
     Crash,
+    /// Connect 1,200 workers, fill a host, and kill their leader. With --long: 20,000, and a release build.
+    Fleet,
+    /// Search for the most expensive request to each door. With --long: over a million tasks and keys.
+    Costs,
     /// Read the recorded data and backups of all releases.
     Releases,
     /// Use the SQL port with mariadb and PyMySQL.
@@ -65,6 +71,8 @@ pub(crate) enum Test {
     Json,
     /// Find one task among a million in the dashboard.
     Million,
+    /// Log in with the tokens that a kube-apiserver issues for service accounts.
+    Accounts,
     /// Move a kube-apiserver from etcd to z4 by a snapshot.
     Migration,
     /// Restart one host after the other under a PostgreSQL that Patroni manages.
@@ -114,8 +122,10 @@ impl Test {
         match self {
             Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives | Report
             | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
-            | Upgrade | Django | Coredns | Crash | Releases | Sql => Some(Suite::Quick),
-            Mixed | Json | Million | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
+            | Neighbours | Upgrade | Django | Coredns | Crash | Costs | Fleet | Releases | Sql => {
+                Some(Suite::Quick)
+            }
+            Mixed | Json | Million | Accounts | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
             | EtcdClients | CeleryFaults | Walk | Starts => Some(Suite::Slow),
             Helm | Compose | Scrub | Steady | Record => None,
         }

@@ -15,13 +15,16 @@
 mod catalog;
 mod cluster;
 mod coredns;
+mod costs;
 mod crash;
+mod fleet;
 mod gateway;
 mod helm;
 mod json;
 mod kubernetes;
 mod mixed;
 mod monitoring;
+mod neighbours;
 mod options;
 mod parallel;
 mod patroni;

@@ -37,10 +37,10 @@ pub struct Arguments {
     /// For crash (default: 1) and walk (default: 3): the number of hosts.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub(crate) hosts: Option<u8>,
-    /// For crash and starts: the seed of their random choices. Default: a new one.
+    /// For crash, costs and starts: the seed of their random choices. Default: a new one.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// For report: how long to make faults. For steady: the length of each phase.
+    /// For report: how long to make faults. For steady: the length of each phase. For costs: how long to search.
     #[arg(long, default_value_t = 1)]
     pub(crate) minutes: u64,
     /// For report: plant a bug, to see the report fail. The hosts skip fsync.
@@ -52,7 +52,8 @@ pub struct Arguments {
     #[command(flatten)]
     pub(crate) programs: Programs,
     /// For python, django and browser: arguments of pytest. For sql-clients and etcd-clients: names of clients. For
-    /// stalls: faults, such as `kill` or `frozen-disk:leader`. For steady: `busy` or `slow-disks`.
+    /// stalls: faults, such as `kill` or `frozen-disk:leader`. For steady: `busy` or `slow-disks`. For fleet: `idle`,
+    /// `failover` or `overflow`, and perhaps a number of workers, as in `idle:5000`.
     #[arg(last = true)]
     pub(crate) more: Vec<String>,
 }

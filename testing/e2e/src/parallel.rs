@@ -17,7 +17,7 @@ use crate::catalog::Test;
 use crate::options::Arguments;
 use crate::workspace;
 
-/// How many of its last lines a failed test prints again below the table. CI often shows only the end of a log.
+/// How many last lines all failed tests together print again below the table. CI often shows only the end of a log.
 const TAIL_LINES: usize = 30;
 
 struct Outcome {
@@ -57,10 +57,11 @@ pub(crate) fn run(tests: &[Test], programs: &Path, arguments: &Arguments) -> Res
         }
     }
 
+    let tail_lines = TAIL_LINES / failed.len().max(1);
     for test in &failed {
         let log = String::from_utf8_lossy(&fs::read(logs.join(format!("{test}.log")))?).into_owned();
         let lines = Vec::from_iter(log.lines());
-        say!("── the end of {test}:\n{}", lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n"));
+        say!("── the end of {test}:\n{}", lines[lines.len().saturating_sub(tail_lines)..].join("\n"));
     }
     ensure!(failed.is_empty(), "these tests have failed: {}", failed.join(" "));
     Ok(())

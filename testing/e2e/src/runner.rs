@@ -10,8 +10,8 @@ use crate::catalog::{self, Test};
 use crate::options::Arguments;
 use crate::store::Store;
 use crate::{
-    cluster, coredns, crash, gateway, helm, json, kubernetes, mixed, monitoring, parallel, patroni, recovery,
-    report, scripts, secured, tools, upgrade,
+    cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed, monitoring, neighbours,
+    parallel, patroni, recovery, report, scripts, secured, tools, upgrade,
 };
 
 /// Runs the chosen tests, each with a new cluster, or lists all. A failed test does not stop the others.
@@ -59,6 +59,8 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
 
         // Faults and operations.
         Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed),
+        Test::Fleet => block_on(fleet::run(programs, long, more)),
+        Test::Costs => block_on(costs::run(programs, long, arguments.minutes, seed)),
         Test::Walk => cluster::walk_processes(programs, hosts.unwrap_or(3)),
         Test::Compose => cluster::walk_containers(programs),
         Test::Starts => cluster::starts::run(programs, rounds.get(), seed),
@@ -73,6 +75,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Scrub => block_on(recovery::scrub(programs)),
         Test::Steady => block_on(report::steady::run(programs, arguments.minutes, more)),
         Test::Upgrade => block_on(upgrade::run(programs, long)),
+        Test::Neighbours => block_on(neighbours::run(programs, long, more)),
         Test::Mixed => block_on(mixed::run(programs)),
         Test::Releases => block_on(recovery::releases(programs)),
         Test::Record => block_on(recovery::record(programs)),
@@ -92,6 +95,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Django => scripts::run(scripts::DJANGO, programs, more),
         Test::CeleryFaults => scripts::run(scripts::CELERY_FAULTS, programs, more),
         Test::Browser => scripts::run(scripts::BROWSER, programs, more),
+        Test::Accounts => scripts::run(scripts::ACCOUNTS, programs, more),
         Test::Million => scripts::run(scripts::MILLION, programs, more),
         Test::Docs => scripts::run(scripts::DOCS, programs, more),
         Test::Packages => scripts::run(scripts::PACKAGES, programs, more),

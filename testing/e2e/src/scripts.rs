@@ -12,14 +12,16 @@ use crate::workspace;
 pub(crate) const PYTHON: &str = r#"pytest --quiet clients/python "$@""#;
 pub(crate) const DJANGO: &str = r#""$DJANGO_PYTHON" -m pytest --quiet clients/python/django_tests "$@""#;
 pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@""#;
-pub(crate) const BROWSER: &str =
-    r#"pytest --quiet crates/doors/dashboard/tests/browser --ignore-glob '*/test_million.py' "$@""#;
+pub(crate) const BROWSER: &str = r#"pytest --quiet crates/doors/dashboard/tests/browser \
+    --ignore-glob '*/test_million.py' --ignore-glob '*/test_service_accounts.py' "$@""#;
+pub(crate) const ACCOUNTS: &str =
+    "pytest --quiet crates/doors/dashboard/tests/browser/test_service_accounts.py";
 pub(crate) const MILLION: &str = "pytest --quiet crates/doors/dashboard/tests/browser/test_million.py";
 /// This only computes, so it gives way to the tests that have timeouts.
 pub(crate) const DOCS: &str =
     "RUSTDOCFLAGS=--deny=warnings nice cargo doc --workspace --lib --no-deps --keep-going";
 pub(crate) const PACKAGES: &str =
-    r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" archive deb wheel chart site workflows"#;
+    r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
 pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
 pub(crate) const SQL_CLIENTS: &str = r#"testing/e2e/sql-clients/run.sh clients "$@""#;
 pub(crate) const SQL_CORPUS: &str = "testing/e2e/sql-clients/run.sh corpus";
