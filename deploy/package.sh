@@ -32,7 +32,8 @@ collect() {
   sed -i 's/^.SH EXTRA/.SH EXAMPLES/' "$share"/man/man1/*
   gzip -9n "$share"/man/man1/*
   cp -r README.md CHANGELOG.md SECURITY.md docs "$share/doc/z4"
-  { cat LICENSE-MIT LICENSE-APACHE; deploy/licences.py; } >"$share/doc/z4/copyright"
+  { cat LICENSE-MIT LICENSE-APACHE; deploy/dependencies.py licences; } >"$share/doc/z4/copyright"
+  deploy/dependencies.py sbom >"$share/doc/z4/z4.cdx.json"
 }
 
 # Starts a server from the folder $1, and consumes its first task.
@@ -44,6 +45,18 @@ try() (
   "$1/z4t" -t "localhost:$port" --timeout 60s task push mail hello >/dev/null
   "$1/z4t" -t "localhost:$port" consume mail --count 1 --idle 60s | grep hello >/dev/null
 )
+
+# Each package has this file too.
+sbom() {
+  cp "$tree/share/doc/z4/z4.cdx.json" "$out/$name.cdx.json"
+  testing/e2e/real-programs/install "$tools-cyclonedx" cyclonedx
+  "$tools-cyclonedx/bin/python" - "$out/$name.cdx.json" <<END
+import sys
+from cyclonedx.schema import SchemaVersion
+from cyclonedx.validation.json import JsonStrictValidator
+sys.exit(JsonStrictValidator(SchemaVersion.V1_5).validate_str(open(sys.argv[1]).read()))
+END
+}
 
 archive() {
   tar czf "$out/$name.tar.gz" --transform s/vendor-completions/site-functions/ --owner 0 --group 0 -C "$work" "$name"
@@ -89,6 +102,7 @@ wheel() {
   "$bin/wheel" unpack --dest "$work" "$out/z4db-$version-py3-none-any.whl" >/dev/null
   install -D -t "$root/z4db-$version.data/scripts" "$tree"/bin/*
   cp "$tree/share/doc/z4/copyright" "$root/z4db-$version.dist-info/LICENSE"
+  install -Dm644 -t "$root/z4db-$version.dist-info/sboms" "$tree/share/doc/z4/z4.cdx.json"
   sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
   "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
   "$bin/pip" install "$out/z4db-$version-"*manylinux*.whl
@@ -98,14 +112,15 @@ wheel() {
 
 image() {
   docker/rootfs.sh "$programs"
-  cp "$tree/share/doc/z4/copyright" docker/rootfs/fixed
+  cp "$tree"/share/doc/z4/{copyright,z4.cdx.json} docker/rootfs/fixed
   docker build --quiet --file docker/Dockerfile --target prebuilt --tag "z4:$version" .
   docker run --rm "z4:$version" demo --tasks 10000 >/dev/null
   docker save "z4:$version" | gzip >"$out/$name.image.tar.gz"
 }
 
 chart() {
-  "$tools/bin/helm" lint --quiet --strict deploy/helm/z4 --set monitoring.secretName=a,backup.claim=b,backup.keySecret=c,backup.credentialsSecret=d
+  "$tools/bin/helm" lint --quiet --strict deploy/helm/z4 --set monitoring.secretName=a,backup.claim=b,backup.keySecret=c,backup.credentialsSecret=d \
+    --set oidc.issuer=https://e,oidc.clientId=f,oidc.clientSecret=g,oidc.kubernetesIssuer=https://h
   "$tools/bin/helm" package deploy/helm/z4 --version "$version" --app-version "$version" --destination "$out" >/dev/null
 }
 
@@ -127,7 +142,7 @@ crates() {
 
 collect
 shift 2
-for kind in ${*:-archive deb wheel image chart site workflows crates}; do
+for kind in ${*:-sbom archive deb wheel image chart site workflows crates}; do
   echo "== $kind"
   $kind
 done

@@ -41,6 +41,15 @@ backup:
 # after the first installation, and leave it on.
 awaitRestore: false
 
+# Single sign-on: see docs/guide/single-sign-on.md. The claims are chosen in `settings`.
+oidc:
+  issuer: ""
+  clientId: ""
+  # A Secret with the key client-secret.
+  clientSecret: ""
+  # With this, service accounts can log in. The pods then get a token, with which they ask for Kubernetes' keys.
+  kubernetesIssuer: ""
+
 monitoring:
   # A Secret with the keys token and ca.pem. If set, there are a ServiceMonitor and alert rules.
   secretName: ""
@@ -48,6 +57,14 @@ monitoring:
   alerts: true
   # The labels by which your Prometheus selects them.
   labels: {}
+
+# Both lists have the form of `from` in a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # Who may reach the ports for gRPC, HTTP and MySQL. Include Prometheus and KEDA. Default: everybody, with a login.
+  clients: []
+  # Who may reach the peer port besides the pods of this release, such as a standby.
+  peers: []
 
 # DoNotSchedule or ScheduleAnyway. The first needs the label of that topology on all nodes.
 spread:

@@ -15,7 +15,7 @@ app.kubernetes.io/component: host
 {{- /* What the pods of hosts and of hooks share. It ends within the list of volumes. */}}
 {{- define "z4.pod" -}}
 serviceAccountName: {{ quote .Values.serviceAccountName }}
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ not (empty (.Values.oidc).kubernetesIssuer) }}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
 nodeSelector: {{ toJson .Values.nodeSelector }}

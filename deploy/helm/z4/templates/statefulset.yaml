@@ -1,5 +1,6 @@
 {{- $name := .Release.Name }}
 {{- $domain := include "z4.domain" . }}
+{{- $oidc := .Values.oidc | default dict }}
 {{- $backup := .Values.backup }}
 {{- if lt (int .Values.replicas) 3 }}{{ fail "replicas must be at least 3; for a single host, run the image with Z4_BOOTSTRAP_CLUSTER=true" }}{{ end }}
 {{- if and $backup.to $backup.claim }}{{ fail "set only one of backup.to and backup.claim" }}{{ end }}
@@ -40,6 +41,9 @@ spec:
         {{- with $backup.keySecret }}
         - { name: backup-key, secret: { secretName: {{ . }}, defaultMode: 0440 } }
         {{- end }}
+        {{- with $oidc.clientSecret }}
+        - { name: oidc, secret: { secretName: {{ . }}, defaultMode: 0440 } }
+        {{- end }}
       containers:
         - name: z4
           {{- include "z4.container" . | nindent 10 }}
@@ -50,6 +54,9 @@ spec:
             {{- end }}
             {{- if $backup.keySecret }}
             - { name: backup-key, mountPath: /backup-key, readOnly: true }
+            {{- end }}
+            {{- if $oidc.clientSecret }}
+            - { name: oidc, mountPath: /oidc, readOnly: true }
             {{- end }}
           resources: {{ toJson .Values.resources }}
           ports:
@@ -74,6 +81,10 @@ spec:
               "Z4_REJOIN" "true"
               "Z4_AWAIT_RESTORE" (ternary "" "true" (empty .Values.awaitRestore))
               "Z4_STOP_DELAY_SECONDS" "5"
+              "Z4_OIDC_ISSUER" (get $oidc "issuer")
+              "Z4_OIDC_CLIENT_ID" (get $oidc "clientId")
+              "Z4_OIDC_CLIENT_SECRET_FILE" (and (get $oidc "clientSecret") "/oidc/client-secret")
+              "Z4_OIDC_KUBERNETES_ISSUER" (get $oidc "kubernetesIssuer")
               "Z4_BACKUP_TO" (ternary $backup.to "/backups" (empty $backup.claim))
               "Z4_BACKUP_SCHEDULE" $backup.schedule
               "Z4_BACKUP_KEEP" $backup.keep
