@@ -84,6 +84,7 @@ pub(crate) async fn run(
                 let ended = tokio::select! {
                     ended = transfer(&shared.config, &outgoing, stream) => ended,
                     () = moved_or_closed(control.clone(), &address, timing.grace) => Err(Error::Moved),
+                    refusal = wrong_instance(&shared, outgoing.lane, &who) => Err(Error::Rejected(refusal)),
                 };
                 outgoing.link.down();
                 let lived = Duration::from_nanos(shared.config.clock.monotonic_ns().saturating_sub(since));
@@ -134,6 +135,22 @@ async fn moved_or_closed(mut control: watch::Receiver<Control>, address: &str, g
     let closing = told.map_or(true, |now| now.closing);
     if closing {
         sleep(grace).await;
+    }
+}
+
+/// Waits until the handler learns that `peer` has another data directory than the member of its name.
+///
+/// A host that has just started dials before it has replayed its log, and may admit a peer that has lost its disk. If
+/// that lane stayed, the lost member would seem to be running. Lanes to removed hosts are not ended here, because they
+/// must first send what is waiting.
+async fn wrong_instance(shared: &Shared, lane: Lane, peer: &Identity) -> Refusal {
+    loop {
+        sleep(shared.config.timing.beat).await;
+        if let Err(refusal) = shared.handler.admit(peer, Purpose::Lane(lane))
+            && refusal.reason == Reason::WrongInstance
+        {
+            return refusal;
+        }
     }
 }
 

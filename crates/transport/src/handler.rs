@@ -15,8 +15,9 @@ pub type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// nothing here may block.
 pub trait Handler: Send + Sync + 'static {
     /// Decides whether this host communicates with `peer`. Called for every host that connects to us or to which we
-    /// connect. When the set of hosts changes, called again for all hosts that are connected to us. If the
-    /// connection is for messages (a lane), the cluster ids have already been compared.
+    /// connect. When the set of hosts changes, called again for all hosts that are connected to us, and once
+    /// in each beat for those to which we send. If the connection is for messages (a lane), the cluster ids have
+    /// already been compared.
     ///
     /// # Errors
     /// The refusal, which is sent to the other host.

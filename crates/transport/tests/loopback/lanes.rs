@@ -211,6 +211,17 @@ async fn a_host_that_leaves_the_set_loses_its_lanes_but_is_not_told_that_it_was_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lane_ends_when_we_learn_that_it_leads_to_another_disk() {
+    let (a, _b) = pair().await;
+    a.connected("b").await;
+
+    let refusal = z4_transport::Refusal::new(z4_transport::Reason::WrongInstance, "b had another disk");
+    a.recorder.refuse.lock().insert(host("b"), refusal);
+    until("the urgent lane has ended", async || !a.status_of("b").urgent.connected).await;
+    until("the bulk lane has ended", async || !a.status_of("b").bulk.connected).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropping_a_transport_frees_its_port_and_its_lanes() {
     let (a, b) = pair().await;
     a.connected("b").await;
