@@ -36,8 +36,12 @@ async fn every_host_reports_its_disk_its_start_and_its_own_warnings() {
 async fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(0);
-    // The host stays connected, so it does not count as silent.
-    cluster.machines[1].handle().router().offer("cluster.report", |_, _, _| std::future::pending());
+
+    // The host stays connected, so it does not count as silent. The step has a name in each cluster version, and a new
+    // cluster changes its version at about this moment.
+    for name in ["cluster.report", "cluster.report@2"] {
+        cluster.machines[1].handle().router().offer(name, |_, _, _| std::future::pending());
+    }
     let without_b = until("the others answer in time", async || {
         let answer = tokio::time::timeout(Duration::from_secs(5), reporting(&client)).await;
         Some(answer.expect("nobody waits for the deadline of the call")).filter(|hosts| hosts.len() > 1)
