@@ -126,7 +126,7 @@ impl Accounts {
         }
     }
 
-    /// Returns the account that a credential stands for now.
+    /// Returns the account that a credential currently belongs to.
     pub(crate) fn find(&self, credential: &Credential) -> Option<Arc<Account>> {
         let table = self.table();
         match credential {

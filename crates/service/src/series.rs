@@ -13,7 +13,7 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_secs(60);
 /// By which factor a series must grow to get another entry.
 const GROWTH: u64 = 10;
-/// How many series of a user are remembered. Forgetting one only causes an entry too many.
+/// How many series of a user are remembered. If we forget one, the audit trail only gets an extra entry.
 const SERIES_MAX: usize = 256;
 
 /// The recent series of one user on this host, by their kind and subject.

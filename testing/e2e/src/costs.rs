@@ -125,6 +125,7 @@ impl Fuzzer {
             let answer = timeout(LEAVES_AFTER, self.send(&request)).await;
             ensure!(answer.is_err(), "{template} has ended before its caller has gone");
 
+            // We measure over a span of time, because no event shows that a read does not go on.
             let before = meter::readers(&self.servers[0])?;
             sleep(WATCHED).await;
             let after = meter::readers(&self.servers[0])?;

@@ -76,6 +76,7 @@ pub(super) async fn run(programs: &Path, long: bool, only: &[String]) -> Result<
 }
 
 async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> Result<()> {
+    // Latencies are sampled for this long.
     let measure = async || {
         sleep(if long { MEASURED_LONG } else { MEASURED_SHORT }).await;
         Ok(())

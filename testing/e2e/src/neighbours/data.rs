@@ -225,6 +225,7 @@ pub(super) async fn sort_keys_endlessly(scene: &Scene, user: &Tenant) -> Result<
     let user = user.clone();
     Ok(Ongoing::from_iter([async move {
         loop {
+            // This sets the rate of the attack.
             sleep(Duration::from_secs(1)).await;
             drop(keys.txn(user.request(attack.clone())).await);
         }

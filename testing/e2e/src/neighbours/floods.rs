@@ -156,6 +156,7 @@ pub(super) async fn occupy_sql_and_watches(scene: &Scene, user: &Tenant) -> Resu
         ongoing.spawn(async move {
             loop {
                 drop(z4_testkit::https(&tls, &address, &request, &[&login], "").await);
+                // This sets the rate of the attack.
                 sleep(Duration::from_secs(1)).await;
             }
         });
