@@ -499,7 +499,26 @@ pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_CONTEXT",
     "Z4_CONTEXTS_FILE",
     "Z4_BINARY",
+    "Z4_HTTP",
+    "Z4_TOOLS",
+    // What `z4t consume --exec` gives its commands. `Z4_TASK_SHARDS` is ours, so the prefix is not enough.
+    "Z4_TASK_ID",
+    "Z4_TASK_QUEUE",
+    "Z4_TASK_TYPE",
+    "Z4_TASK_TOKEN",
+    "Z4_TASK_DELIVERIES",
+    "Z4_TASK_FAILURES",
+    "Z4_TASK_LAST_ATTEMPT",
+    "Z4_TASK_PRIORITY",
+    "Z4_TASK_DELIVER_AT",
+    "Z4_TASK_CREATED_AT",
+    "Z4_TASK_KEY",
+    "Z4_TASK_GROUP",
+    "Z4_TASK_METADATA",
 ];
+
+/// How the variables with the labels of a task begin.
+pub(crate) const FOREIGN_PREFIX: &str = "Z4_TASK_META_";
 
 /// Returns the setting with this name.
 pub(crate) fn key(name: &str) -> Option<&'static Key> {

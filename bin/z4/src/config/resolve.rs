@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::error::Error;
-use super::keys::{FOREIGN_VARIABLES, KEYS, Key, key};
+use super::keys::{FOREIGN_PREFIX, FOREIGN_VARIABLES, KEYS, Key, key};
 use super::value::{Raw, Value, parse};
 
 const PREFIX: &str = "Z4_";
@@ -77,7 +77,8 @@ fn refuse_unknown(
             return Err(Error::Together(what.into()));
         }
         let known = KEYS.iter().any(|key| key.variable() == *name);
-        if !known && !FOREIGN_VARIABLES.contains(&name.as_str()) {
+        let is_foreign = FOREIGN_VARIABLES.contains(&name.as_str()) || name.starts_with(FOREIGN_PREFIX);
+        if !known && !is_foreign {
             let suggestion = nearest(name, KEYS.iter().map(Key::variable));
             return Err(Error::Unknown { what: format!("environment variable {name}"), suggestion });
         }
