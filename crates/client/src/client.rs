@@ -98,6 +98,14 @@ pub struct ListTasks {
     /// Whether any host with a replica may answer. The answer may then be out of date, but comes even if no majority
     /// can be reached. Use the same value for all pages of a list.
     pub stale: bool,
+    /// Without a `state`: whether to list the finished tasks that are kept, too.
+    pub include_finished: bool,
+    /// Whether each task comes with its result.
+    pub include_results: bool,
+    /// A field to sort by, and then ` desc` for the greatest first. Empty for `deliver_at`. The fields `created_at`,
+    /// `started_at`, `ended_at`, `next_try`, `run_time`, `priority`, `failures` and `type` give only one page: see
+    /// [`Page::sorted`].
+    pub order_by: String,
 }
 
 /// One page of a list, with the token for the next one.
@@ -110,6 +118,18 @@ pub struct Page<T> {
     pub next: Option<String>,
     /// How up to date a page is that was read with `stale`. None if it is fully up to date.
     pub freshness: Option<Freshness>,
+    /// For tasks in an order that has no index: what the page was chosen from.
+    pub sorted: Option<Sorted>,
+}
+
+/// The tasks that the server has sorted for a page.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sorted {
+    /// How many tasks were sorted. The page has the first of them.
+    pub among: u32,
+    /// Whether more tasks may match. Then only the newest ones were sorted.
+    pub is_sample: bool,
 }
 
 /// The answer to a ping.
@@ -414,7 +434,7 @@ impl Client {
     /// Returns a task, whatever it is doing.
     ///
     /// # Errors
-    /// `NotFound` if it has ended or never existed; any other kind.
+    /// `NotFound` if it has ended and is not kept, or never existed; any other kind.
     pub async fn get(&self, id: TaskId) -> Result<StoredTask, Error> {
         let request = v1::GetTaskRequest { id: id.to_string(), ..Default::default() };
         let send = |c, r| async move { tasks(c).get_task(r).await };
@@ -438,7 +458,7 @@ impl Client {
         Ok((StoredTask::from_pb(reply.task.ok_or_else(|| incomplete("task"))?)?, freshness))
     }
 
-    /// Returns a page of the tasks of a queue, ordered by `deliver_at`.
+    /// Returns a page of the tasks of a queue, by default ordered by `deliver_at`.
     ///
     /// # Errors
     /// An error of any kind.
@@ -452,6 +472,9 @@ impl Client {
             page_token: list.page_token,
             stale: list.stale,
             filter: list.filter,
+            include_finished: list.include_finished,
+            include_results: list.include_results,
+            order_by: list.order_by,
         };
         let about = if list.stale { RouteKey::Nothing } else { RouteKey::Queue(&list.queue) };
         let send = |c, r| async move { tasks(c).list_tasks(r).await };
@@ -459,7 +482,14 @@ impl Client {
         self.endpoints().leads(about, &reply.forwarded_to);
         let items = reply.tasks.into_iter().map(StoredTask::from_pb).collect::<Result<_, _>>()?;
         let freshness = reply.freshness.map(Freshness::from_pb).transpose()?;
-        Ok(Page { items, next: Some(reply.next_page_token).filter(|token| !token.is_empty()), freshness })
+        let sorted = (reply.sorted_among > 0 || reply.is_sample)
+            .then_some(Sorted { among: reply.sorted_among, is_sample: reply.is_sample });
+        Ok(Page {
+            items,
+            next: Some(reply.next_page_token).filter(|token| !token.is_empty()),
+            freshness,
+            sorted,
+        })
     }
 
     /// Cancels tasks, whatever they are doing. Returns one result for each, in the same order.
@@ -494,7 +524,7 @@ impl Client {
         let reply = self.call(RouteKey::Nothing, Idempotency::Always, request, send).await?;
         let items = reply.queues.into_iter().map(Queue::from_pb).collect::<Result<_, _>>()?;
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
-        Ok(Page { items, next, freshness: None })
+        Ok(Page { items, next, freshness: None, sorted: None })
     }
 
     /// Returns a queue with its counts.

@@ -23,6 +23,7 @@
 
 mod attempt;
 mod driver;
+mod handlers;
 mod lane;
 mod leases;
 mod link;
@@ -30,6 +31,7 @@ mod outbox;
 mod outcome;
 mod process;
 mod sources;
+mod stack_trace;
 
 use std::future::Future;
 use std::time::Duration;
@@ -43,6 +45,7 @@ use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX};
 use crate::call::SPAN_MAX;
 use crate::{Client, Error, Task};
 pub use attempt::Attempt;
+pub use handlers::Handlers;
 pub use outcome::{Done, HandlerError};
 use sources::Sources;
 
@@ -209,6 +212,14 @@ impl ConsumerBuilder {
         let (reporter, connection) = watch::channel(Connection::Opening);
         let driver = driver::Driver::new(self, handler, stopped, reporter);
         Ok(Consumer { stop, connection, driver: tokio::spawn(driver.run()) })
+    }
+
+    /// Starts the consumer with a handler for each type of task.
+    ///
+    /// # Errors
+    /// As [`ConsumerBuilder::run`].
+    pub fn run_by_type(self, handlers: Handlers) -> Result<Consumer, Error> {
+        self.run(move |task| handlers.handle(task))
     }
 
     /// Returns how many tasks the consumer can hold.

@@ -185,6 +185,7 @@ impl Client {
             task_id: wish.task.map(|task| task.to_string()).unwrap_or_default(),
             page_size: limit,
             wait: None,
+            last: 0,
         };
         let about = RouteKey::Queue(&wish.queue);
         let send = |c, r| async move { events(c).list_events(r).await };

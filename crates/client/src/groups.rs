@@ -119,7 +119,7 @@ impl Client {
         let reply = self.call(about, Idempotency::Always, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         let next = Some(reply.next_page_token).filter(|token| !token.is_empty());
-        Ok(Page { items: reply.groups, next, freshness: None })
+        Ok(Page { items: reply.groups, next, freshness: None, sorted: None })
     }
 
     /// Returns what keeps the queue from delivering tasks now. The obstacle that has to be removed first comes

@@ -31,7 +31,7 @@ impl Client {
         self.call(RouteKey::Queue(queue), Idempotency::Always, request, send).await
     }
 
-    /// Counts the dead tasks of a queue, and those that wait for another try, by the text of their last error.
+    /// Counts the dead tasks of a queue, and those that wait for another try, by the cause of their last failure.
     ///
     /// # Errors
     /// `NotFound` if there is no such queue; any other kind.
@@ -44,7 +44,8 @@ impl Client {
     /// Returns a page of the tasks that match a filter, from all queues. `page_size` 0 means 100. The token of the
     /// first page is empty. Each call searches for a limited time, so a page can be empty although more follow.
     ///
-    /// Finished tasks that are kept are found if the filter names their state, or uses `id`, `key` or `metadata`.
+    /// Finished tasks that are kept are found if the filter names their state, or uses the id, key, type, labels or
+    /// payload.
     ///
     /// # Errors
     /// `Invalid` if the filter is empty or has a mistake; any other kind.
@@ -63,6 +64,7 @@ impl Client {
             items,
             next: Some(reply.next_page_token).filter(|token| !token.is_empty()),
             freshness: None,
+            sorted: None,
         })
     }
 }

@@ -91,9 +91,9 @@ mod wait;
 
 pub use builder::ClientBuilder;
 pub use changes::{Matched, Selection, TaskPatch, Updated};
-pub use client::{Client, Health, Lease, ListTasks, Page, Ping};
+pub use client::{Client, Health, Lease, ListTasks, Page, Ping, Sorted};
 pub use cluster_changes::ClusterWatch;
-pub use consumer::{Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError};
+pub use consumer::{Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError, Handlers};
 pub use dev::DevServer;
 pub use error::Error;
 pub use events::{Event, EventBatch, EventStream, EventsFrom, WatchEvents};
@@ -104,8 +104,10 @@ pub use pull::{Pull, PullStream};
 pub use queues::{PurgedPart, QueuePatch, QueueStatsPage};
 pub use random::request_id;
 pub use schedules::{SchedulePatch, ScheduleRun};
-pub use stored::{Freshness, Queue, StoredTask};
-pub use task::{Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict};
+pub use stored::{Freshness, Queue, StoredAttempt, StoredTask};
+pub use task::{
+    AttemptDetails, Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict,
+};
 pub use tls::TLS_FAILED;
 pub use url::Url;
 pub use wait::Waited;
@@ -115,6 +117,12 @@ pub use z4_proto::v1::shard_verdict::Result as Verified;
 pub use z4_proto::v1::{
     AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
     WhoAmIResponse as WhoAmI, target,
+};
+pub use z4_proto::v1::{AttemptOutcome, EventType, TaskState};
+pub use z4_proto::v1::{
+    AttemptStats, Concern, FailureCount, ForecastPeriod, GetForecastResponse as Forecast,
+    GetTypeHistoryResponse as TypeHistory, ListFailuresResponse as Failures, ListTypesResponse as TypeList,
+    Percentiles, TypeHistoryStep, TypeOrder, TypeSummary,
 };
 pub use z4_proto::v1::{
     Attention, AttentionCount, GetHistoryResponse as History, GetOverviewRequest as OverviewRequest,
@@ -126,10 +134,6 @@ pub use z4_proto::v1::{
 };
 pub use z4_proto::v1::{ClusterChange, ClusterChanges, HostReport, Placement, placement};
 pub use z4_proto::v1::{ConsumerInfo, ListConsumersResponse as ConsumerList};
-pub use z4_proto::v1::{EventType, TaskState};
-pub use z4_proto::v1::{
-    FailureCount, ForecastPeriod, GetForecastResponse as Forecast, ListFailuresResponse as Failures,
-};
 pub use z4_proto::v1::{
     InfoResponse as Info, Member, Moves, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,
     ShardVerdict,

@@ -24,7 +24,7 @@ use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
 use crate::client::tasks;
 use crate::duplex::Duplex;
 use crate::endpoints::RouteKey;
-use crate::task::pb_duration;
+use crate::task::{fitting, pb_duration};
 use crate::tls::Round;
 use crate::{Client, Error, Settlement, Stop, Task, Verdict, random};
 
@@ -323,12 +323,22 @@ impl PullStream {
         if words.is_empty() {
             return Ok(());
         }
-        let seq = self.next_seq;
-        self.next_seq += 1;
-        let ended = words.iter().filter(|word| !word.verdict.extends()).count();
+
         // The settlements are remembered before they are sent. If sending fails, they may still have arrived.
-        self.unconfirmed.insert(seq, words.to_vec());
-        self.send(settle(seq, words.iter().map(Settlement::to_pb).collect())).await?;
+        let mut frames = Vec::new();
+        let mut rest = words;
+        while !rest.is_empty() {
+            let (frame, later) = rest.split_at(fitting(rest));
+            self.unconfirmed.insert(self.next_seq, frame.to_vec());
+            frames.push(settle(self.next_seq, frame.iter().map(Settlement::to_pb).collect()));
+            self.next_seq += 1;
+            rest = later;
+        }
+        for frame in frames {
+            self.send(frame).await?;
+        }
+
+        let ended = words.iter().filter(|word| !word.verdict.extends()).count();
         let again = u32::try_from(self.left.min(ended as u64)).unwrap_or(u32::MAX);
         self.left -= u64::from(again);
         if again > 0 || bytes > 0 {

@@ -110,6 +110,12 @@ impl SchedulePatch {
         self.with("task", |schedule| schedule.task = Some(task.0))
     }
 
+    /// Sets the type of the tasks.
+    pub fn task_type(self, name: impl Into<String>) -> Self {
+        let name = name.into();
+        self.with_task("task.type", |task| task.r#type = name)
+    }
+
     /// Sets the payload of the tasks.
     pub fn payload(self, payload: impl Into<Bytes>) -> Self {
         let payload = payload.into();

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use z4_proto::convert;
-use z4_proto::v1::{self, TaskState};
+use z4_proto::v1::{self, AttemptOutcome, TaskState};
 use z4_types::{Millis, TaskId, Token};
 
-use crate::{Error, RetryPolicy};
+use crate::task::pb_duration;
+use crate::{Error, NewTask, RetryPolicy, trace};
 
 /// A task as the server stores it, with its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +19,8 @@ pub struct StoredTask {
     pub id: TaskId,
     /// The name of the task's queue.
     pub queue: String,
+    /// The type of the task, if it has one.
+    pub task_type: Option<String>,
     /// The state of the task, such as due or leased.
     pub state: TaskState,
     /// The payload: the data for the consumer.
@@ -74,11 +77,83 @@ pub struct StoredTask {
     pub dead_since: Option<Millis>,
     /// The group of the task, if it has one.
     pub group: Option<String>,
-    /// The result that the consumer returned with its ack. Only [`Client::get`](crate::Client::get) fills it in.
+    /// The result that the consumer returned with its ack. A list has it only with
+    /// [`ListTasks::include_results`](crate::ListTasks::include_results).
     pub result: Option<Bytes>,
+    /// The length of the result, also if `result` was left out.
+    pub result_bytes: u32,
+    /// When the latest attempt began.
+    pub started_at: Option<Millis>,
+    /// How long the latest attempt took. None while it is running.
+    pub run_time: Option<Duration>,
+    /// Names the cause of `last_error`, for the filter `cause = "…"`.
+    pub cause: Option<String>,
+    /// The first attempt and the last few, oldest first. Lists leave them out.
+    pub attempts: Vec<StoredAttempt>,
+}
+
+/// One run of a task by a consumer, as the server has recorded it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredAttempt {
+    /// Counts the attempts of the task from 1. A gap shows how many are not kept.
+    pub number: u32,
+    /// When the attempt began, if that is known.
+    pub started_at: Option<Millis>,
+    /// How long it took. None while it is running.
+    pub duration: Option<Duration>,
+    /// The name of the consumer.
+    pub consumer: String,
+    /// How it ended.
+    pub outcome: AttemptOutcome,
+    /// Why it failed.
+    pub error: Option<String>,
+    /// Where it failed. It needs the verb `read-payloads`.
+    pub stack_trace: Option<String>,
+    /// What the handler has logged. It needs the verb `read-payloads`.
+    pub log: Option<String>,
+}
+
+impl StoredAttempt {
+    fn from_pb(attempt: v1::Attempt) -> Result<Self, Error> {
+        Ok(Self {
+            outcome: attempt.outcome(),
+            number: attempt.number,
+            started_at: attempt.started_at.map(|at| convert::millis(at, "attempt.started_at")).transpose()?,
+            duration: attempt.duration.and_then(|span| span.try_into().ok()),
+            consumer: attempt.consumer,
+            error: Some(attempt.error).filter(|text| !text.is_empty()),
+            stack_trace: Some(attempt.stack_trace).filter(|text| !text.is_empty()),
+            log: Some(attempt.log).filter(|text| !text.is_empty()),
+        })
+    }
 }
 
 impl StoredTask {
+    /// Returns a new task that does the same work and is due now, or `None` if the payload is hidden. It has no key, no
+    /// TTL of its own and no tasks to wait for, and does not belong to the same trace.
+    #[must_use]
+    pub fn copy(&self) -> Option<NewTask> {
+        if self.payload_hidden {
+            return None;
+        }
+
+        let mut metadata = self.metadata.clone();
+        metadata.retain(|name, _| ![trace::PARENT, trace::STATE].contains(&name.as_str()));
+        Some(NewTask(v1::NewTask {
+            payload: self.payload.clone(),
+            metadata,
+            r#type: self.task_type.clone().unwrap_or_default(),
+            group: self.group.clone().unwrap_or_default(),
+            priority: Some(self.priority.into()),
+            max_attempts: Some(self.max_attempts),
+            retry: self.retry.map(RetryPolicy::to_pb),
+            time_limit: self.time_limit.map(pb_duration),
+            keep: self.keep.map(pb_duration),
+            ..Default::default()
+        }))
+    }
+
     pub(crate) fn from_pb(task: v1::Task) -> Result<Self, Error> {
         let state = task.state();
         let optional = |at: Option<_>, field| at.map(|at| convert::millis(at, field)).transpose();
@@ -117,6 +192,12 @@ impl StoredTask {
             dead_since: optional(task.dead_since, "task.dead_since")?,
             group: Some(task.group).filter(|group| !group.is_empty()),
             result: Some(task.result).filter(|result| !result.is_empty()),
+            result_bytes: task.result_bytes,
+            task_type: Some(task.r#type).filter(|name| !name.is_empty()),
+            started_at: optional(task.started_at, "task.started_at")?,
+            run_time: task.run_time.and_then(|span| span.try_into().ok()),
+            cause: Some(task.cause).filter(|cause| !cause.is_empty()),
+            attempts: task.attempts.into_iter().map(StoredAttempt::from_pb).collect::<Result<_, _>>()?,
             queue: task.queue,
             payload: task.payload,
             payload_hidden: task.payload_hidden,

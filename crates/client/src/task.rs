@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1;
-use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{Millis, TaskId, Token};
+use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTES_MAX};
+use z4_types::{Millis, TaskId, Token, cut_middle};
 
 use crate::stored::time;
 use crate::{Attempt, Care, Error};
@@ -34,6 +34,14 @@ impl NewTask {
     #[must_use]
     pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
         self.0.payload = payload.into();
+        self
+    }
+
+    /// Sets the type: what kind of work this is, such as `send_receipt`. z4 keeps statistics for each type, and
+    /// [`Handlers`](crate::Handlers) choose by it.
+    #[must_use]
+    pub fn task_type(mut self, name: impl Into<String>) -> Self {
+        self.0.r#type = name.into();
         self
     }
 
@@ -281,6 +289,8 @@ pub struct Task {
     pub token: Token,
     /// The name of the queue.
     pub queue: Arc<str>,
+    /// The type of the task, if it has one.
+    pub task_type: Option<String>,
     /// The payload: the data for the consumer. It shares its memory with the whole batch, so copy what you keep
     /// for long.
     pub payload: Bytes,
@@ -298,6 +308,8 @@ pub struct Task {
     pub deliveries: u32,
     /// How often the task has failed.
     pub failures: u32,
+    /// Whether the task is dead if this attempt fails.
+    pub is_last_attempt: bool,
     /// The key of the task, if it has one.
     pub key: Option<String>,
     /// The group of the task, if it has one.
@@ -307,7 +319,7 @@ pub struct Task {
     pub care: Care,
     /// Whether the attempt has a time limit.
     pub has_time_limit: bool,
-    /// In a handler: says when to stop, and takes reports of progress.
+    /// In a handler: says when to stop, and takes reports of progress and lines for the log.
     pub attempt: Attempt,
 }
 
@@ -332,6 +344,8 @@ impl Task {
             lease_until: Millis::MAX_NAMEABLE,
             deliveries: 1,
             failures: 0,
+            is_last_attempt: false,
+            task_type: None,
             key: None,
             group: None,
             care: Care::Ordinary,
@@ -360,6 +374,8 @@ impl Task {
             lease_until: time(task.lease_until, "tasks.lease_until")?,
             deliveries: task.deliveries,
             failures: task.failures,
+            is_last_attempt: task.is_last_attempt,
+            task_type: Some(task.r#type).filter(|name| !name.is_empty()),
             key: Some(task.key).filter(|key| !key.is_empty()),
             group: Some(task.group).filter(|group| !group.is_empty()),
         })
@@ -368,7 +384,7 @@ impl Task {
     /// Returns the settlement that reports `verdict` for this delivery.
     #[must_use]
     pub fn settle(&self, verdict: Verdict) -> Settlement {
-        Settlement { id: self.id, token: self.token, verdict }
+        Settlement::new(self.id, self.token, verdict)
     }
 }
 
@@ -441,15 +457,47 @@ pub struct Settlement {
     pub token: Token,
     /// What the consumer reports: that the task is done, has failed, is given back, or needs more time.
     pub verdict: Verdict,
+    /// What is recorded about the attempt, if the task is done or has failed.
+    pub details: AttemptDetails,
+}
+
+/// What only the consumer knows about an attempt. A [`Consumer`](crate::Consumer) fills this in by itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AttemptDetails {
+    /// How long the work took. None for the time since the delivery.
+    pub run_time: Option<Duration>,
+    /// Where the attempt has failed. Of more than 8 KiB, both ends are kept.
+    pub stack_trace: String,
+    /// What the handler has logged. Of more than 4 KiB, both ends are kept.
+    pub log: String,
 }
 
 impl Settlement {
+    /// Returns a settlement without details.
+    #[must_use]
+    pub fn new(id: TaskId, token: Token, verdict: Verdict) -> Self {
+        Self { id, token, verdict, details: AttemptDetails::default() }
+    }
+
+    /// Returns about how many bytes its result and its texts take in a request.
+    fn bytes(&self) -> usize {
+        let of_verdict = match &self.verdict {
+            Verdict::AckWith { result } => result.len(),
+            Verdict::Nack { reason, .. } | Verdict::NackDead { reason } => cut(reason).len(),
+            Verdict::ExtendWith { progress, .. } => cut(progress).len(),
+            _ => 0,
+        };
+        let trace = self.details.stack_trace.len().min(STACK_TRACE_BYTES_MAX);
+        of_verdict + trace + self.details.log.len().min(ATTEMPT_LOG_BYTES_MAX)
+    }
+
     pub(crate) fn to_pb(&self) -> v1::Settlement {
         use v1::settlement::Verdict as Pb;
 
         let extend = |lease, progress, alone| {
             Pb::Extend(v1::Extend { lease_duration: Some(pb_duration(lease)), progress, alone })
         };
+        let stack_trace = cut_middle(&self.details.stack_trace, STACK_TRACE_BYTES_MAX).into_owned();
         let verdict = match &self.verdict {
             Verdict::Ack => Pb::Ack(v1::Ack::default()),
             Verdict::AckWith { result } => Pb::Ack(v1::Ack { result: result.clone() }),
@@ -458,10 +506,14 @@ impl Settlement {
                 slow_group: slow_group.map(pb_duration),
                 reason: cut(reason).to_owned(),
                 dead: false,
+                stack_trace,
             }),
-            Verdict::NackDead { reason } => {
-                Pb::Nack(v1::Nack { reason: cut(reason).to_owned(), dead: true, ..Default::default() })
-            }
+            Verdict::NackDead { reason } => Pb::Nack(v1::Nack {
+                reason: cut(reason).to_owned(),
+                dead: true,
+                stack_trace,
+                ..Default::default()
+            }),
             Verdict::Release { delay } => Pb::Release(v1::Release {
                 delay: (!delay.is_zero()).then(|| pb_duration(*delay)),
                 unstarted: false,
@@ -471,8 +523,32 @@ impl Settlement {
             Verdict::Extend { lease } => extend(*lease, String::new(), None),
             Verdict::ExtendWith { lease, progress } => extend(*lease, cut(progress).to_owned(), None),
         };
-        v1::Settlement { id: self.id.to_string(), token: self.token.0, verdict: Some(verdict) }
+
+        let mut settlement =
+            v1::Settlement { id: self.id.to_string(), token: self.token.0, ..Default::default() };
+        if matches!(verdict, Pb::Ack(_) | Pb::Nack(_)) {
+            // Zero would mean that the time is not known.
+            let micros = self.details.run_time.map_or(0, |span| span.as_micros().max(1));
+            settlement.run_micros = u64::try_from(micros).unwrap_or(u64::MAX);
+            settlement.log = cut_middle(&self.details.log, ATTEMPT_LOG_BYTES_MAX).into_owned();
+        }
+        settlement.verdict = Some(verdict);
+        settlement
     }
+}
+
+/// Returns how many of these settlements go into the next request. Their results and texts may have about 1 MiB. So the
+/// server can always read the request; otherwise it would end the stream.
+pub(crate) fn fitting<'a>(settlements: impl IntoIterator<Item = &'a Settlement>) -> usize {
+    const REQUEST_BYTES: usize = 1 << 20;
+
+    let mut bytes = 0;
+    let has_room = |settlement: &&Settlement| {
+        let has_room = bytes < REQUEST_BYTES;
+        bytes += settlement.bytes();
+        has_room
+    };
+    settlements.into_iter().take_while(has_room).count()
 }
 
 /// Shortens the reason of a failure to the part that is kept with the task. The server would cut it as well, but a

@@ -1,12 +1,15 @@
-//! The connection between a running handler and its consumer: the signal to stop, and reports of progress.
+//! The connection between a running handler and its consumer: the signal to stop, progress, and the log.
 
 use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use z4_types::limits::PROGRESS_BYTES_MAX;
+use tokio::time::Instant;
+use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, PROGRESS_BYTES_MAX};
 use z4_worker::{Lease, Stop};
+
+use crate::AttemptDetails;
 
 /// One run of a handler; see [`Task::attempt`](crate::Task::attempt). Clones refer to the same run, so you can pass one
 /// to another thread.
@@ -24,7 +27,7 @@ use z4_worker::{Lease, Stop};
 /// ```
 ///
 /// A task that does not come from a [`Consumer`](crate::Consumer) has the default value. That is never told to stop,
-/// and ignores progress.
+/// and ignores progress and the log.
 #[derive(Clone, Default)]
 pub struct Attempt(Option<Arc<Shared>>);
 
@@ -42,6 +45,19 @@ struct State {
     /// The latest report, until the driver takes it. Only the report that fills this wakes the driver, so its channel
     /// has at most one message for each run.
     progress: Option<String>,
+    details: AttemptDetails,
+}
+
+/// Records the run time when it is dropped, so also after a panic.
+pub(super) struct Stopwatch<'a> {
+    attempt: &'a Attempt,
+    start: Instant,
+}
+
+impl Drop for Stopwatch<'_> {
+    fn drop(&mut self) {
+        self.attempt.record(|details| details.run_time = Some(self.start.elapsed()));
+    }
 }
 
 impl Attempt {
@@ -77,6 +93,33 @@ impl Attempt {
         }
     }
 
+    /// Adds a line to the log of this attempt, which `z4t task get` and the dashboard show. The log is sent when the
+    /// handler succeeds or fails. Of more than 4 KiB, both ends are kept.
+    pub fn log(&self, line: impl fmt::Display) {
+        let line = line.to_string();
+        self.record(|AttemptDetails { log, .. }| {
+            if !log.is_empty() {
+                log.push('\n');
+            }
+            log.push_str(&line);
+            shorten(log);
+        });
+    }
+
+    pub(super) fn stopwatch(&self) -> Stopwatch<'_> {
+        Stopwatch { attempt: self, start: Instant::now() }
+    }
+
+    pub(super) fn record(&self, change: impl FnOnce(&mut AttemptDetails)) {
+        if let Some(shared) = &self.0 {
+            change(&mut shared.state.lock().details);
+        }
+    }
+
+    pub(super) fn take_details(&self) -> AttemptDetails {
+        self.0.as_ref().map(|shared| std::mem::take(&mut shared.state.lock().details)).unwrap_or_default()
+    }
+
     pub(super) fn tell(&self, stop: Stop) {
         if let Some(shared) = &self.0 {
             shared.state.lock().stop = Some(stop);
@@ -98,6 +141,18 @@ impl Attempt {
                 _ => told.await,
             }
         }
+    }
+}
+
+/// Leaves out the middle of a log that is too long. That happens again with each line, so the mark has no count.
+fn shorten(log: &mut String) {
+    const MARK: &str = "\n[…]\n";
+    const END_BYTES: usize = (ATTEMPT_LOG_BYTES_MAX - MARK.len()) / 2;
+
+    if log.len() > ATTEMPT_LOG_BYTES_MAX {
+        let head = z4_types::cut(log.split(MARK).next().unwrap_or_default(), END_BYTES);
+        let tail = (log.len() - END_BYTES..).find_map(|at| log.get(at..)).unwrap_or_default();
+        *log = [head, MARK, tail].concat();
     }
 }
 

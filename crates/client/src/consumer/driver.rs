@@ -19,8 +19,8 @@ use super::lane::Lane;
 use super::outcome::{self, Outcome};
 use super::process::Books;
 use super::sources::{Found, SEARCH_EVERY};
-use super::{Attempt, Connection, ConsumerBuilder, Counts, Done, HandlerError};
-use crate::{Error, Task, Verdict, trace};
+use super::{Attempt, Connection, ConsumerBuilder, Counts, Done, HandlerError, stack_trace};
+use crate::{AttemptDetails, Error, Settlement, Task, Verdict, trace};
 
 /// How long to wait for the last confirmations after the drain timeout: this many times the client's deadline for
 /// a call.
@@ -149,7 +149,7 @@ where
     fn act(&mut self, action: Action<Task>) {
         match action {
             Action::Begin { lease, task } => self.begin(lease, task),
-            Action::GiveBack(lease) => self.settle(lease, Verdict::Unstarted),
+            Action::GiveBack(lease) => self.settle(lease, Verdict::Unstarted, AttemptDetails::default()),
             Action::Alone { lease, alone } => self.lane(lease.lane).say_alone(lease, alone),
             Action::Credit { lane, tasks } => {
                 // A lane that has left may still get credit, until the pool knows that it is closing.
@@ -175,7 +175,10 @@ where
             if task.attempt.stop_reason().is_some_and(|stop| stop != Stop::Stopping) {
                 return Err(HandlerError::give_back());
             }
-            trace::process(task, &*handler).await.map(D::into_result)
+            let attempt = task.attempt.clone();
+            let _stopwatch = attempt.stopwatch();
+            let handling = async { trace::process(task, &*handler).await.map(D::into_result) };
+            stack_trace::with_panics_of(attempt.clone(), handling).await
         });
         self.leases.insert(handle.id(), lease);
         self.runs.insert(lease, Run { attempt, handle });
@@ -204,13 +207,19 @@ where
 
     /// Settles the task of a handler that has ended.
     fn handled(&mut self, done: Result<(Id, Outcome), JoinError>) {
+        let has_panicked = done.as_ref().is_err_and(JoinError::is_panic);
         let (id, outcome) = done.unwrap_or_else(|error| (error.id(), outcome::of_broken(error)));
         let lease = self.leases.remove(&id).expect("every handler was entered when it started");
         self.report(lease);
-        self.runs.remove(&lease);
+        let mut details = self.runs.remove(&lease).map(|run| run.attempt.take_details()).unwrap_or_default();
+        if !has_panicked {
+            // A panic that the handler has caught is not the reason of its failure.
+            details.stack_trace = outcome.as_ref().err().map(HandlerError::trace_text).unwrap_or_default();
+        }
+
         let now = self.books.millis(Instant::now());
         if let Some(lease) = self.books.pool.finished(lease, outcome.is_ok(), now) {
-            self.settle(lease, outcome::verdict(lease.id, outcome));
+            self.settle(lease, outcome::verdict(lease.id, outcome), details);
         }
     }
 
@@ -220,9 +229,12 @@ where
         }
     }
 
-    fn settle(&mut self, lease: Lease, verdict: Verdict) {
+    fn settle(&mut self, lease: Lease, verdict: Verdict, details: AttemptDetails) {
         let lane = self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended");
-        lane.settle(lease, verdict, &mut self.books.counts);
+        lane.settle(
+            Settlement { id: lease.id, token: lease.token, verdict, details },
+            &mut self.books.counts,
+        );
     }
 
     fn lane(&mut self, id: LaneId) -> &mut Lane {

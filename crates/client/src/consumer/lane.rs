@@ -108,22 +108,19 @@ impl Lane {
     }
 
     /// Ends a lease with this verdict.
-    pub(super) fn settle(&mut self, Lease { id, token, .. }: Lease, verdict: Verdict, counts: &mut Counts) {
+    pub(super) fn settle(&mut self, settlement: Settlement, counts: &mut Counts) {
+        let token = settlement.token;
         // The last progress of a failed attempt says how far it has got.
         self.leases.extended(token, &mut self.outbox);
         if self.leases.remove(token).is_none() {
             // This is a late ack. Its answer decides whether the task was lost.
             counts.lost = counts.lost.saturating_sub(1);
         }
-        self.outbox.push(Settlement { id, token, verdict });
+        self.outbox.push(settlement);
     }
 
     pub(super) fn say_alone(&mut self, Lease { id, token, .. }: Lease, alone: bool) {
-        self.outbox.push(Settlement {
-            id,
-            token,
-            verdict: Verdict::Alone { lease: self.leases.duration, alone },
-        });
+        self.outbox.push(Settlement::new(id, token, Verdict::Alone { lease: self.leases.duration, alone }));
     }
 
     pub(super) fn report(&mut self, token: Token, progress: String) {

@@ -119,7 +119,7 @@ impl Held {
                 Some(progress) => Verdict::ExtendWith { lease, progress },
                 None => Verdict::Extend { lease },
             };
-            outbox.push(Settlement { id: self.id, token, verdict });
+            outbox.push(Settlement::new(self.id, token, verdict));
         }
     }
 }

@@ -7,8 +7,7 @@
 //! - Each settlement is in `waiting` or in exactly one frame of `in_flight`, until the server answers it.
 //! - Settlements in doubt go first and keep their order: an extension must not come after the acknowledgement of the
 //!   same lease.
-//! - A frame has at most 1,000 settlements and about 1 MiB of results. So the server can always read it; otherwise it
-//!   would end the stream.
+//! - A frame has at most 1,000 settlements and about 1 MiB of results, stack traces and logs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,13 +18,12 @@ use z4_types::limits::SETTLE_BATCH_MAX;
 use z4_types::{Kind, Token};
 
 use crate::consumer::Counts;
+use crate::task::fitting;
 use crate::{Error, Settlement, Stop, Verdict};
 
 /// How many settlements are sent in one frame at most. This is a tenth of what the server accepts, so that it
 /// answers soon.
 const FRAME_WORDS_MAX: usize = SETTLE_BATCH_MAX / 10;
-/// A frame ends when its results have this many bytes.
-const FRAME_RESULT_BYTES: usize = 1 << 20;
 
 /// A settlement that was not answered yet.
 #[derive(Debug)]
@@ -147,15 +145,8 @@ impl Outbox {
             return None;
         }
         self.next_seq += 1;
-        let mut bytes = 0;
-        let fitting = self.waiting.iter().take(FRAME_WORDS_MAX).take_while(|word| {
-            let fits = bytes < FRAME_RESULT_BYTES;
-            if let Verdict::AckWith { result } = &word.settlement.verdict {
-                bytes += result.len();
-            }
-            fits
-        });
-        let words: Vec<Word> = self.waiting.drain(..fitting.count()).collect();
+        let count = fitting(self.waiting.iter().take(FRAME_WORDS_MAX).map(|word| &word.settlement));
+        let words: Vec<Word> = self.waiting.drain(..count).collect();
         self.ending -= words.iter().map(Word::ends).sum::<u32>();
         let settlements = words.iter().map(|word| word.settlement.to_pb()).collect();
         self.in_flight.insert(self.next_seq, Frame { words, sent_at: now });
@@ -218,7 +209,7 @@ impl Outbox {
             let failure = failure(index).filter(|error| !word.was_done(error));
             let mut over = None;
             if let Some(error) = &failure {
-                let Settlement { id, token, verdict } = &mut word.settlement;
+                let Settlement { id, token, verdict, .. } = &mut word.settlement;
                 if error.is_retryable() {
                     word.in_doubt |= error.kind() == Kind::OutcomeUnknown;
                     again.push(word);
@@ -271,7 +262,7 @@ mod tests {
     /// this kind. Returns the consumer's counts.
     fn counted(verdict: Verdict, first: First, kind: Kind) -> Counts {
         let mut outbox = Outbox::default();
-        outbox.push(Settlement { id: TaskId(1), token: Token(1), verdict });
+        outbox.push(Settlement::new(TaskId(1), Token(1), verdict));
         let now = Instant::now();
         outbox.next(1, 1, now).expect("the first time");
         outbox.all_back(first == First::Lost);
@@ -312,16 +303,28 @@ mod tests {
         let mut outbox = Outbox::default();
         let verdict = Verdict::AckWith { result: vec![0; 64 << 10].into() };
         for number in 0..1_000 {
-            outbox.push(Settlement { id: TaskId(1), token: Token(number), verdict: verdict.clone() });
+            outbox.push(Settlement::new(TaskId(1), Token(number), verdict.clone()));
         }
         assert_eq!(outbox.next(1, 1, Instant::now()).expect("a frame").1.len(), 16);
+    }
+
+    #[test]
+    fn stack_traces_and_logs_count_towards_the_size_of_a_frame() {
+        let mut outbox = Outbox::default();
+        let mut failure = Settlement::new(TaskId(1), Token(1), Verdict::NackDead { reason: String::new() });
+        failure.details.stack_trace = "x".repeat(8 << 10);
+        failure.details.log = "x".repeat(4 << 10);
+        for _ in 0..1_000 {
+            outbox.push(failure.clone());
+        }
+        assert_eq!(outbox.next(1, 1, Instant::now()).expect("a frame").1.len(), 86);
     }
 
     #[test]
     fn a_verdict_that_is_refused_for_its_values_is_sent_again_without_them() {
         let (mut outbox, mut counts) = (Outbox::default(), Counts::default());
         let verdict = Verdict::Nack { delay: Some(Duration::MAX), slow_group: None, reason: "no".into() };
-        outbox.push(Settlement { id: TaskId(1), token: Token(1), verdict });
+        outbox.push(Settlement::new(TaskId(1), Token(1), verdict));
         let invalid = |_| Some(Error::new(Kind::Invalid, reason::FIELD_INVALID, "x"));
         let (seq, _) = outbox.next(1, 1, Instant::now()).expect("the first time");
         assert_eq!(outbox.answered(seq, invalid, &mut counts), []);

@@ -5,6 +5,7 @@
 //!   connected consumer for ever, so a refused verdict would leave its task stuck.
 
 use std::fmt;
+use std::panic::Location;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use tokio::task::JoinError;
 use z4_types::TaskId;
 use z4_types::limits::{RESULT_BYTES_MAX, SLOW_GROUP_MS_MAX};
 
+use super::stack_trace::StackTrace;
 use crate::Verdict;
 
 /// The longest delay of a retry. Much longer ones would end after the last date that the API can name.
@@ -21,12 +23,16 @@ const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 pub(super) type Outcome = Result<Option<Bytes>, HandlerError>;
 
 /// Why a handler failed. `?` turns any error into this.
+///
+/// Its stack trace has the line of that `?` or of [`HandlerError::new`], and the sources of the error. With
+/// `RUST_BACKTRACE=1` it has all frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HandlerError {
     delay: Option<Duration>,
     slow_group: Option<Duration>,
     reason: String,
     manner: Manner,
+    trace: StackTrace,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,18 +46,31 @@ impl HandlerError {
     /// Returns a failure. The task is tried again as its retry policy says, until it has no attempts left. The first
     /// 1,024 bytes of the reason are kept.
     #[must_use]
+    #[track_caller]
     pub fn new(reason: impl fmt::Display) -> Self {
         let reason = reason.to_string();
         // The text is cut here already, because thousands of them may wait to be sent.
         let reason = crate::task::cut(&reason).to_owned();
-        Self { delay: None, slow_group: None, reason, manner: Manner::Failed }
+        Self {
+            delay: None,
+            slow_group: None,
+            reason,
+            manner: Manner::Failed,
+            trace: StackTrace::at(Location::caller()),
+        }
     }
 
     /// Gives the task back, which does not count as a failure. Another consumer gets it, at once or after
     /// [`HandlerError::retry_in`].
     #[must_use]
     pub fn give_back() -> Self {
-        Self { delay: None, slow_group: None, reason: String::new(), manner: Manner::GivenBack }
+        Self {
+            delay: None,
+            slow_group: None,
+            reason: String::new(),
+            manner: Manner::GivenBack,
+            trace: StackTrace::default(),
+        }
     }
 
     /// Sets how long to wait before the next delivery, instead of what the retry policy says. For example after a
@@ -78,6 +97,17 @@ impl HandlerError {
         self.manner = Manner::ForGood;
         self
     }
+
+    /// Replaces the stack trace, for example with that of another program. Of more than 8 KiB, both ends are kept.
+    #[must_use]
+    pub fn stack_trace(mut self, trace: impl fmt::Display) -> Self {
+        self.trace = StackTrace::given(&trace.to_string());
+        self
+    }
+
+    pub(super) fn trace_text(&self) -> String {
+        self.trace.text()
+    }
 }
 
 impl fmt::Display for HandlerError {
@@ -89,8 +119,11 @@ impl fmt::Display for HandlerError {
 /// `HandlerError` does not implement `std::error::Error`. Otherwise Rust would not allow this conversion from all
 /// error types.
 impl<E: std::error::Error> From<E> for HandlerError {
+    #[track_caller]
     fn from(error: E) -> Self {
-        Self::new(error)
+        let mut failure = Self::new(&error);
+        failure.trace.add_sources(&error);
+        failure
     }
 }
 
@@ -111,6 +144,12 @@ impl Done for () {
 impl Done for Bytes {
     fn into_result(self) -> Option<Bytes> {
         Some(self)
+    }
+}
+
+impl Done for Option<Bytes> {
+    fn into_result(self) -> Option<Bytes> {
+        self
     }
 }
 
@@ -155,7 +194,7 @@ pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
             tracing::error!(%id, "{reason}");
             Verdict::NackDead { reason }
         }
-        Err(HandlerError { delay, slow_group, reason, manner }) => match manner {
+        Err(HandlerError { delay, slow_group, reason, manner, .. }) => match manner {
             Manner::Failed => Verdict::Nack { delay, slow_group, reason },
             Manner::ForGood => Verdict::NackDead { reason },
             Manner::GivenBack => Verdict::Release { delay: delay.unwrap_or_default() },

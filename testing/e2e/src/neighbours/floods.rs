@@ -81,7 +81,8 @@ pub(super) async fn leave_pushes_unfinished(scene: &Scene, user: &Tenant) -> Res
     }
 
     let verdict = Some(v1::settlement::Verdict::Ack(v1::Ack { result: vec![0; 60_000].into() }));
-    let settlements = vec![v1::Settlement { id: task.id.to_string(), token: task.token.0, verdict }];
+    let settlements =
+        vec![v1::Settlement { id: task.id.to_string(), token: task.token.0, verdict, ..Default::default() }];
     let ack = scene.victim.request(v1::SettleRequest { settlements });
     let answer =
         TasksClient::new(scene.channel()?).settle(ack).await.context("the other tenant's ack is refused")?;
