@@ -26,7 +26,8 @@ The API of z4 as JSON over HTTP, by the Connect protocol. You can send every cal
 
 Bytes are base64, numbers with 64 bits are strings, and durations are seconds, such as `\"90s\"`. Answers leave out fields that are \
 empty, zero or false. Unknown fields in a request are errors. The descriptions name fields as the .proto files do: \
-`max_attempts` is `maxAttempts`. Requests may use either form.
+`max_attempts` is `maxAttempts`. Requests may use either form. Payloads and results can also be text or JSON, as in \
+`payloadText` and `payloadJson`.
 
 This file is generated from the .proto files. The guide has examples in `docs/guide/http.md`.";
 

@@ -19,6 +19,7 @@
 
 mod convert;
 mod mistakes;
+mod readable;
 mod refusal;
 mod request;
 
@@ -46,6 +47,7 @@ use crate::meter::PREFIX_BYTES;
 use crate::plain;
 pub use convert::{Lanes, check_json_size};
 pub use mistakes::did_you_mean;
+pub(crate) use readable::has_readable_forms;
 use refusal::Refusal;
 pub(crate) use request::has_no_side_effects;
 use request::{Codec, Sent};
@@ -166,19 +168,25 @@ impl Connect {
             None => Sent::to_method(&head, body, method)?,
         };
         let codec = sent.codec;
+        let form = sent.form;
         let json = self.json.clone();
         let input = method.input();
         let converting = self.lanes.run(claim, sent.bytes(), move || {
             let (body, _share) = sent.unpack(&budget)?;
+            let mut warning = None;
             let message = match (shortcut, codec) {
                 (Some(shortcut), _) => (shortcut.translate)(&head, body)?.into(),
-                (None, Codec::Json) => convert::from_json(&json, &input, &body)?.into(),
+                (None, Codec::Json) => {
+                    let encoded;
+                    (encoded, warning) = convert::from_json(&json, &input, &body)?;
+                    encoded.into()
+                }
                 (None, Codec::Proto) => body,
             };
             request::use_grpc_headers(&mut head.headers)?;
-            Ok((head, framed(&message)))
+            Ok((head, framed(&message), warning))
         });
-        let (mut head, message) = converting.await?;
+        let (mut head, message, warning) = converting.await?;
         // From here on, the message is counted as that of a gRPC call.
         drop(share);
         if head.method == Method::GET {
@@ -193,9 +201,10 @@ impl Connect {
         // A large answer may have to wait for a lane.
         let _counted = (message.len() > FREE_BYTES).then(|| link.answer(message.len())).transpose()?;
         let (json, output) = (self.json.clone(), method.output());
-        let text =
-            self.lanes.run(claim, message.len(), move || convert::to_json(&json, &output, &message)).await?;
-        Ok((codec, text.into()))
+        let converting = self.lanes.run(claim, message.len(), move || {
+            Ok(readable::answer(&output, convert::to_json(&json, &output, &message)?, form, warning))
+        });
+        Ok((codec, converting.await?.into()))
     }
 
     /// Returns the method if it can be called by this protocol.

@@ -19,7 +19,10 @@ use prost_reflect::{
 };
 use serde_json::{Map, Value, json};
 
-use crate::connect::{has_no_side_effects, path_of};
+use crate::connect::{has_no_side_effects, has_readable_forms, path_of};
+
+/// How deep a payload can be in an answer. The search needs a limit, because a message may contain itself.
+const PAYLOAD_DEPTH_MAX: usize = 5;
 
 /// Schemas by their names.
 type Schemas = Map<String, Value>;
@@ -67,6 +70,12 @@ pub fn openapi(descriptors: &[u8]) -> Value {
                 "in": "header",
                 "description": "How long the caller waits for the answer, in milliseconds.",
                 "schema": { "type": "integer", "format": "int64", "minimum": 1, "maximum": 9_999_999_999_u64 },
+            }, "Bytes": {
+                "name": "bytes",
+                "in": "query",
+                "description": "How the answer writes payloads and results. What is not JSON comes as text, and what is \
+                    not text as base64.",
+                "schema": { "type": "string", "enum": ["base64", "text", "json"] },
             } },
             "responses": { "Error": {
                 "description": "The call has failed.",
@@ -83,18 +92,41 @@ pub fn openapi(descriptors: &[u8]) -> Value {
 fn operation(method: &MethodDescriptor, request: &Value, answer: &Value) -> Value {
     let text = comment(&method.parent_file(), method.path());
     let only_reads = if has_no_side_effects(method) { "\n\nThis call changes nothing." } else { "" };
+    let mut parameters = vec![json!({ "$ref": "#/components/parameters/Timeout" })];
+    if has_payloads(&method.output(), PAYLOAD_DEPTH_MAX) {
+        parameters.push(json!({ "$ref": "#/components/parameters/Bytes" }));
+    }
+
     json!({
         "operationId": method.name(),
         "tags": [method.parent_service().name()],
         "summary": text.split(". ").next().and_then(|first| first.lines().next()).unwrap_or_default().trim_end_matches('.'),
         "description": format!("{text}{only_reads}"),
-        "parameters": [{ "$ref": "#/components/parameters/Timeout" }],
+        "parameters": parameters,
         "requestBody": { "required": true, "content": content(request) },
         "responses": {
             "200": { "description": "The call has succeeded.", "content": content(answer) },
             "default": { "$ref": "#/components/responses/Error" },
         },
     })
+}
+
+fn has_payloads(message: &MessageDescriptor, depth: usize) -> bool {
+    message.fields().any(|field| match field.kind() {
+        Kind::Message(inner) => depth > 0 && has_payloads(&inner, depth - 1),
+        _ => has_readable_forms(&field),
+    })
+}
+
+/// Returns the fields that `connect/readable.rs` offers in place of the field `name`.
+fn readable_forms(name: &str) -> [(String, Value); 2] {
+    let text =
+        format!("In place of `{name}`: the same as text. Answers use it with `bytes=text` or `bytes=json`.");
+    let json = format!("In place of `{name}`: any JSON, byte for byte. Answers use it with `bytes=json`.");
+    [
+        (format!("{name}Text"), json!({ "type": "string", "description": text })),
+        (format!("{name}Json"), json!({ "description": json })),
+    ]
 }
 
 /// Returns the schema of what `connect/refusal.rs` sends.
@@ -142,8 +174,10 @@ fn message(of: &MessageDescriptor, schemas: &mut Schemas) -> Value {
     if !schemas.contains_key(name) {
         // The message may contain itself.
         schemas.insert(name.to_owned(), Value::Null);
-        let properties: Map<_, _> =
+        let mut properties: Map<_, _> =
             of.fields().map(|each| (each.json_name().to_owned(), field(&each, schemas))).collect();
+        properties
+            .extend(of.fields().filter(has_readable_forms).flat_map(|each| readable_forms(each.name())));
         let mut text = comment(&of.parent_file(), of.path());
         for choice in of.oneofs().filter(|choice| choice.fields().len() > 1) {
             let names =

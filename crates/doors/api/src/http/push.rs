@@ -39,7 +39,7 @@ enum Form {
 const KEY_POLICIES: [&str; 5] = ["fail", "keep", "replace", "debounce", "coalesce"];
 const ON_FAILURE: [&str; 2] = ["cancel", "run"];
 
-const SETTINGS: [Setting; 16] = [
+const SETTINGS: [Setting; 17] = [
     Setting("delay", "delay", Form::Span, |task, text| {
         set(&mut task.schedule, span(text).map(Schedule::Delay))
     }),
@@ -57,6 +57,7 @@ const SETTINGS: [Setting; 16] = [
         task.metadata.insert(name.to_owned(), value.to_owned());
         Ok(())
     }),
+    Setting("type", "type", Form::Text, |task, text| set(&mut task.r#type, Ok(text))),
     Setting("group", "group", Form::Text, |task, text| set(&mut task.group, Ok(text))),
     Setting("key", "key", Form::Text, |task, text| set(&mut task.key, Ok(text))),
     Setting("key-policy", "keyPolicy", Form::Choice(&KEY_POLICIES), |task, text| {
@@ -232,7 +233,7 @@ mod tests {
     #[test]
     fn every_option_sets_its_field() {
         let query = "delay=1h30m&priority=7&max_attempts=3&ttl=2d&timeLimit=250ms&keep=1w&meta=a=1&meta=b%3Dx+y%26&group=g&\
-            key=k&key-policy=debounce&key-window=1s&key-max-wait=2s&after=x&after=y&on-failure=run&request-id=r";
+            key=k&key-policy=debounce&key-window=1s&key-max-wait=2s&after=x&after=y&on-failure=run&request-id=r&type=t";
         let ms = |ms| Some(pb_duration(Duration(ms)));
         let expected = NewTask {
             schedule: ms(5_400_000).map(Schedule::Delay),
@@ -243,6 +244,7 @@ mod tests {
             keep: ms(7 * 86_400_000),
             metadata: [("a".into(), "1".into()), ("b".into(), "x y&".into())].into(),
             group: "g".into(),
+            r#type: "t".into(),
             key: "k".into(),
             key_policy: KeyPolicy::Debounce.into(),
             key_window: ms(1_000),

@@ -19,6 +19,7 @@ use z4_proto::reason;
 use z4_types::{Failure, Kind};
 
 use super::mistakes;
+use super::readable::{self, Standard};
 use crate::json::Json;
 use crate::schema::DECODED_BYTES_MAX;
 
@@ -54,13 +55,21 @@ impl Lanes {
     }
 }
 
-/// Returns the encoded message for a request in JSON. An empty text stands for an empty message.
-pub(super) fn from_json(json: &Json, message: &MessageDescriptor, text: &[u8]) -> Result<Vec<u8>, Failure> {
+/// Returns the encoded message for a request in JSON, and a warning for its answer. An empty text stands for an empty
+/// message.
+pub(super) fn from_json(
+    json: &Json,
+    message: &MessageDescriptor,
+    text: &[u8],
+) -> Result<(Vec<u8>, Option<String>), Failure> {
     if text.is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), None));
     }
     check_json_size(text)?;
-    json.text_to_protobuf(message.clone(), text).map_err(|why| mistakes::find(json, message, text, &why))
+
+    let Standard { text, warning } = readable::request(message, text)?;
+    let encoded = json.text_to_protobuf(message.clone(), &text);
+    Ok((encoded.map_err(|why| mistakes::find(json, message, &text, &why))?, warning))
 }
 
 /// Checks that a text is small enough to be parsed into a tree.
@@ -164,7 +173,7 @@ mod tests {
         };
         let task = r#"{"payload":"aGk=","delay":"5s","key":"k","retry":{"maxDelay":"9s"},"metadata":{"a":"1","b":"2"}}"#;
         let full =
-            v1::BatchCreateTasksRequest::decode(&batch(task, 8_192).expect("fits")[..]).expect("decodes");
+            v1::BatchCreateTasksRequest::decode(&batch(task, 8_192).expect("fits").0[..]).expect("decodes");
         assert_eq!(full.tasks.len(), 8_192);
         // The parser would complain about the name of the field.
         assert_eq!(batch(r#"{"a":1}"#, 100_000).expect_err("too many").reason, reason::BATCH_TOO_LARGE);

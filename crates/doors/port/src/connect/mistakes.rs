@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 use z4_proto::reason;
 use z4_types::{Failure, Kind, cut, edit_distance};
 
+use super::has_readable_forms;
 use crate::json::Json;
 
 /// How many bytes of a wrong name are looked at and shown.
@@ -35,12 +36,12 @@ pub fn did_you_mean<'a>(typo: &str, names: impl IntoIterator<Item = &'a str>) ->
     (distance <= typo.len().div_ceil(3).min(3)).then(|| format!("did you mean {name}?"))
 }
 
-fn field_of(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
+pub(super) fn field_of(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
     message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name))
 }
 
 /// Returns the type of a field if it is written as an object with fields.
-fn object_of(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+pub(super) fn object_of(field: &FieldDescriptor) -> Option<MessageDescriptor> {
     field
         .kind()
         .as_message()
@@ -92,8 +93,9 @@ fn check_message(
 /// Returns advice for a field that `message` does not have.
 fn instead_of(message: &MessageDescriptor, name: &str) -> String {
     let fields: Vec<_> = message.fields().collect();
+    let plain = ["Text", "Json"].iter().find_map(|form| name.strip_suffix(form)).unwrap_or(name);
     let has_it =
-        |field: &&FieldDescriptor| object_of(field).is_some_and(|inner| field_of(&inner, name).is_some());
+        |field: &&FieldDescriptor| object_of(field).is_some_and(|inner| field_of(&inner, plain).is_some());
     if let Some(outer) = fields.iter().find(has_it) {
         return format!("it belongs inside {}", outer.json_name());
     }
@@ -108,6 +110,9 @@ fn instead_of(message: &MessageDescriptor, name: &str) -> String {
 fn expected(field: &FieldDescriptor) -> String {
     let one = match field.kind() {
         FieldKind::String => "a string".to_owned(),
+        FieldKind::Bytes if has_readable_forms(field) => {
+            format!("a string in base64; for a text, use {0}Text, and for any JSON, {0}Json", field.name())
+        }
         FieldKind::Bytes => r#"a string in base64, such as "aGVsbG8=" for hello"#.to_owned(),
         FieldKind::Bool => "true or false".to_owned(),
         FieldKind::Double | FieldKind::Float => "a number".to_owned(),

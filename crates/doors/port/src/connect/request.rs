@@ -15,6 +15,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use z4_proto::reason;
 use z4_types::{Failure, Kind, cut};
 
+use super::readable::Form;
 use super::refusal::Refusal;
 use crate::budget::{Budget, Share};
 
@@ -40,6 +41,8 @@ impl Codec {
 /// A request as it was sent.
 pub(super) struct Sent {
     pub(super) codec: Codec,
+    /// How the answer should write payloads and results.
+    pub(super) form: Form,
     body: Bytes,
     is_gzip: bool,
 }
@@ -70,23 +73,37 @@ impl Sent {
             "with the request as JSON in the body",
         )?;
         let codec = codec(header(head, "content-type").unwrap_or_default())?;
-        if !query.is_empty() {
-            return Err(malformed("a POST to a method takes no query; put all fields into the body").into());
+        let bytes = query.strip_prefix("bytes=").filter(|value| !value.contains('&'));
+        if !query.is_empty() && bytes.is_none() {
+            return Err(malformed(
+                "a POST to a method takes no query except `bytes`; put all fields into the body",
+            )
+            .into());
         }
-        Ok(Self { codec, body, is_gzip: is_gzip(header(head, "content-encoding"))? })
+        Ok(Self {
+            codec,
+            form: form(bytes, codec)?,
+            body,
+            is_gzip: is_gzip(header(head, "content-encoding"))?,
+        })
     }
 
     /// Reads a request to a shortcut, whose body can be of any type.
     pub(super) fn to_shortcut(head: &Parts, body: Bytes) -> Result<Self, Refusal> {
         require_post(head, "POST", "as `curl -d` does")?;
-        Ok(Self { codec: Codec::Json, body, is_gzip: is_gzip(header(head, "content-encoding"))? })
+        Ok(Self {
+            codec: Codec::Json,
+            form: Form::Base64,
+            body,
+            is_gzip: is_gzip(header(head, "content-encoding"))?,
+        })
     }
 
     /// Reads a GET. The protocol requires `encoding` and `message`. We do not, so that a bare path is an empty request.
     fn in_query(query: &str) -> Result<Self, Refusal> {
         let pairs: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
         let value = |name| pairs.iter().find(|(key, _)| key == name).map(|(_, value)| &**value);
-        let known = ["connect", "encoding", "message", "base64", "compression"];
+        let known = ["connect", "encoding", "message", "base64", "compression", "bytes"];
         if let Some((name, _)) = pairs.iter().find(|(key, _)| !known.contains(&&**key)) {
             let what = format!(
                 "a GET has no parameter `{name:.60}`; put the whole request as JSON into `message`, or use POST"
@@ -101,7 +118,12 @@ impl Sent {
                 .map_err(|error| malformed(format!("`message` is not base64 for URLs: {error}")))?,
             _ => message.into(),
         };
-        Ok(Self { codec, body: body.into(), is_gzip: is_gzip(value("compression"))? })
+        Ok(Self {
+            codec,
+            form: form(value("bytes"), codec)?,
+            body: body.into(),
+            is_gzip: is_gzip(value("compression"))?,
+        })
     }
 
     /// Returns how large the request is: as it was sent or unpacked, whichever is more.
@@ -183,6 +205,16 @@ fn codec(content_type: &str) -> Result<Codec, Refusal> {
     };
     let accepted = ("accept-post", "application/json, application/proto");
     Err(Refusal::unsupported(StatusCode::UNSUPPORTED_MEDIA_TYPE, accepted, what))
+}
+
+fn form(bytes: Option<&str>, codec: Codec) -> Result<Form, Failure> {
+    match bytes {
+        Some(_) if codec == Codec::Proto => Err(malformed("`bytes` is only for JSON; leave it out")),
+        None | Some("base64") => Ok(Form::Base64),
+        Some("text") => Ok(Form::Text),
+        Some("json") => Ok(Form::Json),
+        Some(other) => Err(malformed(format!("`bytes` must be text, json or base64, not `{other:.20}`"))),
+    }
 }
 
 fn is_gzip(encoding: Option<&str>) -> Result<bool, Refusal> {

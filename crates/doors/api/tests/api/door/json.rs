@@ -220,3 +220,65 @@ async fn a_long_poll_ends_with_its_timeout_or_when_its_client_leaves() {
     tokio::time::timeout(Duration::from_secs(30), z4.until_calls(0)).await.expect("ends with its connection");
     z4.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payloads_and_results_can_be_text_or_json() {
+    let z4 = Served::start().await;
+    let exact = r#"{"z": 123456789012345678901234567890, "payloadText": "ü"}"#;
+    let deep = "[".repeat(200) + &"]".repeat(200);
+    let batch = format!(
+        r#"{{"queue": "mail", "tasks": [ {{"payloadText" : "user-123", "metadata": {{"payloadText": "a"}}}},
+        {{"payload_json": {exact} }}, {{"payload": "/w=="}}, {{"payloadJson":{deep}}} ]}}"#
+    );
+    let (_, made) = z4.ask("POST /z4.v1.Tasks/BatchCreateTasks", &[JSON], &batch).await;
+    assert!(made["ids"].is_array() && made["warning"].is_null(), "{made}");
+
+    let listed = z4.call("POST /z4.v1.Tasks/ListTasks?bytes=text", json!({ "queue": "mail" })).await;
+    assert_eq!(listed["tasks"][0]["metadata"], json!({ "payloadText": "a" }));
+    assert_eq!(listed["tasks"][1]["payloadText"], exact);
+    let leased = z4.call(&format!("{LEASE}?bytes=json"), json!({ "queue": "mail", "maxTasks": 4 })).await;
+    let tasks = &leased["tasks"];
+    assert_eq!(tasks[0]["payloadText"], "user-123");
+    assert_eq!(tasks[1]["payloadJson"]["payloadText"], "ü");
+    assert_eq!(tasks[2]["payload"], "/w==");
+    assert_eq!(tasks[3]["payloadText"], deep);
+
+    let ack = json!({ "id": tasks[0]["id"], "token": tasks[0]["token"], "ack": { "resultJson": [7] } });
+    assert_eq!(z4.call("POST /z4.v1.Tasks/Settle", json!({ "settlements": [ack] })).await, json!({}));
+    let ended = z4.call("POST /z4.v1.Tasks/WaitTask?bytes=json", json!({ "id": tasks[0]["id"] })).await;
+    assert_eq!(ended["resultJson"], json!([7]));
+
+    for (task, status, words) in [
+        (r#"{"payload": "user-123"}"#, 200, "if you meant it as text, use payloadText"),
+        (r#"{"payload": {"a": 1}}"#, 400, "for any JSON, payloadJson"),
+        (r#"{"payload": "aGk=", "payloadText": "hi"}"#, 400, "set only one"),
+        (r#"{"payloadText": 7}"#, 400, "must be a string"),
+        (r#"{"payloadJson": {a}}"#, 400, "not valid JSON"),
+    ] {
+        let body = format!(r#"{{"queue": "mail", "task": {task}}}"#);
+        assert_says(&z4.ask2(CREATE, &[JSON], body).await, status, words);
+    }
+    z4.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pattern_is_refused_unless_a_queue_has_that_name() {
+    let z4 = Served::start().await;
+    z4.call(CREATE, json!({ "queue": "js/a", "task": {} })).await;
+    for (method, status) in [
+        ("Tasks/LeaseTasks", 400),
+        ("Tasks/ListConsumers", 400),
+        ("Tasks/ListTasks", 404),
+        ("Queues/PauseQueue", 404),
+    ] {
+        let answer = z4.ask2(&format!("POST /z4.v1.{method}"), &[JSON], r#"{"queue": "js/*"}"#).await;
+        assert_says(&answer, status, "not a pattern");
+    }
+    let client = z4_client::Client::connect([z4.address.as_str()]).expect("an address");
+    let refused = client.pull(z4_client::Pull::new("js/*")).await.expect_err("a pattern");
+    assert_eq!(refused.reason(), reason::QUEUE_NAME_INVALID);
+
+    let made = z4.call(CREATE, json!({ "queue": "js/*", "task": {} })).await;
+    assert_eq!(z4.call(LEASE, json!({ "queue": "js/*" })).await["tasks"][0]["id"], made["id"]);
+    z4.stop().await;
+}
