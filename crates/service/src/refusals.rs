@@ -41,7 +41,10 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
             .with_retry_after(QUEUE_FULL_WAIT),
 
-        Refusal::QueueNotFound(_) => Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, why.to_string()),
+        Refusal::QueueNotFound(queue) => {
+            let what = pattern_advice(queue).unwrap_or_else(|| why.to_string());
+            Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+        }
         Refusal::QueueExists(_) => Failure::new(Kind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string()),
         Refusal::QueueChanged { queue, etag, given } => {
             // Etags and times get a text of their own here, in the form that callers know.
@@ -142,8 +145,18 @@ pub(crate) fn valid(checked: Result<(), Invalid>) -> Result<(), Failure> {
 pub(crate) fn of_queue<T>(queue: &QueueName, found: Option<T>) -> Result<T, Failure> {
     found.ok_or_else(|| {
         let what = format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
-        Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+        Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, pattern_advice(queue).unwrap_or(what))
     })
+}
+
+/// Returns what to tell a caller about a queue that does not exist, if its name looks like a pattern.
+#[must_use]
+pub fn pattern_advice(queue: &QueueName) -> Option<String> {
+    let prefix = queue.as_str().strip_suffix('*').filter(|prefix| prefix.is_empty() || prefix.ends_with('/'))?;
+    Some(format!(
+        "no queue has the name {queue}, and this call takes one queue, not a pattern; list the queues with the prefix \
+         {prefix:?}, and call it for each"
+    ))
 }
 
 /// Returns what a read of a task has found, or that there is no such task.

@@ -84,6 +84,7 @@ impl Recovery<'_> {
         [Verb::Read, Verb::ReadPayloads]
             .into_iter()
             .try_for_each(|verb| self.0.authorize(verb, Resource::Queue(queue.as_str())))?;
+        self.0.queues().refuse_pattern(&queue).await?;
 
         let bucket = BucketId::of(&queue);
         let whole = self.0.ask(bucket, &EXPORT, (queue.clone(), after)).await;
