@@ -46,7 +46,7 @@ pub(super) struct Printer {
 impl Printer {
     pub(super) fn new(consume: &Consume) -> Self {
         let outcome = consume.nack.as_ref().map_or(Ok(()), |reason| {
-            let error = HandlerError::new(reason);
+            let error = HandlerError::new(reason).stack_trace("");
             let error = consume.retry_after.into_iter().fold(error, HandlerError::retry_in);
             let error = consume.slow_group.into_iter().fold(error, HandlerError::slow_group);
             Err(if consume.dead { error.for_good() } else { error })

@@ -2,7 +2,8 @@
 //!
 //! `sh` runs the command. It reads the payload on its standard input and finds the task's fields in its environment. If
 //! it ends with exit code 0, the task is done, and its output is the result. With any other exit code the task has
-//! failed, and the last lines of stderr are the reason.
+//! failed, and the last lines of stderr are the reason. The end of stderr is the stack trace of a failure, or the log
+//! of a success.
 //!
 //! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups
 //! of their own, so that these signals reach all that they have started, and the terminal's Ctrl-C does not.
@@ -29,7 +30,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_client::{HandlerError, Stop, Task};
-use z4_types::limits::RESULT_BYTES_MAX;
+use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX};
 
 use crate::failure::Failure;
 use crate::output;
@@ -147,7 +148,7 @@ impl Commands {
 
     /// Returns what a command's exit status and output mean for its task.
     fn judge(&self, task: &Task, status: ExitStatus, streams: &Streams) -> Result<Vec<u8>, HandlerError> {
-        let reason = streams.last_lines().unwrap_or_else(|| how(status));
+        let reason = streams.last_lines(REASON_BYTES_MAX).unwrap_or_else(|| how(status));
         if !status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
             self.has_run.store(true, Relaxed);
         } else if !self.has_run.load(Relaxed) && self.not_run.fetch_add(1, Relaxed) + 1 == NOT_RUN_MAX {
@@ -158,7 +159,12 @@ impl Commands {
         }
         if !status.success() {
             output::talk(format_args!("task {} failed: {}", task.id, how(status)));
-            return Err(HandlerError::new(reason));
+            return Err(HandlerError::new(reason)
+                .stack_trace(streams.last_lines(STACK_TRACE_BYTES_MAX).unwrap_or_default()));
+        }
+
+        if let Some(said) = streams.last_lines(ATTEMPT_LOG_BYTES_MAX) {
+            task.attempt.log(said);
         }
         streams.result().map_err(|bytes| {
             let why = format!(
@@ -166,7 +172,7 @@ impl Commands {
                  {RESULT_BYTES_MAX}. Send its output to a file, to stderr or to /dev/null"
             );
             output::talk_of("warning", output::Mark::Warn, format_args!("task {} is dead: {why}", task.id));
-            HandlerError::new(why).for_good()
+            HandlerError::new(why).stack_trace("").for_good()
         })
     }
 
@@ -212,13 +218,16 @@ fn program(command: &str) -> &str {
 }
 
 /// Returns the environment variables that describe the task to its command, such as `Z4_TASK_ID`.
+/// The server must know them too (`FOREIGN_VARIABLES`), or a command could not start one.
 fn fields(task: &Task) -> Vec<(String, String)> {
     let mut fields = vec![
         ("ID".to_owned(), task.id.to_string()),
         ("QUEUE".to_owned(), task.queue.to_string()),
+        ("TYPE".to_owned(), task.task_type.clone().unwrap_or_default()),
         ("TOKEN".to_owned(), task.token.0.to_string()),
         ("DELIVERIES".to_owned(), task.deliveries.to_string()),
         ("FAILURES".to_owned(), task.failures.to_string()),
+        ("LAST_ATTEMPT".to_owned(), task.is_last_attempt.to_string()),
         ("PRIORITY".to_owned(), task.priority.to_string()),
         ("DELIVER_AT".to_owned(), format_time(task.deliver_at)),
         ("CREATED_AT".to_owned(), format_time(task.created_at)),

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Child;
 use tokio::task::JoinSet;
 use z4_client::Attempt;
-use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
+use z4_types::limits::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX};
 
 const PROGRESS: &[u8] = b"z4-progress:";
 
@@ -57,11 +57,11 @@ impl Streams {
     }
 
     /// Returns the last lines of stderr, if there are any. If it was cut within a line, that line is left out.
-    pub(super) fn last_lines(&self) -> Option<String> {
+    pub(super) fn last_lines(&self, bytes_max: usize) -> Option<String> {
         let kept = self.kept.lock();
-        let text = String::from_utf8_lossy(&kept.said);
+        let text = String::from_utf8_lossy(&kept.said[kept.said.len().saturating_sub(bytes_max)..]);
         let text = match text.trim().split_once('\n') {
-            Some((_, rest)) if kept.said.len() >= REASON_BYTES_MAX => rest,
+            Some((_, rest)) if kept.said.len() >= bytes_max => rest,
             _ => text.trim(),
         };
         (!text.is_empty()).then(|| text.to_owned())
@@ -95,7 +95,7 @@ impl Kept {
             }
         }
         self.said.extend_from_slice(&shown);
-        self.said.drain(..self.said.len().saturating_sub(REASON_BYTES_MAX));
+        self.said.drain(..self.said.len().saturating_sub(STACK_TRACE_BYTES_MAX));
         shown
     }
 }
