@@ -1,9 +1,16 @@
 //! `queue events QUEUE`: what happened to the tasks of a queue, oldest first.
+//!
+//! Each queue has its own events and resume tokens. For a pattern we read them side by side, and merge them by time.
+
+use std::collections::VecDeque;
 
 use serde::Serialize;
-use z4_client::{Event, EventType, EventsFrom, WatchEvents};
+use z4_client::{Client, Error, Event, EventType, EventsFrom, Kind, WatchEvents};
+use z4_types::reason;
 
+use super::pattern;
 use crate::args::{QueueEvents, WhichEvents};
+use crate::ask::some_of;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
 use crate::session::{Session, tell_of_more};
@@ -14,47 +21,129 @@ const PAGE: u64 = 1_000;
 
 pub(super) async fn run(z4: &Session, events: QueueEvents) -> Result<(), Failure> {
     let QueueEvents { queue, which, from, limit } = events;
+    let request = request(queue, which, from);
+    let matching = pattern::queues(&z4.client, &request.queue).await?;
+    let is_pattern = matching.is_some();
+    let requests = match matching {
+        Some(queues) => for_pattern(&z4.client, &request, queues).await?,
+        None => vec![request],
+    };
+    let mut readers = Vec::from_iter(requests.into_iter().map(Reader::new));
+
     let clock = if z4.is_json() { None } else { Some(z4.clock().await) };
-    let columns = [
+    let mut table = Table::new(z4.format, columns(is_pattern));
+    let limit = z4.limit(limit);
+    let mut shown = 0;
+    while shown < limit {
+        for reader in &mut readers {
+            reader.fill(&z4.client, limit - shown).await?;
+        }
+        let with_events = readers.iter_mut().filter(|reader| !reader.events.is_empty());
+        let Some(reader) = with_events.min_by_key(|reader| reader.events[0].time) else { break };
+        let event = reader.events.pop_front().expect("it has events");
+        shown += 1;
+        match clock {
+            None => output::json(&EventJson::new(&reader.request.queue, &event))?,
+            Some(clock) => table.row([
+                event.task.to_string().into(),
+                reader.request.queue.as_str().into(),
+                event.sequence.into(),
+                clock.when(event.time).into(),
+                what(&event),
+                Facts::of(&event).text().into(),
+            ]),
+        }
+    }
+    table.print()?;
+
+    if readers.iter().any(|reader| reader.has_more || !reader.events.is_empty()) {
+        tell_of_more(shown, "event");
+        if let (false, EventsFrom::Token(token)) = (is_pattern, &readers[0].request.from) {
+            output::talk(format_args!("to continue: --from {token}"));
+        }
+    } else if shown == 0 && clock.is_some() {
+        output::talk(format_args!("no events"));
+    }
+    Ok(())
+}
+
+fn columns(is_pattern: bool) -> [Column; 6] {
+    [
         Column::name("TASK"),
+        if is_pattern { Column::name("QUEUE") } else { Column::name("QUEUE").only_wide() },
         Column::number("EVENT NO").only_wide(),
         Column::word("WHEN"),
         Column::word("WHAT"),
         Column::text("DETAILS", 16),
-    ];
-    let mut table = Table::new(z4.format, columns);
-    let (mut request, mut left, mut shown) = (request(queue, which, from), z4.limit(limit), 0);
-    let more = loop {
-        let page = z4.client.list_events(&request, u32::try_from(left.min(PAGE)).unwrap_or(1_000)).await?;
-        for event in &page.events {
-            (left, shown) = (left.saturating_sub(1), shown + 1);
-            let Some(clock) = clock else {
-                output::json(&EventJson::new(&request.queue, event))?;
-                continue;
-            };
-            table.row([
-                event.task.to_string().into(),
-                event.sequence.into(),
-                clock.when(event.time).into(),
-                what(event),
-                Facts::of(event).text().into(),
-            ]);
-        }
-        if !page.more || left == 0 {
-            break page.more.then_some(page.resume_token);
-        }
-        request.from = EventsFrom::Token(page.resume_token);
-    };
-    table.print()?;
-    match more {
-        Some(token) => {
-            tell_of_more(shown, "event");
-            output::talk(format_args!("to continue: --from {token}"));
-        }
-        None if shown == 0 && clock.is_some() => output::talk(format_args!("no events")),
-        None => {}
+    ]
+}
+
+/// Reads the events of one queue, page by page.
+struct Reader {
+    /// The request for the next page.
+    request: WatchEvents,
+    events: VecDeque<Event>,
+    has_more: bool,
+}
+
+impl Reader {
+    fn new(request: WatchEvents) -> Self {
+        Self { request, events: VecDeque::new(), has_more: true }
     }
-    Ok(())
+
+    async fn fill(&mut self, client: &Client, wanted: u64) -> Result<(), Error> {
+        while self.events.is_empty() && self.has_more {
+            let size = u32::try_from(wanted.min(PAGE)).expect("a page is small");
+            let page = client.list_events(&self.request, size).await?;
+            self.events = page.events.into();
+            self.has_more = page.more;
+            self.request.from = EventsFrom::Token(page.resume_token);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a request for each of the queues of a pattern that keeps events. There is at least one.
+pub(super) async fn for_pattern(
+    client: &Client,
+    request: &WatchEvents,
+    queues: Vec<String>,
+) -> Result<Vec<WatchEvents>, Failure> {
+    if matches!(request.from, EventsFrom::Token(_)) {
+        return Err(Failure::Usage(
+            "a resume token belongs to one queue; name it instead of a pattern".to_owned(),
+        ));
+    }
+    let requests = with_events(client, request, queues).await?;
+    if requests.is_empty() {
+        let advice = "turn them on with --events-kept, for a queue or in a policy";
+        return Err(Failure::Conflict(format!("no queue of {} has events; {advice}", request.queue)));
+    }
+    Ok(requests)
+}
+
+/// Returns a request for each of the queues whose events can be read, and names the others.
+pub(super) async fn with_events(
+    client: &Client,
+    request: &WatchEvents,
+    queues: Vec<String>,
+) -> Result<Vec<WatchEvents>, Error> {
+    let mut requests = Vec::new();
+    let mut without_events = Vec::new();
+    for queue in queues {
+        match client.list_events(&WatchEvents::new(&queue), 1).await {
+            Ok(_) => requests.push(WatchEvents { queue, ..request.clone() }),
+            Err(error) if error.reason() == reason::EVENTS_OFF => without_events.push(queue),
+            Err(error) if matches!(error.kind(), Kind::NotFound | Kind::Denied) => {
+                output::note(format_args!("{queue} is left out: {error}"));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    if !without_events.is_empty() {
+        output::note(format_args!("left out, because they keep no events: {}", some_of(without_events)));
+    }
+    Ok(requests)
 }
 
 /// Returns the request for the events that the options ask for.

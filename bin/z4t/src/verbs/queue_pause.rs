@@ -1,22 +1,94 @@
 //! `queue pause QUEUE` and `queue resume QUEUE`: stop deliveries, and start them again.
+//!
+//! A pattern stands for the queues that exist now. It leaves those alone that somebody has paused before, so their
+//! notes stay. A resume by a pattern shows these notes first, because it ends such pauses too.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
+use z4_client::{Error, QueueStatus};
 
-use super::author;
+use super::matched::tell_of_error;
+use super::queue_list::Queues;
+use super::{author, pattern};
 use crate::args::QueuePause;
-use crate::failure::Failure;
+use crate::ask::{Consent, Preview, some_of};
+use crate::failure::{Failure, code_of};
 use crate::output;
 use crate::session::Session;
 
 pub(super) async fn pause(z4: &Session, pause: QueuePause) -> Result<(), Failure> {
-    let QueuePause { queue, note, author: who } = pause;
-    z4.client.pause_queue(&queue, &note, &author(who)).await?;
-    said(z4, &queue, true)
+    let QueuePause { queue, note, author: who, consent } = pause;
+    let who = author(who);
+    change(z4, &queue, true, consent, async |name| z4.client.pause_queue(name, &note, &who).await.map(drop))
+        .await
 }
 
-pub(super) async fn resume(z4: &Session, name: &str) -> Result<(), Failure> {
-    z4.client.resume_queue(name).await?;
-    said(z4, name, false)
+pub(super) async fn resume(z4: &Session, queue: &str, consent: Consent) -> Result<(), Failure> {
+    change(z4, queue, false, consent, async |name| z4.client.resume_queue(name).await.map(drop)).await
+}
+
+async fn change(
+    z4: &Session,
+    queue: &str,
+    pauses: bool,
+    consent: Consent,
+    call: impl AsyncFn(&str) -> Result<(), Error>,
+) -> Result<(), Failure> {
+    let names = match pattern::queues(&z4.client, queue).await? {
+        Some(names) => names,
+        None if consent.dry_run => vec![z4.client.get_queue(queue).await?.name],
+        None => {
+            call(queue).await?;
+            return said(z4, queue, pauses);
+        }
+    };
+
+    let mut worst = 0;
+    for name in agreed(z4, names, pauses, consent).await? {
+        match call(&name).await {
+            Ok(()) => said(z4, &name, pauses)?,
+            Err(error) => {
+                tell_of_error(&name, &error);
+                worst = worst.max(code_of(&error));
+            }
+        }
+    }
+    if worst == 0 { Ok(()) } else { Err(Failure::Partly(worst)) }
+}
+
+/// Shows a preview, and returns those of the queues that should be changed.
+async fn agreed(
+    z4: &Session,
+    names: Vec<String>,
+    pauses: bool,
+    consent: Consent,
+) -> Result<Vec<String>, Failure> {
+    let known = Queues::all(z4).await?.list;
+    let known = BTreeMap::from_iter(known.into_iter().map(|QueueStatus { queue, pause, .. }| (queue, pause)));
+    let needs_change = |name: &String| match known.get(name) {
+        // The pause of a circuit breaker would end by itself.
+        Some(Some(pause)) => !pauses || pause.until.is_some(),
+        Some(None) => pauses,
+        None => true,
+    };
+    let (changed, others): (Vec<_>, Vec<_>) = names.into_iter().partition(needs_change);
+
+    let mut preview = Preview::asking_only_people(z4).await?;
+    preview.line(if pauses { "pauses" } else { "resumes" }, some_of(&changed));
+    let notes = changed.iter().filter_map(|name| Some(&known.get(name)?.as_ref()?.note));
+    let notes = BTreeSet::from_iter(notes.filter(|note| !note.is_empty()));
+    if !notes.is_empty() {
+        preview.line("their notes", some_of(notes));
+    }
+    if !others.is_empty() {
+        preview.line(if pauses { "paused already" } else { "not paused" }, some_of(others));
+    }
+    preview.fact("queues", changed.clone());
+
+    let consent = Consent { yes: consent.yes || changed.is_empty(), ..consent };
+    let is_agreed = preview.agreed(z4, consent, if pauses { "Pause them?" } else { "Resume them?" })?;
+    Ok(if is_agreed { changed } else { Vec::new() })
 }
 
 fn said(z4: &Session, name: &str, paused: bool) -> Result<(), Failure> {
