@@ -3,6 +3,8 @@
 //! People see times in the schedule's own time zone, with the offset from UTC. If this program does not know the zone,
 //! because the server is newer, they see UTC. In JSON all times are in UTC.
 
+mod runs;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,9 +20,12 @@ use crate::session::Session;
 use crate::settings::{self, millis, paused, paused_json, retry_json};
 use crate::time::{Clock, format_exact, format_time};
 
+pub(crate) use runs::Runs;
+
 /// The options of schedules whose names differ from the API fields that they set, each with its field. All other
 /// options are named after their fields, with `-` instead of `_`.
-const OPTIONS: [(&str, &str); 11] = [
+const OPTIONS: [(&str, &str); 12] = [
+    ("type", "task.type"),
     ("group", "task.group"),
     ("catch_up", "catch_up_window"),
     ("payload", "task.payload"),
@@ -85,6 +90,9 @@ impl ScheduleFlags {
         if let Some(span) = self.keep {
             patch = patch.keep(span);
         }
+        if let Some(name) = self.task_type {
+            patch = patch.task_type(name);
+        }
         if let Some(group) = self.group {
             patch = patch.group(group);
         }
@@ -132,14 +140,15 @@ pub(crate) fn next_text(status: &ScheduleStatus, clock: Clock) -> Text {
 
 /// Prints a schedule.
 pub(crate) async fn show(z4: &Session, status: &ScheduleStatus) -> Result<(), Failure> {
+    let runs = Runs::of(&z4.client, [&status.last_task_id]).await;
     if z4.is_json() {
-        return output::json(&status_json(status));
+        return output::json(&runs.add_to(status_json(status), "last_run", &status.last_task_id));
     }
-    let pairs = pairs(status, z4.clock().await);
+    let pairs = pairs(status, &runs, z4.clock().await);
     output::fields(&pairs.into_iter().map(|(name, value)| (name, value.into())).collect::<Vec<_>>())
 }
 
-fn pairs(status: &ScheduleStatus, clock: Clock) -> Vec<(&'static str, String)> {
+fn pairs(status: &ScheduleStatus, runs: &Runs, clock: Clock) -> Vec<(&'static str, String)> {
     let schedule = status.schedule.clone().unwrap_or_default();
     let zone = schedule.time_zone.as_str();
     let shown = |time: Option<z4_proto::Timestamp>| millis(time).map(|time| in_zone(time, zone));
@@ -161,6 +170,7 @@ fn pairs(status: &ScheduleStatus, clock: Clock) -> Vec<(&'static str, String)> {
     pairs.extend(catch_up.map(|span| ("catch-up", span)));
     pairs.extend(span(schedule.jitter.as_ref()).map(|span| ("jitter", format_exact(span))));
     if let Some(task) = &schedule.task {
+        pairs.push(("type", task.r#type.clone()));
         pairs.push((
             "payload",
             if status.payload_hidden { output::HIDDEN.into() } else { output::payload(&task.payload) },
@@ -179,6 +189,7 @@ fn pairs(status: &ScheduleStatus, clock: Clock) -> Vec<(&'static str, String)> {
     if !status.last_task_id.is_empty() {
         let slot = shown(status.last_slot).unwrap_or_default();
         pairs.push(("last task", format!("{} for {slot}", status.last_task_id)));
+        pairs.push(("last run", runs.text(&status.last_task_id).text));
     }
     pairs.extend(shown(status.buffered_slot).map(|slot| ("runs later", slot)));
     let counts = counts(status).into_iter().filter(|(name, count)| *name == "fired" || *count > 0);
@@ -220,6 +231,8 @@ struct TaskOfSlot<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     keep: Option<String>,
     group: Option<&'a str>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    r#type: &'a str,
 }
 
 /// Returns a schedule as JSON.
@@ -244,6 +257,7 @@ pub(crate) fn status_json(status: &ScheduleStatus) -> Value {
         "task": TaskOfSlot {
             payload: Payload::unless_hidden(&task.payload, status.payload_hidden),
             metadata: &task.metadata,
+            r#type: &task.r#type,
             priority: task.priority,
             max_attempts: task.max_attempts,
             retry: task.retry.and_then(retry_json),

@@ -65,6 +65,16 @@ pub(crate) fn format_span(span: Duration) -> String {
     z4_types::Duration::from(span).rounded_down().to_string()
 }
 
+/// Formats how long an attempt took: `0.4ms`, `35ms`, `2.5s` or `4m`.
+pub(crate) fn format_run_time(span: Duration) -> String {
+    match span.as_millis() {
+        0..10 => format!("{:.1}ms", span.as_secs_f64() * 1e3),
+        ms @ 10..1_000 => format!("{ms}ms"),
+        1_000..120_000 => format!("{:.1}s", span.as_secs_f64()),
+        _ => format_span(span),
+    }
+}
+
 /// The current time, used to print other times relative to it, such as `2m ago`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {

@@ -199,6 +199,10 @@ pub(crate) struct ScheduleFlags {
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) payload: Option<String>,
 
+    /// Type of the schedule's tasks, such as daily_report
+    #[arg(long = "type", value_name = "NAME")]
+    pub(crate) task_type: Option<String>,
+
     /// What to do if the schedule's last task has not ended yet [default: skip]
     #[arg(long, value_enum, value_name = "POLICY")]
     pub(crate) overlap: Option<OverlapFlag>,

@@ -4,7 +4,7 @@ use z4_client::{Client, Error, ScheduleStatus};
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table};
-use crate::schedules::{next_text, overlap_text, status_json};
+use crate::schedules::{Runs, next_text, overlap_text, status_json};
 use crate::session::Session;
 
 /// How many schedules of all queues are requested at a time.
@@ -13,8 +13,11 @@ const PAGE: u32 = 1_000;
 pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failure> {
     let of_one = queue.is_some();
     let found = all(&z4.client, queue.as_deref()).await?;
+    let runs = Runs::of(&z4.client, found.iter().map(|status| &status.last_task_id)).await;
     if z4.is_json() {
-        return found.iter().try_for_each(|status| output::json(&status_json(status)));
+        return found.iter().try_for_each(|status| {
+            output::json(&runs.add_to(status_json(status), "last_run", &status.last_task_id))
+        });
     }
     let clock = z4.clock().await;
     let of = Column::name("QUEUE");
@@ -26,6 +29,7 @@ pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failu
         Column::word("NEXT"),
         Column::word("OVERLAP").only_wide(),
         Column::number("RUNS").spare(),
+        Column::text("LAST RUN", 8),
     ];
     let mut table = Table::new(z4.format, columns);
     for status in &found {
@@ -39,6 +43,7 @@ pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failu
             next_text(status, clock),
             overlap.into(),
             status.counts.unwrap_or_default().fired.into(),
+            runs.text(&status.last_task_id),
         ]);
     }
     if found.is_empty() {
