@@ -40,7 +40,7 @@ pub(crate) use connection::{ConnectionFlags, ContextVerb};
 pub(crate) use consent::{Consent, Saving};
 pub(crate) use consume::Consume;
 pub(crate) use host::{HostAdd, HostDrain, HostKeep, HostRemove, HostVerb, UpgradeVerb};
-pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, Search};
+pub(crate) use insights::{HistorySpan, Period, QueueForecast, QueueStats, QueueTypes, Search, TypeSort};
 pub(crate) use kv::{KeyVerb, KvRead, KvScan, KvSet, KvVerb, KvWatch};
 pub(crate) use placement::{PlacementFlags, Rule};
 pub(crate) use push::{After, Push};
@@ -53,7 +53,8 @@ pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, Schedu
 pub(crate) use settings::SettingFlags;
 pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Voters, Wait};
 pub(crate) use task::{
-    Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskVerb, Update, Which,
+    Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskCopy, TaskVerb, Update,
+    Which,
 };
 
 /// Talk to a z4 server: push tasks, look at them, run the cluster.

@@ -228,7 +228,7 @@ mod tests {
             "{options:?}"
         );
         assert!(!options.contains(&"--retention".to_owned()));
-        assert_eq!(words("task list shop/mail --state d")[..2], ["waiting", "scheduled"], "the shell picks");
+        assert_eq!(words("task list shop/mail --state d")[..2], ["all", "waiting"], "the shell picks");
         assert!(words("completions ").contains(&"fish".to_owned()));
     }
 

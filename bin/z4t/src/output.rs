@@ -19,7 +19,7 @@ use z4_client::Freshness;
 use crate::failure::Failure;
 use crate::time::format_time;
 
-pub(crate) use json::{DeliveryJson, Payload, TaskJson, TaskResult, base64};
+pub(crate) use json::{DeliveryJson, Payload, TaskJson, TaskResult, base64, outcome};
 pub(crate) use progress::Progress;
 pub(crate) use table::{Column, Table, cut, fields};
 pub(crate) use terminal::{Mark, Text, columns, is_person};
@@ -55,6 +55,11 @@ pub(crate) fn talk_of(word: &str, mark: Mark, text: impl fmt::Display) {
     let lines: Vec<String> = text.split('\n').map(harmless).collect();
     let word = mark.paint(word, terminal::has_colours(&io::stderr()));
     let _ = writeln!(io::stderr(), "{word}: {}", lines.join("\n"));
+}
+
+/// Prints a remark on stderr, for example about what a list leaves out.
+pub(crate) fn note(text: impl fmt::Display) {
+    talk_of("note", Mark::Warn, text);
 }
 
 /// Makes a text safe to print on one line: replaces each control character, such as a line break, by a dot.

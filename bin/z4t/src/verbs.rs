@@ -1,6 +1,7 @@
 //! The commands, one file each. This module only selects the right one.
 
 mod add_peer;
+mod attention;
 mod backup;
 mod ca;
 mod clock;
@@ -25,6 +26,7 @@ mod kv_txn;
 mod kv_watch;
 mod matched;
 mod names;
+mod pattern;
 mod ping;
 mod push;
 mod push_many;
@@ -45,6 +47,7 @@ mod queue_redrive;
 mod queue_set;
 mod queue_stats;
 mod queue_top;
+mod queue_types;
 mod removal;
 mod remove_peer;
 mod replica;
@@ -70,6 +73,7 @@ mod shard_verify;
 mod sql;
 mod status;
 mod task_cancel;
+mod task_copy;
 mod task_explain;
 mod task_export;
 mod task_free_key;
@@ -175,6 +179,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::Search(search) => task_search::run(z4, search).await,
         TaskVerb::Get { one, stale } => task_get::run(z4, one.named()?, stale).await,
         TaskVerb::Explain(one) => task_explain::run(z4, one.named()?).await,
+        TaskVerb::Copy(copy) => task_copy::run(z4, copy).await,
         TaskVerb::Run(which) => task_run::run(z4, which).await,
         TaskVerb::Redrive(redrive) => task_redrive::run(z4, redrive).await,
         TaskVerb::Update(update) => task_update::run(z4, *update).await,
@@ -194,10 +199,11 @@ async fn queue(z4: &Session, verb: QueueVerb) -> Result<(), Failure> {
             None => queue_stats::run(z4, &stats.queue.expect("clap requires it without --history")).await,
         },
         QueueVerb::Forecast(forecast) => queue_forecast::run(z4, forecast).await,
+        QueueVerb::Types(args) => queue_types::run(z4, &args).await,
         QueueVerb::Failures(queue) => queue_failures::run(z4, &queue.queue).await,
         QueueVerb::Explain(queue) => queue_explain::run(z4, &queue.queue).await,
         QueueVerb::Pause(pause) => queue_pause::pause(z4, pause).await,
-        QueueVerb::Resume(queue) => queue_pause::resume(z4, &queue.queue).await,
+        QueueVerb::Resume { queue, consent } => queue_pause::resume(z4, &queue, consent).await,
         QueueVerb::Create { queue, settings } => queue_create::run(z4, &queue.queue, *settings).await,
         QueueVerb::Set(set) => queue_set::run(z4, *set).await,
         QueueVerb::Purge(purge) => queue_purge::run(z4, purge).await,

@@ -125,6 +125,7 @@ async fn waiting_says_what_has_become_of_a_task_and_shows_its_result_only_to_tho
     let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     let mut push = z4.command(&format!("{ADMIN} push mail hello --keep 1h --time-limit 1m"));
     let kept = checked(push.env("TRACEPARENT", parent).env("TRACESTATE", "a=b"), 0);
+    admin("queue set mail --retention 0s", 0);
     let gone = admin("push mail hello", 0);
     assert!(admin(&format!("task wait {kept} --timeout 1s"), 6).contains(&kept));
     admin("consume mail --count 2 --exec cat", 0);

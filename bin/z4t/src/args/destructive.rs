@@ -7,7 +7,7 @@ use clap::Command;
 /// These can lose data, copies or access. They show a preview, and take `--yes` and `--dry-run`.
 const DESTRUCTIVE: &str = "
     task: cancel import redrive run update
-    queue: delete purge redrive set
+    queue: delete pause purge redrive resume set
     queue policy: delete set
     schedule: delete
     kv: import txn
@@ -23,8 +23,8 @@ const DESTRUCTIVE: &str = "
 
 /// These add something, or change just the one thing that the command line names. `consume` is a worker.
 const DIRECT: &str = "
-    task: free-key push
-    queue: create pause resume
+    task: copy free-key push
+    queue: create
     queue group: set
     schedule: create pause resume run set
     kv: delete set
@@ -42,7 +42,7 @@ const DIRECT: &str = "
 const READING: &str = "
     task: explain export get list search tail wait
     consumer: list
-    queue: events explain failures forecast get list stats top
+    queue: events explain failures forecast get list stats top types
     queue group: get list
     queue policy: list
     schedule: get history list next

@@ -18,6 +18,7 @@ Tasks
   task search FILTER            find tasks in all queues, such as key = order-7
   task get | explain ID         show a task; say why a task is not running
   task run | redrive ID         run a task now; try a dead task again
+  task copy ID                  push a copy; this runs a finished task again
   task update | cancel ID       change a waiting task; cancel a task
   task free-key QUEUE           free a key before its window ends
   task tail QUEUE               follow what happens to the tasks of a queue
@@ -29,7 +30,7 @@ Queues
   queue list | top              show all queues; the same, updated live
   queue get | stats QUEUE       show its settings; show its counts and rates
   queue forecast QUEUE          show how many tasks come due in the next hours
-  queue failures QUEUE          count its failed tasks by their error
+  queue failures | types QUEUE  group failures by cause; compare its task types
   queue explain QUEUE           say why its tasks are not delivered
   queue pause | resume QUEUE    stop deliveries; start them again
   queue create | set QUEUE      set retries, limits, retention and so on

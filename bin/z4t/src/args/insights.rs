@@ -1,4 +1,4 @@
-//! The arguments of `queue stats`, `queue forecast` and `task search`.
+//! The arguments of `queue stats`, `queue types`, `queue forecast` and `task search`.
 
 use clap::{Args, ValueEnum};
 
@@ -18,10 +18,46 @@ pub(crate) struct QueueStats {
 /// How far a history goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum HistorySpan {
-    /// One bar for each minute. This is the default
+    /// The last hour, by minutes. This is the default
     Hour,
-    /// One bar for each half hour
+    /// The last day, by half hours
     Day,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QueueTypes {
+    /// Name of the queue [default: all queues]
+    #[arg(value_name = "QUEUE")]
+    pub(crate) queue: Option<String>,
+
+    /// How far to go back
+    #[arg(long, value_enum, default_value_t = HistorySpan::Hour, value_name = "SPAN")]
+    pub(crate) last: HistorySpan,
+
+    /// Which types come first
+    #[arg(long, value_enum, default_value_t = TypeSort::Attempts, value_name = "ORDER")]
+    pub(crate) sort: TypeSort,
+
+    /// Show a line for each minute or half hour, and not for each type
+    #[arg(long, conflicts_with = "sort")]
+    pub(crate) history: bool,
+
+    /// With --history: count only the tasks of this type
+    #[arg(long = "type", value_name = "NAME", requires = "history")]
+    pub(crate) task_type: Option<String>,
+}
+
+/// The orders of a list of types.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TypeSort {
+    /// The most attempts
+    Attempts,
+    /// The most failed attempts
+    Failures,
+    /// The longest run time
+    RunTime,
+    /// The longest waiting time
+    WaitTime,
 }
 
 #[derive(Debug, Args)]
@@ -52,9 +88,14 @@ pub(crate) enum Period {
 
 #[derive(Debug, Args)]
 pub(crate) struct Search {
-    /// Which tasks to find, such as 'key = order-7' or 'metadata.customer = c7 AND failures > 0'
-    #[arg(value_name = "FILTER")]
-    pub(crate) filter: String,
+    /// Which tasks to find, such as 'metadata.customer = c7 AND failures > 0'. A single word finds the tasks that have
+    /// it as their ID, key, type or group, or as the value of a label
+    #[arg(value_name = "FILTER", required_unless_present = "payload")]
+    pub(crate) filter: Option<String>,
+
+    /// Find only tasks whose payload contains this text
+    #[arg(long, allow_hyphen_values = true, value_name = "TEXT")]
+    pub(crate) payload: Option<String>,
 
     /// Show at most N tasks; 0 shows all [default: 100, or all if the output is JSON and not a terminal]
     #[arg(long, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]

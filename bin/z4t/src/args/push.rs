@@ -19,6 +19,10 @@ pub(crate) struct Push {
     #[arg(value_name = "PAYLOAD", allow_hyphen_values = true)]
     pub(crate) payload: String,
 
+    /// What kind of work this is, such as send_receipt. z4 keeps statistics for each type
+    #[arg(long = "type", value_parser = NonEmptyStringValueParser::new(), value_name = "NAME")]
+    pub(crate) task_type: Option<String>,
+
     /// Push one task for each line of the payload; empty lines are skipped
     #[arg(long, conflicts_with_all = ["key", "repeat"])]
     pub(crate) lines: bool,

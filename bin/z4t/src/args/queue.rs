@@ -69,9 +69,18 @@ Examples:
 In a bar, █ stands for tasks that exist, and ░ for those that schedules will create.")]
     Forecast(QueueForecast),
 
-    /// Count the dead tasks of a queue, and those that wait for another try, by their last error
+    /// Count the dead tasks of a queue, and those that wait for another try, by their cause
     #[command(alias = "errors", after_help = "Example:\n  z4t queue failures shop/mail")]
     Failures(QueueName),
+
+    /// Show how often each type of task runs and fails, and how long it waits and takes
+    #[command(after_help = "Examples:
+  z4t queue types shop/mail
+  z4t queue types --sort failures
+  z4t queue types shop/mail --history --type send_receipt
+
+RUN and WAIT are medians. 95 of 100 attempts stay within P95.")]
+    Types(super::QueueTypes),
 
     /// Say why a queue does not deliver its tasks, and what to do about it
     #[command(aliases = ["why", "diagnose"], after_help = "Example:\n  z4t queue explain shop/mail")]
@@ -83,7 +92,13 @@ In a bar, █ stands for tasks that exist, and ░ for those that schedules will
 
     /// Resume a paused queue, so that its tasks are delivered again
     #[command(aliases = ["unpause", "continue"], after_help = "Example:\n  z4t queue resume shop/mail")]
-    Resume(QueueName),
+    Resume {
+        /// Name of the queue, or a pattern such as 'shop/*'
+        #[arg(value_name = "QUEUE")]
+        queue: String,
+        #[command(flatten)]
+        consent: Consent,
+    },
 
     /// Create a queue with settings of its own. A queue with default settings is created by its first task
     #[command(aliases = ["add", "new"])]
@@ -174,7 +189,7 @@ pub(crate) struct QueueName {
 
 #[derive(Debug, Args)]
 pub(crate) struct QueuePause {
-    /// Name of the queue
+    /// Name of the queue, or a pattern such as 'shop/*'
     #[arg(value_name = "QUEUE")]
     pub(crate) queue: String,
 
@@ -185,11 +200,14 @@ pub(crate) struct QueuePause {
     /// Your name, shown next to the note [default: your login name]
     #[arg(long, value_name = "NAME")]
     pub(crate) author: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) consent: Consent,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct QueueEvents {
-    /// Name of the queue
+    /// Name of the queue, or a pattern such as 'shop/*'
     #[arg(value_name = "QUEUE")]
     pub(crate) queue: String,
 

@@ -68,6 +68,8 @@ Exit codes: 0 done, 1 dead, cancelled or expired, 3 no such task, 6 timeout."
 Examples:
   z4t task list shop/mail
   z4t task list shop/mail --state dead
+  z4t task list shop/mail --state all --newest
+  z4t task list shop/mail --state done --type send_receipt --sort run-time:desc
   z4t task list shop/mail --filter 'metadata.customer = c7 AND failures > 0'
   z4t task list shop/mail --state scheduled --to +1h -o json
 
@@ -80,10 +82,11 @@ Filters: see docs/guide/tasks.md."
         alias = "find",
         after_help = "\
 Examples:
-  z4t task search 'key = order-7'
+  z4t task search order-7
+  z4t task search --payload ann@example.com
   z4t task search 'metadata.customer = c7 AND state = dead' -o json
 
-Finished tasks that are kept are found if the filter names their state, or uses id, key or metadata.
+Finished tasks that are kept are found if the filter names their state, or uses id, key, type, labels or the payload.
 Filters: see docs/guide/tasks.md."
     )]
     Search(Search),
@@ -137,10 +140,20 @@ Examples:
   z4t task redrive shop/mail --filter 'metadata.customer = c7'
   z4t task redrive shop/mail --filter 'last_error:timeout' --rate 10/s
 
-To try all dead tasks of a queue again, use `z4t queue redrive QUEUE`.")]
+To try all dead tasks of a queue again, use `z4t queue redrive QUEUE`. To run a finished task again, use `z4t task copy`.")]
     Redrive(Redrive),
 
-    /// Change the delivery time, priority, payload or labels of waiting tasks
+    /// Push a copy of a task, for example to run a finished one again; prints the new IDs
+    #[command(visible_alias = "rerun", aliases = ["clone", "duplicate", "cp"])]
+    #[command(after_help = "\
+Example:
+  z4t task copy $(z4t task push shop/mail 'hello') --payload 'hello again'
+
+A copy has the same payload, type, labels, group, priority and limits. It has no key and no TTL of its own, and waits \
+for no other task.")]
+    Copy(TaskCopy),
+
+    /// Change the delivery time, priority, payload or labels of waiting or dead tasks
     #[command(aliases = ["set", "edit"])]
     #[command(override_usage = "\
 z4t task update <ID>... [OPTIONS]
@@ -223,6 +236,19 @@ pub(crate) struct List {
     #[arg(long, value_enum)]
     pub(crate) state: Option<State>,
 
+    /// List only tasks of this type
+    #[arg(long = "type", value_name = "NAME")]
+    pub(crate) task_type: Option<String>,
+
+    /// List the newest tasks first; the same as --sort deliver-at:desc
+    #[arg(long, alias = "reverse", conflicts_with_all = ["sort", "stale"])]
+    pub(crate) newest: bool,
+
+    /// Sort by deliver-at, created-at, started-at, ended-at, next-try, run-time, priority, failures or type; add :desc
+    /// for the greatest first
+    #[arg(long, alias = "order-by", conflicts_with = "stale", value_parser = parse_order, value_name = "FIELD")]
+    pub(crate) sort: Option<String>,
+
     /// List only tasks that match this filter, such as 'failures > 2 AND metadata.customer = c7'
     #[arg(long, value_name = "FILTER")]
     pub(crate) filter: Option<String>,
@@ -244,36 +270,52 @@ pub(crate) struct List {
     pub(crate) stale: bool,
 }
 
+/// Converts the value of --sort to the `order_by` of the API. The server knows which fields there are.
+fn parse_order(text: &str) -> Result<String, String> {
+    let text = text.replace('-', "_");
+    match text.split_once([':', ' ']).unwrap_or((&text, "asc")) {
+        (field, "asc") => Ok(field.to_owned()),
+        (field, "desc") => Ok(format!("{field} desc")),
+        _ => Err("write a field, or a field and :desc, such as run-time:desc".to_owned()),
+    }
+}
+
 /// The states that a list can be limited to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum State {
+    /// Any state, including finished tasks that are kept
+    All,
     /// The task is scheduled or due: no consumer has taken it yet
     Waiting,
     /// The time at which the task should be delivered has not come yet
     Scheduled,
     /// The task should be delivered now, but no consumer has taken it yet
     Due,
+    /// The task has failed, and waits for its next attempt
+    Retrying,
     /// A consumer is working on the task
+    #[value(alias = "running")]
     Leased,
     /// The task has failed for the last time
     Dead,
     /// The task waits until other tasks have ended
     Blocked,
-    /// The task is done. Such tasks are listed only if the queue keeps finished tasks
+    /// The task is done, cancelled or expired, and is still kept
+    Finished,
+    /// The task is done, and is still kept
     Done,
-    /// The task was cancelled. Such tasks are listed only if the queue keeps finished tasks
+    /// The task was cancelled, and is still kept
     #[value(alias = "canceled")]
     Cancelled,
-    /// The task was not done in time. Such tasks are listed only if the queue keeps finished tasks
+    /// The task was not done in time, and is still kept
     Expired,
 }
 
 impl State {
-    /// Returns the same state as a type of the API. Returns `None` for `Waiting`, which only the filters of the API
-    /// know.
+    /// Returns the same state as a type of the API. Returns `None` if it stands for several.
     pub(crate) fn one(self) -> Option<TaskState> {
         match self {
-            Self::Waiting => None,
+            Self::All | Self::Waiting | Self::Retrying | Self::Finished => None,
             Self::Scheduled => Some(TaskState::Scheduled),
             Self::Due => Some(TaskState::Due),
             Self::Leased => Some(TaskState::Leased),
@@ -431,6 +473,33 @@ pub(crate) struct Redrive {
     /// Run the tasks at this rate: 100/s, 30/m or 5/h [default: all at once]
     #[arg(long, value_parser = parse_rate, value_name = "RATE")]
     pub(crate) rate: Option<f64>,
+
+    /// Correct the payload first: a text, @FILE for the contents of a file, or - for standard input; for a single task
+    #[arg(long, allow_hyphen_values = true, conflicts_with = "filter", value_name = "PAYLOAD")]
+    pub(crate) payload: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TaskCopy {
+    /// IDs of the tasks
+    #[arg(value_parser = parse_id, value_name = "ID", required = true)]
+    pub(crate) ids: Vec<TaskId>,
+
+    /// Put the copies into this queue
+    #[arg(long, value_name = "QUEUE")]
+    pub(crate) into: Option<String>,
+
+    /// Another payload: a text, @FILE for the contents of a file, or - for standard input
+    #[arg(long, allow_hyphen_values = true, value_name = "PAYLOAD")]
+    pub(crate) payload: Option<String>,
+
+    /// Another type
+    #[arg(long = "type", value_name = "NAME")]
+    pub(crate) task_type: Option<String>,
+
+    /// Run the copies this long from now, not at once
+    #[arg(long, value_parser = parse_span, value_name = "DURATION")]
+    pub(crate) delay: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -453,7 +522,7 @@ pub(crate) struct QueueRedrive {
 
 #[derive(Debug, Args)]
 pub(crate) struct Tail {
-    /// Name of the queue
+    /// Name of the queue, or a pattern such as 'shop/*'
     #[arg(value_name = "QUEUE")]
     pub(crate) queue: String,
 

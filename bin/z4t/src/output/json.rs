@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Serialize;
 use serde_json::Value;
-use z4_client::{Freshness, Millis, StoredTask, Task};
+use z4_client::{AttemptOutcome, Freshness, Millis, StoredAttempt, StoredTask, Task};
 
 use crate::settings::retry_json;
 use crate::time::{format_exact, format_time};
@@ -70,6 +70,10 @@ pub(crate) struct DeliveryJson<'a> {
     key: Option<&'a str>,
     group: Option<&'a str>,
     metadata: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_last_attempt: bool,
 }
 
 impl<'a> DeliveryJson<'a> {
@@ -88,6 +92,8 @@ impl<'a> DeliveryJson<'a> {
             key: task.key.as_deref(),
             group: task.group.as_deref(),
             metadata: &task.metadata,
+            r#type: task.task_type.as_deref(),
+            is_last_attempt: task.is_last_attempt,
         }
     }
 }
@@ -137,6 +143,57 @@ pub(crate) struct TaskJson<'a> {
     metadata: &'a BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     freshness: Option<FreshnessJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    r#type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    started_at: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_time_seconds: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result_bytes: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    attempts: Vec<AttemptJson<'a>>,
+}
+
+/// An attempt of a stored task as JSON.
+#[derive(Debug, Serialize)]
+struct AttemptJson<'a> {
+    number: u32,
+    outcome: &'static str,
+    started_at: Option<String>,
+    duration_seconds: Option<f64>,
+    consumer: &'a str,
+    error: Option<&'a str>,
+    stack_trace: Option<&'a str>,
+    log: Option<&'a str>,
+}
+
+impl<'a> AttemptJson<'a> {
+    fn new(attempt: &'a StoredAttempt) -> Self {
+        Self {
+            number: attempt.number,
+            outcome: outcome(attempt),
+            started_at: attempt.started_at.map(format_time),
+            duration_seconds: attempt.duration.map(|span| span.as_secs_f64()),
+            consumer: &attempt.consumer,
+            error: attempt.error.as_deref(),
+            stack_trace: attempt.stack_trace.as_deref(),
+            log: attempt.log.as_deref(),
+        }
+    }
+}
+
+/// Returns how an attempt has ended, in one word.
+pub(crate) fn outcome(attempt: &StoredAttempt) -> &'static str {
+    match attempt.outcome {
+        AttemptOutcome::Running => "running",
+        AttemptOutcome::Succeeded => "succeeded",
+        AttemptOutcome::Failed => "failed",
+        AttemptOutcome::Interrupted => "interrupted",
+        AttemptOutcome::Unspecified => "unknown",
+    }
 }
 
 /// How fresh the answer to a `--stale` request is, as JSON.
@@ -180,6 +237,12 @@ impl<'a> TaskJson<'a> {
             result: TaskResult::new(task.result.as_deref()),
             group: task.group.as_deref(),
             etag: &task.etag,
+            r#type: task.task_type.as_deref(),
+            started_at: time(task.started_at),
+            run_time_seconds: task.run_time.map(|span| span.as_secs_f64()),
+            cause: task.cause.as_deref(),
+            result_bytes: (task.result_bytes > 0).then_some(task.result_bytes),
+            attempts: task.attempts.iter().map(AttemptJson::new).collect(),
             metadata: &task.metadata,
             freshness: freshness.map(|freshness| FreshnessJson {
                 host: &freshness.host,

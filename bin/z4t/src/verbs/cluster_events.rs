@@ -63,6 +63,9 @@ impl View {
         if feed.follow {
             return self.follow(z4, after).await;
         }
+        if feed.after.is_none() && feed.limit.is_none() && after > 0 {
+            output::note(format_args!("showing the latest {left}; --limit 0 shows all that are kept"));
+        }
         loop {
             let page = z4.client.list_cluster_changes(after, 0).await?;
             for change in page.changes.iter().filter(|change| self.has(change)) {

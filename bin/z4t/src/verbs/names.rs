@@ -50,7 +50,7 @@ async fn names(request: &Request, of: &str, queue: Option<&str>) -> Result<Vec<(
     let queue = queue.unwrap_or_default();
     Ok(match of {
         "QUEUE" => {
-            let page = client.list_queues(NAMES_MAX, "").await?;
+            let page = client.list_queues_with_prefix(request.begun(), NAMES_MAX, "").await?;
             let about = |waiting| format!("{} waiting", output::things(waiting, "task"));
             page.items.into_iter().map(|queue| (queue.name, about(queue.waiting))).collect()
         }

@@ -100,6 +100,9 @@ pub(super) fn template(push: &Push, payload: Vec<u8>) -> Result<NewTask, Failure
             After::List(source) => ids(source)?,
         });
     }
+    if let Some(name) = &push.task_type {
+        task = task.task_type(name);
+    }
     if let Some(group) = &push.group {
         task = task.group(group);
     }

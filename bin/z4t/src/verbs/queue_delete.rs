@@ -1,7 +1,7 @@
 //! `queue delete QUEUE`: deletes a queue that has no tasks and no schedules. Its settings are saved first.
 
 use serde_json::json;
-use z4_client::Error;
+use z4_client::{Error, QueueStats};
 use z4_proto::v1::ExportSetupRequest;
 use z4_types::reason;
 
@@ -26,7 +26,11 @@ pub(super) async fn run(
 
     let mut lines = Err("you may not read the settings");
     if let Some(config) = preview.if_allowed(z4.client.queue_config(name).await)? {
-        refuse_if_used(z4, name).await?;
+        let stats = z4.client.queue_stats(name).await?;
+        refuse_if_used(z4, name, &stats).await?;
+        if stats.recent > 0 {
+            preview.line("forgets", format!("{}, without saving", things(stats.recent, "finished task")));
+        }
         preview.line("settings", settings_text(config.settings.as_ref()));
         // Settings that change after the preview are neither named nor saved.
         etag.get_or_insert(config.etag);
@@ -60,9 +64,9 @@ pub(super) async fn run(
 }
 
 /// Refuses what the host would refuse, so that a dry run does too.
-async fn refuse_if_used(z4: &Session, name: &str) -> Result<(), Failure> {
-    let stats = z4.client.queue_stats(name).await?;
-    let tasks = stats.waiting + stats.blocked + stats.leased + stats.dead + stats.finished;
+async fn refuse_if_used(z4: &Session, name: &str, stats: &QueueStats) -> Result<(), Failure> {
+    // Tasks that are kept only by default go with their queue.
+    let tasks = stats.waiting + stats.blocked + stats.leased + stats.dead + stats.finished - stats.recent;
     if tasks > 0 {
         return Err(Failure::Conflict(format!(
             "queue {name} still has {}, including finished ones that are kept; purge it first ({})",

@@ -162,6 +162,9 @@ fn print(z4: &Session, screen: &Screen, redraws: bool) -> Result<(), Failure> {
         ]);
     }
     table.print()?;
+    if screen.queues > screen.rows.len() as u64 {
+        output::line(format_args!("these are the {} largest; --rows shows more", screen.rows.len()))?;
+    }
     let Some(held) = &screen.held else { return Ok(()) };
     output::line("")?;
     queue_explain::print(&screen.rows[0].queue, held)

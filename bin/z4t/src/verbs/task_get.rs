@@ -1,6 +1,6 @@
-//! `task get`: one task, whatever it is doing.
+//! `task get`: one task, whatever it is doing, and its attempts.
 
-use z4_client::{Freshness, Millis, StoredTask};
+use z4_client::{AttemptOutcome, Freshness, Millis, StoredAttempt, StoredTask};
 
 use super::task_list::state;
 use crate::args::NamedTask;
@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::{self, TaskJson, Text};
 use crate::session::Session;
 use crate::settings::{retry_json, text};
-use crate::time::format_exact;
+use crate::time::{Clock, format_exact, format_run_time};
 
 /// How many characters of a payload or result are shown to people.
 const SHOWN_MAX: usize = 1_000;
@@ -38,6 +38,7 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
     let mut pairs: Vec<(&str, Text)> = vec![
         ("id", task.id.to_string().into()),
         ("queue", task.queue.as_str().into()),
+        ("type", task.task_type.clone().into()),
         ("state", state(task)),
         ("last error", task.last_error.clone().into()),
         ("deliver at", clock.both(task.deliver_at).into()),
@@ -80,7 +81,60 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
         "payload",
         if task.payload_hidden { output::HIDDEN.into() } else { shown(&task.payload).into() },
     ));
-    output::fields(&pairs)
+    output::fields(&pairs)?;
+    attempts(task, clock)
+}
+
+fn attempts(task: &StoredTask, clock: Clock) -> Result<(), Failure> {
+    let mut last = 0;
+    for attempt in &task.attempts {
+        output::line("")?;
+        if attempt.number > last + 1 {
+            let missing = output::things((attempt.number - last - 1).into(), "attempt");
+            output::lines(&format!("({missing} not kept)\n"))?;
+        }
+        last = attempt.number;
+
+        output::text(&headline(attempt, clock))?;
+        block("error", attempt.error.as_deref())?;
+        block("log", attempt.log.as_deref())?;
+
+        // Traces are long, so each is shown only once.
+        if attempt.stack_trace.is_none() || attempt.stack_trace == attempt.error {
+            continue;
+        }
+        match task
+            .attempts
+            .iter()
+            .rfind(|later| later.number > last && later.stack_trace == attempt.stack_trace)
+        {
+            Some(later) => block("trace", Some(&format!("the same as in attempt {}", later.number)))?,
+            None => block("trace", attempt.stack_trace.as_deref())?,
+        }
+    }
+    if task.payload_hidden && !task.attempts.is_empty() {
+        output::talk(format_args!("to see stack traces and logs, you need the verb read-payloads"));
+    }
+    Ok(())
+}
+
+fn headline(attempt: &StoredAttempt, clock: Clock) -> Text {
+    let mut text = format!("attempt {}: {}", attempt.number, output::outcome(attempt));
+    text.extend(attempt.duration.map(|span| format!(" after {}", format_run_time(span))));
+    if !attempt.consumer.is_empty() {
+        text += &format!(" on {}", attempt.consumer);
+    }
+    text.extend(attempt.started_at.map(|at| format!(", started {}", clock.when(at))));
+    if attempt.outcome == AttemptOutcome::Failed { Text::bad(text) } else { text.into() }
+}
+
+/// Prints the lines of a text beside its name.
+fn block(mut name: &str, text: Option<&str>) -> Result<(), Failure> {
+    for line in text.unwrap_or_default().lines() {
+        output::line(format!("  {name:5}  {}", line.replace('\t', "    ")).trim_end())?;
+        name = "";
+    }
+    Ok(())
 }
 
 /// Returns the beginning of a long payload.

@@ -1,19 +1,55 @@
 //! `task redrive`: tries dead tasks again, with all their attempts.
 
+use z4_client::{TaskPatch, TaskState};
 use z4_types::limits::BATCH_TASKS_MAX;
 
 use super::matched::{self, Action, Chosen, Loses};
+use super::push;
 use crate::args::Redrive;
 use crate::ask::Consent;
 use crate::failure::Failure;
+use crate::output;
 use crate::session::Session;
 
 const REDRIVE: Action =
     Action { question: "Redrive", done: "redriven", key: "redriven", loses: Loses::Nothing };
 
 pub(super) async fn run(z4: &Session, redrive: Redrive) -> Result<(), Failure> {
-    let Redrive { which, rate } = redrive;
-    chosen(z4, Chosen::of(z4, &which).await?, rate, which.consent).await
+    let Redrive { which, rate, payload } = redrive;
+    let mut tasks = Chosen::of(z4, &which).await?;
+    if let Some(text) = payload {
+        tasks = correct(z4, tasks, push::payload(&text)?, which.consent).await?;
+    }
+    chosen(z4, tasks, rate, which.consent).await
+}
+
+/// Gives a dead task another payload. Returns it with its new etag, so that only this version is redriven.
+async fn correct(
+    z4: &Session,
+    chosen: Chosen,
+    payload: Vec<u8>,
+    consent: Consent,
+) -> Result<Chosen, Failure> {
+    let (task, etag) = match &chosen {
+        Chosen::Ids(ids, etag) if ids.len() == 1 => (z4.client.get(ids[0]).await?, etag.clone()),
+        Chosen::Keys(queue, keys) if keys.len() == 1 => (z4.client.get_by_key(queue, &keys[0]).await?, None),
+        _ => return Err(Failure::Usage("--payload goes with one task".to_owned())),
+    };
+    if task.state != TaskState::Dead {
+        let verb = if task.ended_at.is_some() { "copy" } else { "update" };
+        let state = task.state.name();
+        return Err(Failure::Conflict(format!(
+            "task {} is {state}, not dead; use `z4t task {verb}`",
+            task.id
+        )));
+    }
+    if consent.dry_run {
+        return Ok(chosen);
+    }
+
+    let patch = TaskPatch::new().payload(payload).if_etag(etag.unwrap_or(task.etag));
+    let updated = z4.client.update(task.id, patch).await?;
+    Ok(Chosen::Ids(vec![task.id], Some(updated.etag)))
 }
 
 /// Redrives the chosen tasks: gives dead tasks all their attempts again. Used by `task redrive` and `queue redrive`.
@@ -42,7 +78,13 @@ pub(super) async fn chosen(
     match chosen {
         Chosen::Ids(ids, etag) => {
             let call = |targets: Vec<_>| async move { client.redrive(&targets, rate).await };
-            matched::each(&ids, etag.as_deref(), REDRIVE, json, call).await
+            let redriven = matched::each(&ids, etag.as_deref(), REDRIVE, json, call).await;
+            if let (Err(Failure::Partly(_)), [id]) = (&redriven, &ids[..])
+                && client.get(*id).await.is_ok_and(|task| task.ended_at.is_some())
+            {
+                output::note(format_args!("it has ended; to run a copy: z4t task rerun {id}"));
+            }
+            redriven
         }
         Chosen::Keys(queue, keys) => {
             matched::each_key(&keys, REDRIVE, json, |keys| client.redrive_by_key(&queue, keys, rate)).await

@@ -2,13 +2,17 @@
 //!
 //! The table is that of `task list`, with the queue as its second column.
 
-use super::task_list::{PAGE, columns, row};
+use z4_client::TaskId;
+
+use super::task_list::{PAGE, columns, literal, narrowed, row};
 use crate::args::Search;
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, TaskJson};
 use crate::session::{Session, tell_of_more};
 
-pub(super) async fn run(z4: &Session, Search { filter, limit }: Search) -> Result<(), Failure> {
+pub(super) async fn run(z4: &Session, Search { filter, payload, limit }: Search) -> Result<(), Failure> {
+    let filter =
+        narrowed(filter.map(spelled_out), payload.map(|text| format!("payload : {}", literal(&text))));
     let limit = z4.limit(limit);
     let clock = if z4.is_json() { None } else { Some(z4.clock().await) };
     let mut table = Table::new(z4.format, with_queue(columns(None), Column::name("QUEUE")));
@@ -39,7 +43,17 @@ pub(super) async fn run(z4: &Session, Search { filter, limit }: Search) -> Resul
     Ok(())
 }
 
-fn with_queue<T>([id, rest @ ..]: [T; 11], queue: T) -> [T; 12] {
+/// Returns the filter that a single word stands for. A filter stays as it is.
+fn spelled_out(text: String) -> String {
+    if text.is_empty() || text.contains(|letter: char| letter.is_whitespace() || "=<>:()".contains(letter)) {
+        return text;
+    }
+    let id = text.parse::<TaskId>().is_ok().then_some("id");
+    let fields = id.into_iter().chain(["key", "label", "type", "group"]);
+    Vec::from_iter(fields.map(|field| format!("{field} = {}", literal(&text)))).join(" OR ")
+}
+
+fn with_queue<T>([id, rest @ ..]: [T; 13], queue: T) -> [T; 14] {
     let mut cells = [id, queue].into_iter().chain(rest);
-    std::array::from_fn(|_| cells.next().expect("there are twelve"))
+    std::array::from_fn(|_| cells.next().expect("there are fourteen"))
 }

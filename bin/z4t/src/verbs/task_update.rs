@@ -1,4 +1,4 @@
-//! `task update`: changes waiting tasks.
+//! `task update`: changes waiting or dead tasks.
 
 use serde_json::json;
 use z4_client::{Error, TaskPatch, Updated};
