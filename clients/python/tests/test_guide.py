@@ -19,7 +19,7 @@ def blocks(text: str) -> Iterator[Tuple[int, str, str]]:
 
 def run_until_done(self: Client) -> List[Counts]:
     """Does the same as `Client.run`, and ends when no task is due. A user would press Ctrl-C."""
-    queues = [name for rules, _ in self._consumers for name in rules.queues([])]
+    queues = [name for handler in self._consumers for name in handler.rules.queues([])]
 
     def done() -> bool:
         return not any(task.state in ("due", "leased") for queue in queues for task in self.tasks(queue))
@@ -29,7 +29,7 @@ def run_until_done(self: Client) -> List[Counts]:
     return running.wait()
 
 
-@pytest.mark.parametrize(("page", "examples"), [("docs/guide/python.md", 15), ("README.md", 1)])
+@pytest.mark.parametrize(("page", "examples"), [("docs/guide/python.md", 16), ("README.md", 1)])
 def test_the_examples_print_what_the_page_says(
     server: Server, monkeypatch: pytest.MonkeyPatch, page: str, examples: int
 ) -> None:

@@ -133,6 +133,7 @@ def test_wait_says_why_there_is_no_result(server: Server, client: Client, queue:
     with pytest.raises(z4.TaskFailed, match="has expired"):
         client.push_and_wait(queue, "x", ttl=0.1, timeout=WITHIN)
 
+    client.set_queue(queue, retention=0)
     id = client.push(queue, "x")
     work(server, queue, lambda task: "lost")
     result = client.wait(id)

@@ -28,7 +28,14 @@ RENAMED = {
         "result": "result_base64",
         "time_limit": "time_limit_ms",
     },
-    "sql": {"blockers": "blocked", "group": "task_group", "key": "task_key"},
+    "sql": {
+        "blockers": "blocked",
+        "group": "task_group",
+        "key": "task_key",
+        "run_time": "run_time_ms",
+        "type": "task_type",
+    },
+    "z4t": {"run_time": "run_time_seconds"},
 }
 
 #: For each view: a reason, and the fields that are left out for it.
@@ -38,18 +45,19 @@ LEFT_OUT = {
         "options of the push that nobody has needed to read back": "on_failure retry",
     },
     "z4t": {
-        "follows from the result": "result_bytes",
         "an option of the push that nobody has needed to read back": "on_failure",
     },
     "export": {
         "follows from other fields": "blockers created_at result_bytes",
         "a lease does not survive an import": "consumer lease_until token",
-        "begins anew with the import": "dead_since etag interruptions",
+        "begins anew with the import": "attempts cause dead_since etag interruptions run_time started_at",
+        "is the label `z4.type`, so that 0.1.0 can import it": "type",
     },
     "sql": {
         "follows from the result": "result_bytes",
         "only needed for changes, and SQL only reads": "etag token",
         "details of one task, which `z4t task get` shows": "after dead_since interruptions keep retry time_limit",
+        "a list, which `z4t task get` shows": "attempts",
         "an option of the push that nobody has needed to read back": "on_failure",
     },
 }
@@ -67,9 +75,9 @@ def fill(server: Server, client: Client, z4t: List[str], queue: str) -> List[str
     """Creates tasks that have all fields between them, since no state has them all. Returns their ids."""
 
     def settled(**verdict: Any) -> str:
-        id = client.push(queue, "x", keep=3600, ttl=3600, time_limit=3600, metadata={"user": "ann"})
+        id = client.push(queue, "x", type="t", keep=3600, ttl=3600, time_limit=3600, metadata={"user": "ann"})
         [task] = call(server, "LeaseTasks", queue=queue, consumer="worker", leaseDuration="3600s")["tasks"]
-        call(server, "Settle", settlements=[{"id": id, "token": task["token"], **verdict}])
+        call(server, "Settle", settlements=[{"id": id, "token": task["token"], "runMicros": 5000, **verdict}])
         return id
 
     done = settled(ack={"result": "b2s="})

@@ -50,6 +50,7 @@ def test_errors_say_what_to_do(client: Client, queue: str) -> None:
     with pytest.raises(z4.FixRequest) as wrong:
         client.push(queue, "x", priority=256)
     assert wrong.value.field == "task.priority"
+    client.set_queue(queue, retention=0)
     client.cancel(id)
     for gone in (client.cancel, client.get, client.explain):
         with pytest.raises(z4.NotFound):

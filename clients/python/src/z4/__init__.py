@@ -40,7 +40,7 @@ from z4.queues import ConsumerInfo, Event, Group, Pause, Queue, QueueCounts, Que
 from z4.results import Matched, Result
 from z4.schedules import Schedule, ScheduleChanges, ScheduleCounts, ScheduleOptions, SlotRecord
 from z4.settings import Breaker, GroupSettings, QueueSettings, Rate, Retention
-from z4.tasks import Explanation, NewTask, RetryPolicy, StoredTask, Task, TaskChanges, TaskOptions
+from z4.tasks import Explanation, NewTask, RetryPolicy, StoredAttempt, StoredTask, Task, TaskChanges, TaskOptions
 
 __all__ = [
     "AlreadyExists",
@@ -84,6 +84,7 @@ __all__ = [
     "SlotRecord",
     "SlowDown",
     "SomeFailed",
+    "StoredAttempt",
     "StoredTask",
     "Task",
     "TaskChanges",

@@ -1,4 +1,4 @@
-"""What a running function and its consumer tell each other: why to stop, and how far it has got."""
+"""What a running function and its consumer tell each other: why to stop, how far it has got, and its log."""
 
 from __future__ import annotations
 
@@ -7,11 +7,16 @@ import contextlib
 import threading
 from typing import Callable, Iterator, List, Optional
 
+from z4._texts import LOG_MAX, cut_middle
+
 CANCELLED = "cancelled"
 EXPIRED = "expired"
 TIME_LIMIT = "time_limit"
 LEASE_LOST = "lease_lost"
 STOPPING = "stopping"
+
+LINES_MAX = 64
+"""When a log has so many lines, they are joined and shortened, so that its memory has a limit."""
 
 
 class Attempt:
@@ -20,7 +25,7 @@ class Attempt:
     It needs no lock, because each side first writes its own field and then reads the other one.
     """
 
-    __slots__ = ("_announce", "_waiters", "is_announced", "progress", "reason")
+    __slots__ = ("_announce", "_waiters", "is_announced", "lines", "progress", "reason")
 
     def __init__(self, announce: Callable[[Attempt], None]) -> None:
         #: Why the function should stop.
@@ -29,6 +34,8 @@ class Attempt:
         self.progress = ""
         #: Whether the consumer knows that there is a report which it has not sent.
         self.is_announced = False
+        #: What the function has logged.
+        self.lines: List[str] = []
         self._announce = announce
         self._waiters: List[Callable[[], object]] = []
 
@@ -38,6 +45,16 @@ class Attempt:
         if not self.is_announced:
             self.is_announced = True
             self._announce(self)
+
+    def log(self, line: str) -> None:
+        """Adds a line to the log."""
+        self.lines.append(cut_middle(line, 2 * LOG_MAX))
+        if len(self.lines) >= LINES_MAX:
+            self.lines[:LINES_MAX] = [cut_middle("\n".join(self.lines[:LINES_MAX]), 2 * LOG_MAX)]
+
+    def logged(self) -> str:
+        """Returns as much of the log as the server keeps."""
+        return cut_middle("\n".join(self.lines), LOG_MAX)
 
     def stop(self, reason: str) -> None:
         """Tells the function to stop."""

@@ -28,7 +28,7 @@ from z4._lane import Stream
 from z4._rules import Queues, Rules, sources
 from z4._streams import AsyncStream, ThreadStream
 from z4._tracing import processing
-from z4._verdicts import raised, release, returned
+from z4._verdicts import add_details, raised, release, returned
 from z4.errors import ReportBug
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
@@ -169,12 +169,13 @@ class ThreadDriver(Driver):
 
     def _call_function(self, task: Task) -> Finished:
         depth = forking.depth
+        began = time.perf_counter()
         try:
             with processing(task):
                 result = self._function(task)
         except BaseException as error:  # Also SystemExit: it is the task that has failed, not this thread.
-            return _raised(task, error, depth)
-        return _returned(task, result, depth)
+            return _raised(task, error, depth, time.perf_counter() - began)
+        return _returned(task, result, depth, time.perf_counter() - began)
 
     def _ended(self) -> None:
         for _ in range(self._threads):
@@ -272,6 +273,7 @@ class AsyncDriver:
     async def _work(self, task: Task) -> None:
         depth = forking.depth
         finished = Finished(task, release())
+        began = time.perf_counter()
         try:
             with processing(task):
                 result = await self._function(task)
@@ -280,9 +282,9 @@ class AsyncDriver:
                 raise
             is_ours = task.stop_reason in (CANCELLED, EXPIRED, TIME_LIMIT) or task._attempt in self._abandoned
             if not (isinstance(error, asyncio.CancelledError) and (is_ours or self._is_torn_down())):
-                finished = _raised(task, error, depth)
+                finished = _raised(task, error, depth, time.perf_counter() - began)
         else:
-            finished = _returned(task, result, depth)
+            finished = _returned(task, result, depth, time.perf_counter() - began)
         finally:
             del self._jobs[task._attempt]
             if not self._loop.is_closed():
@@ -293,16 +295,20 @@ class AsyncDriver:
         return self.task.done() or self._waiter.cancelled()
 
 
-def _returned(task: Task, result: Any, depth: int) -> Finished:
+def _returned(task: Task, result: Any, depth: int, seconds: float) -> Finished:
     if depth != forking.depth:
         forking.end_child(None)
-    return Finished(task, *returned(task, result))
+    verdict, error = returned(task, result)
+    add_details(verdict, task, seconds)
+    return Finished(task, verdict, error)
 
 
-def _raised(task: Task, error: BaseException, depth: int) -> Finished:
+def _raised(task: Task, error: BaseException, depth: int, seconds: float) -> Finished:
     if depth != forking.depth:
         forking.end_child(error)
-    return Finished(task, release() if signals.has_ended_child(error) else raised(task, error))
+    verdict = release() if signals.has_ended_child(error) else raised(task, error)
+    add_details(verdict, task, seconds)
+    return Finished(task, verdict)
 
 
 def _abandon(abandoned: Set[Attempt], task: Task) -> bool:

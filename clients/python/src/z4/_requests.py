@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import time
+import warnings
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
 
 from google.protobuf.descriptor_pb2 import MethodOptions
@@ -20,7 +21,7 @@ from z4.errors import Error, FixRequest, NotFound, SomeFailed, TaskFailed, TryAg
 from z4.queues import ConsumerInfo, Event, QueueStats
 from z4.results import Matched, Result
 from z4.schedules import Schedule
-from z4.tasks import NewTask, TaskOptions, new_task, request_id
+from z4.tasks import NewTask, StoredTask, TaskOptions, new_task, request_id
 from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2
 from z4.v1 import tasks_pb2 as pb
 
@@ -320,6 +321,14 @@ def events(
         return found, reply.resume_token if follow or reply.more else None
 
     return page
+
+
+def read_tasks(reply: pb.ListTasksResponse) -> Iterable[StoredTask]:
+    """Reads a page of tasks."""
+    if reply.is_sample or reply.sorted_among > len(reply.tasks):
+        among = f"the newest {reply.sorted_among}" if reply.is_sample else reply.sorted_among
+        warnings.warn(f"this order gives only {len(reply.tasks)} of {among} tasks; use a narrower filter", stacklevel=1)
+    return map(StoredTask.from_pb, reply.tasks)
 
 
 def read_all_stats(reply: queues_pb2.ListQueueStatsResponse) -> List[QueueStats]:

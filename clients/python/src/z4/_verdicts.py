@@ -12,6 +12,7 @@ import io
 import logging
 import math
 import numbers
+import traceback
 from collections import abc
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -25,6 +26,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from z4 import _convert as convert
 from z4._convert import Seconds
+from z4._texts import TRACE_MAX, cut_middle
 from z4.errors import Error, FixRequest
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
@@ -77,9 +79,9 @@ def ack(result: bytes = b"") -> pb.Settlement:
     return verdict
 
 
-def nack(reason: str, **fields: Any) -> pb.Settlement:
+def nack(reason: str, trace: str = "", **fields: Any) -> pb.Settlement:
     """Returns the verdict for a failure."""
-    return pb.Settlement(nack=pb.Nack(reason=cut(reason), **fields))
+    return pb.Settlement(nack=pb.Nack(reason=cut(reason), stack_trace=cut_middle(trace, TRACE_MAX), **fields))
 
 
 def release(after: Seconds = 0, unstarted: bool = False) -> pb.Settlement:
@@ -103,7 +105,7 @@ def returned(task: Task, result: Any) -> Outcome:
             return ack(data), None
         why = f"it has {len(data)} bytes, and the limit is {RESULT_MAX}"
     except BaseException as error:
-        why = _describe(error)[:300]
+        why = describe(error)[:300]
         with contextlib.suppress(BaseException):
             unfinished = list(_unfinished(result))
             if unfinished:
@@ -126,15 +128,23 @@ def raised(task: Task, error: BaseException) -> pb.Settlement:
         if all(isinstance(leaf, Retry) for leaf in leaves):
             return _retry(leaves[0])
         if all(isinstance(leaf, Reject) for leaf in leaves):
-            return nack(_text(leaves[0]) or "Reject", dead=True)
+            return nack(_text(leaves[0]) or "Reject", _trace(leaves[0].__cause__ or leaves[0]), dead=True)
         if all(isinstance(leaf, Release) for leaf in leaves):
             return release(leaves[0].after)
-        reason = "; ".join(map(_describe, leaves[:10]))
+        reason = "; ".join(map(describe, leaves[:10]))
     except BaseException as another:
-        reason = f"{_describe(error)} ({_text(another)})"
+        reason = f"{describe(error)} ({_text(another)})"
     with contextlib.suppress(BaseException):
         log.warning("task %s of queue %s failed", task.id, task.queue, exc_info=error)
-    return nack(reason)
+    return nack(reason, _trace(error))
+
+
+def add_details(verdict: pb.Settlement, task: Task, seconds: float) -> None:
+    """Adds the run time and the log to the verdict of a task that is done or has failed."""
+    if not verdict.HasField("release"):
+        verdict.run_micros = max(int(seconds * 1e6), 1)
+        if task._attempt.lines:
+            verdict.log = task._attempt.logged()
 
 
 def refuse_lazy(function: Any, *, awaited: bool) -> None:
@@ -155,9 +165,12 @@ def refuse_lazy(function: Any, *, awaited: bool) -> None:
 
 
 def _retry(retry: Retry) -> pb.Settlement:
-    reason = _describe(retry.reason) if isinstance(retry.reason, BaseException) else _text(retry.reason)
+    reason = describe(retry.reason) if isinstance(retry.reason, BaseException) else _text(retry.reason)
     delay = _span("the time of Retry", retry.after, DELAY_MAX)
-    return nack(reason or "Retry", delay=delay, slow_group=_span("slow_group", retry.slow_group, SLOW_GROUP_MAX))
+    # People look for the place of the error, and not for the one where it was caught.
+    cause = retry.reason if isinstance(retry.reason, BaseException) else retry.__cause__
+    trace = _trace(cause if cause is not None and cause.__traceback__ else retry)
+    return nack(reason or "Retry", trace, delay=delay, slow_group=_span("slow_group", retry.slow_group, SLOW_GROUP_MAX))
 
 
 def _span(what: str, span: Any, most: int) -> Optional[Duration]:
@@ -178,7 +191,19 @@ def _leaves(error: BaseException) -> List[Any]:
     return [leaf for part in error.exceptions for leaf in _leaves(part)]  # type: ignore[attr-defined]
 
 
-def _describe(error: BaseException) -> str:
+def _trace(error: BaseException) -> str:
+    """Returns the traceback of an exception, without our own frames above the function."""
+    try:
+        frames = error.__traceback__
+        while frames and frames.tb_frame.f_globals.get("__package__") == "z4":
+            frames = frames.tb_next
+        return "".join(traceback.format_exception(type(error), error, frames)) if frames else ""
+    except BaseException:
+        return ""
+
+
+def describe(error: BaseException) -> str:
+    """Returns the class and the text of an exception."""
     said = _text(error)
     return f"{type(error).__name__}: {said}" if said else type(error).__name__
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Awaitable, Callable, List, Optional, Tuple
+from typing import Callable, List, Optional
 
 from z4 import _check as check
 from z4 import consumers
@@ -11,11 +11,11 @@ from z4._api.aio.schedules import ScheduleCalls
 from z4._api.aio.tasks import TaskCalls
 from z4._calls import AsyncCluster
 from z4._convert import Seconds
-from z4._rules import Queues, Rules
+from z4._handlers import Handler, combine
+from z4._rules import Queues
 from z4._target import Addresses, File, resolve
 from z4.consumers import AsyncRunning, Counts, Function
 from z4.errors import FixRequest
-from z4.tasks import Task
 
 
 class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
@@ -42,7 +42,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
     ) -> None:
         target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = AsyncCluster(target, check.seconds("timeout", timeout))
-        self._consumers: List[Tuple[Rules, Callable[[Task], Awaitable[Any]]]] = []
+        self._consumers: List[Handler] = []
 
     async def close(self) -> None:
         """Closes the connections."""
@@ -60,6 +60,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
         self,
         queue: Queues,
         *,
+        type: Optional[str] = None,
         concurrency: int = 16,
         name: str = "",
         hold: Optional[int] = None,
@@ -76,6 +77,8 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
 
         * `queue`: a name, or a pattern such as `mail/*`. For several, give a list with the most urgent one first,
           or a dictionary with a weight for each.
+        * `type`: the function is for tasks of this type. All functions for the same queues then share one consumer, so
+          give the other options to only one of them. One without a type gets the remaining tasks; otherwise they fail.
         * `concurrency`: how many tasks it works on at the same time.
         * `hold`: the most tasks to have here at a time, running or waiting. By default 256, or twice the concurrency.
           Only tasks that will begin soon are fetched ahead.
@@ -83,6 +86,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
         * `total`: end after so many tasks have run.
         * `drain_timeout`: how long functions may go on after a stop. Then their tasks are given back.
         """
+        check.optional(check.filled, "type", type)
         checked = consumers.rules(
             queue,
             self._cluster.timeout,
@@ -96,7 +100,7 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
 
         def register(function: Function) -> Function:
             consumers.refuse_lazy(function, awaited=True)
-            self._consumers.append((checked, function))
+            self._consumers.append(Handler(checked, type, function))
             return function
 
         return register
@@ -112,4 +116,4 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
         """Starts all consumers in the background. Use it in an `async with` block, or call `stop` and `wait`."""
         if not self._consumers:
             raise FixRequest("there is no consumer; decorate a function with @client.consumer(queue)")
-        return AsyncRunning(self._cluster, self._consumers)
+        return AsyncRunning(self._cluster, combine(self._consumers))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Callable, List, Optional, Tuple
+from typing import Callable, List, Optional
 
 from z4 import _check as check
 from z4 import consumers
@@ -11,12 +11,12 @@ from z4._api.schedules import ScheduleCalls
 from z4._api.tasks import TaskCalls
 from z4._calls import Cluster
 from z4._convert import Seconds
-from z4._rules import Queues, Rules
+from z4._handlers import Handler, combine
+from z4._rules import Queues
 from z4._target import Addresses, File, resolve
 from z4.consumers import Counts, Function, Running
 from z4.dictionary import DistributedDict
 from z4.errors import FixRequest
-from z4.tasks import Task
 
 # Programs that come from Zatt import the dictionary from this module.
 __all__ = ["Client", "DistributedDict"]
@@ -54,7 +54,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
     ) -> None:
         target = resolve(addresses, token, ca_file, cert_file, key_file, token_file)
         self._cluster = Cluster(target, check.seconds("timeout", timeout))
-        self._consumers: List[Tuple[Rules, Callable[[Task], Any]]] = []
+        self._consumers: List[Handler] = []
 
     def close(self) -> None:
         """Closes the connections."""
@@ -72,6 +72,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
         self,
         queue: Queues,
         *,
+        type: Optional[str] = None,
         concurrency: int = 16,
         name: str = "",
         hold: Optional[int] = None,
@@ -88,6 +89,8 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
 
         * `queue`: a name, or a pattern such as `mail/*`. For several, give a list with the most urgent one first,
           or a dictionary with a weight for each.
+        * `type`: the function is for tasks of this type. All functions for the same queues then share one consumer, so
+          give the other options to only one of them. One without a type gets the remaining tasks; otherwise they fail.
         * `concurrency`: how many threads run the function at the same time.
         * `hold`: the most tasks to have here at a time, running or waiting. By default 256, or twice the concurrency.
           Only tasks that will begin soon are fetched ahead.
@@ -95,6 +98,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
         * `total`: end after so many tasks have run.
         * `drain_timeout`: how long functions may go on after a stop. Then their tasks are given back.
         """
+        check.optional(check.filled, "type", type)
         checked = consumers.rules(
             queue,
             self._cluster.timeout,
@@ -108,7 +112,7 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
 
         def register(function: Function) -> Function:
             consumers.refuse_lazy(function, awaited=False)
-            self._consumers.append((checked, function))
+            self._consumers.append(Handler(checked, type, function))
             return function
 
         return register
@@ -124,4 +128,4 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
         """Starts all consumers in the background. Use it in a `with` block, or call `stop` and `wait`."""
         if not self._consumers:
             raise FixRequest("there is no consumer; decorate a function with @client.consumer(queue)")
-        return Running(self._cluster, self._consumers)
+        return Running(self._cluster, combine(self._consumers))

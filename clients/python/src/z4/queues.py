@@ -130,7 +130,7 @@ class Group:
 
 @dataclass(frozen=True)
 class ConsumerInfo:
-    """A consumer that is connected."""
+    """Somebody who asks for tasks, or holds leases."""
 
     queue: str
     name: str
@@ -150,6 +150,8 @@ class ConsumerInfo:
     credit: int
     #: Whether it is stopping.
     draining: bool
+    #: Whether it has no stream, as a worker that uses HTTP.
+    without_stream: bool = False
 
 
 @dataclass(frozen=True)

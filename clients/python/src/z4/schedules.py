@@ -36,6 +36,7 @@ class ScheduleOptions(TypedDict, total=False):
     end_at: Optional[datetime]
     catch_up: Optional[Seconds]
     jitter: Optional[Seconds]
+    type: Optional[str]
     priority: Optional[int]
     group: Optional[str]
     metadata: Optional[Mapping[str, str]]
@@ -96,6 +97,8 @@ class Schedule:
     metadata: Dict[str, str]
     #: Whether `payload` was left empty, because the user lacks the right `read-payloads`.
     payload_hidden: bool
+    #: The type of its tasks.
+    type: str = ""
 
     @property
     def paused(self) -> bool:
@@ -117,6 +120,7 @@ class Schedule:
             next=[convert.moment(slot) for slot in status.next_slots],
             pause=Pause.of(status),
             counts=convert.record(ScheduleCounts, status.counts),
+            type=status.schedule.task.type,
             payload=status.schedule.task.payload,
             metadata=dict(status.schedule.task.metadata),
             **{name: convert.field(status.schedule, field) for name, (field, _) in _OWN.items()},

@@ -81,7 +81,8 @@ class QueueSettings(TypedDict, total=False):
     * `retry`: a `RetryPolicy`, which says how long to wait after a failure.
     * `max_attempts`: how many failures make a task dead. By default 20.
     * `non_retryable_reasons`: a failure for exactly one of these reasons makes a task dead at once.
-    * `retention`: how long finished tasks are kept: a length of time, or a `Retention`. By default, they are not.
+    * `retention`: how long finished tasks are kept: a length of time, or a `Retention`. By default, the latest
+      10,000 are kept for up to a day. With 0, none are.
     * `dead_retention`: how long dead tasks are kept. By default, for ever.
     * `default_ttl`: how long after its due time a task expires.
     * `default_priority`: 0 to 255. By default 128.

@@ -58,6 +58,7 @@ def retry_policy(name: str, value: Any) -> pb.RetryPolicy:
 class TaskOptions(TypedDict, total=False):
     """What you can say about a new task. All of it is optional.
 
+    * `type`: what kind of work it is, such as `send_receipt`. z4 keeps statistics for each type.
     * `delay`: deliver it this long after its creation: a number of seconds, or a `timedelta`.
     * `deliver_at`: deliver it at this time. The `datetime` needs a time zone.
     * `priority`: 0 to 255; lower numbers are delivered first. By default 128.
@@ -78,6 +79,7 @@ class TaskOptions(TypedDict, total=False):
     * `request_id`: if you create a task again with the same request id within ten minutes, you get the first one.
     """
 
+    type: str
     delay: Seconds
     deliver_at: datetime
     priority: int
@@ -98,7 +100,7 @@ class TaskOptions(TypedDict, total=False):
 
 
 class TaskChanges(TypedDict, total=False):
-    """What you can change about a task that waits. `delay` counts from now, and `metadata` replaces all labels."""
+    """What you can change about a waiting or dead task. `delay` counts from now; `metadata` replaces all labels."""
 
     delay: Seconds
     deliver_at: datetime
@@ -119,6 +121,7 @@ class NewTask:
 
 
 _CHECKS: Dict[str, Callable[[str, Any], Any]] = {
+    "type": check.text,
     "delay": check.span,
     "deliver_at": check.moment,
     "priority": check.priority,
@@ -204,6 +207,10 @@ class Task(_Payload):
     failures: int
     key: str
     group: str
+    #: What kind of work it is. Empty if it has no type.
+    type: str = ""
+    #: Whether the task is dead if this attempt fails.
+    is_last_attempt: bool = False
 
     # A task that a test has made, or that was pickled for another process, is never told to stop.
     _attempt: ClassVar[Attempt] = Attempt(lambda _: None)
@@ -235,6 +242,13 @@ class Task(_Payload):
         if text:
             self._attempt.report(text)
 
+    def log(self, line: object) -> None:
+        """Adds a line to the log of this attempt, which `z4t task get` and the dashboard show.
+
+        The log is sent when the function succeeds or fails. Of more than 4 KiB, both ends are kept.
+        """
+        self._attempt.log(str(line))
+
     def __getstate__(self) -> Dict[str, Any]:
         return {name: getattr(self, name) for name in self.__dataclass_fields__ if name != "_attempt"}
 
@@ -262,10 +276,30 @@ class Task(_Payload):
             failures=task.failures,
             key=task.key,
             group=task.group,
+            type=task.type,
+            is_last_attempt=task.is_last_attempt,
             _leased=task,
             _attempt=attempt,
         )
         return made
+
+
+@dataclass(frozen=True)
+class StoredAttempt:
+    """One run of a task by a consumer."""
+
+    #: Counts from 1. A gap shows how many attempts are not kept.
+    number: int
+    #: `running`, `succeeded`, `failed` or `interrupted`.
+    outcome: str
+    started_at: Optional[datetime]
+    #: None while it is running.
+    duration: Optional[timedelta]
+    consumer: str
+    error: str
+    #: This and `log` are empty if the user lacks the right `read-payloads`.
+    stack_trace: str
+    log: str
 
 
 @dataclass(frozen=True)
@@ -293,9 +327,9 @@ class StoredTask(_Payload):
     consumer: str
     key: str
     group: str
-    #: What the consumer returned. Only `get` has this.
+    #: What the consumer returned.
     result: bytes
-    #: The length of the result. Lists have this, too.
+    #: The length of the result.
     result_bytes: int
     #: Whether `payload` and `result` were left empty, because the user lacks the right `read-payloads`.
     payload_hidden: bool
@@ -318,9 +352,19 @@ class StoredTask(_Payload):
     after: List[str]
     #: How many of them have not.
     blockers: int
+    #: What kind of work it is. Empty if it has no type.
+    type: str = ""
+    #: When its latest attempt began.
+    started_at: Optional[datetime] = None
+    #: How long its latest attempt took. None while it is running.
+    run_time: Optional[timedelta] = None
+    #: Names the cause of `last_error`, for the filter `cause = "..."`.
+    cause: str = ""
+    #: Its first attempt and the last few, oldest first. None in a list, because only `get` reads them.
+    attempts: Optional[List[StoredAttempt]] = None
 
     @classmethod
-    def from_pb(cls, task: pb.Task) -> StoredTask:
+    def from_pb(cls, task: pb.Task, has_attempts: bool = False) -> StoredTask:
         """Reads a stored task."""
         return cls(
             payload=task.payload,
@@ -353,6 +397,11 @@ class StoredTask(_Payload):
             interruptions=task.interruptions,
             after=list(task.after),
             blockers=task.blockers,
+            type=task.type,
+            started_at=convert.date(task, "started_at"),
+            run_time=convert.field(task, "run_time"),
+            cause=task.cause,
+            attempts=[convert.record(StoredAttempt, each) for each in task.attempts] if has_attempts else None,
         )
 
 

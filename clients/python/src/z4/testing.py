@@ -1,6 +1,7 @@
 """A real server for tests: `z4 dev` has its data in memory, and a clock that can be moved.
 
 With pytest, use the fixture `z4_server`. With other tools, use `with DevServer() as server:`.
+To call a handler without a server, use `make_task`.
 """
 
 from __future__ import annotations
@@ -12,18 +13,38 @@ import subprocess
 import sysconfig
 import tempfile
 import threading
+from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Optional
+from typing import Any, Optional
 
 from z4 import _check as check
+from z4._attempt import Attempt
 from z4._convert import Seconds
 from z4._target import File
 from z4.client import Client
+from z4.tasks import Task
+from z4.v1 import tasks_pb2 as pb
 
-__all__ = ["DevServer", "StartFailed"]
+__all__ = ["DevServer", "StartFailed", "logged", "make_task"]
 
 START_TIMEOUT = 60.0
 """How many seconds the server may take to start. It needs far less, but test machines can be very busy."""
+
+
+def make_task(payload: Any = b"", **fields: Any) -> Task:
+    """Returns a first delivery that no server knows: `make_task({"order": 7}, type="bill", is_last_attempt=True)`."""
+    leased = pb.LeasedTask(id="0" * 26, token=1, payload=check.payload("payload", payload), priority=128, deliveries=1)
+    leased.created_at.GetCurrentTime()
+    leased.deliver_at.CopyFrom(leased.created_at)
+    attempt = Attempt(lambda _: None)
+    task = replace(Task.from_pb(leased, "test", attempt), **fields)
+    object.__setattr__(task, "_attempt", attempt)
+    return task
+
+
+def logged(task: Task) -> str:
+    """Returns what a handler has written with `task.log`."""
+    return task._attempt.logged()
 
 
 class StartFailed(RuntimeError):

@@ -16,7 +16,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12z4/v1/events.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x86\x03\n\x05\x45vent\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x1e\n\x04type\x18\x04 \x01(\x0e\x32\x10.z4.v1.EventType\x12,\n\x08next_try\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x15\n\x08priority\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05group\x18\x07 \x01(\t\x12\x0b\n\x03key\x18\x08 \x01(\t\x12\x10\n\x08\x63onsumer\x18\t \x01(\t\x12\x13\n\x0blease_token\x18\n \x01(\x04\x12\x12\n\ndeliveries\x18\x0b \x01(\r\x12\x10\n\x08\x66\x61ilures\x18\x0c \x01(\r\x12/\n\x0blease_until\x18\r \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06reason\x18\x0e \x01(\t\x12\x14\n\x0cresume_token\x18\x0f \x01(\tB\x0b\n\t_priority\"\xc7\x01\n\x11ListEventsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x1f\n\x04\x66rom\x18\x03 \x01(\x0e\x32\x11.z4.v1.EventsFrom\x12\x1f\n\x05types\x18\x04 \x03(\x0e\x32\x10.z4.v1.EventType\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x11\n\tpage_size\x18\x06 \x01(\r\x12\'\n\x04wait\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\"l\n\x12ListEventsResponse\x12\x1c\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0c.z4.v1.Event\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t\"\xb4\x01\n\x0cWatchRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x1f\n\x04\x66rom\x18\x03 \x01(\x0e\x32\x11.z4.v1.EventsFrom\x12\x1f\n\x05types\x18\x04 \x03(\x0e\x32\x10.z4.v1.EventType\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12,\n\theartbeat\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\"Y\n\rWatchResponse\x12\x1c\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0c.z4.v1.Event\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t*\x94\x02\n\tEventType\x12\x1a\n\x16\x45VENT_TYPE_UNSPECIFIED\x10\x00\x12\x16\n\x12\x45VENT_TYPE_CREATED\x10\x01\x12\x15\n\x11\x45VENT_TYPE_LEASED\x10\x02\x12\x14\n\x10\x45VENT_TYPE_ACKED\x10\x03\x12\x15\n\x11\x45VENT_TYPE_FAILED\x10\x04\x12\x13\n\x0f\x45VENT_TYPE_DEAD\x10\x05\x12\x18\n\x14\x45VENT_TYPE_CANCELLED\x10\x06\x12\x16\n\x12\x45VENT_TYPE_EXPIRED\x10\x07\x12\x16\n\x12\x45VENT_TYPE_UPDATED\x10\x08\x12\x17\n\x13\x45VENT_TYPE_REDRIVEN\x10\t\x12\x17\n\x13\x45VENT_TYPE_RELEASED\x10\n*X\n\nEventsFrom\x12\x1b\n\x17\x45VENTS_FROM_UNSPECIFIED\x10\x00\x12\x18\n\x14\x45VENTS_FROM_EARLIEST\x10\x01\x12\x13\n\x0f\x45VENTS_FROM_NOW\x10\x02\x32\x8b\x01\n\x06\x45vents\x12\x46\n\nListEvents\x12\x18.z4.v1.ListEventsRequest\x1a\x19.z4.v1.ListEventsResponse\"\x03\x90\x02\x01\x12\x39\n\x05Watch\x12\x13.z4.v1.WatchRequest\x1a\x14.z4.v1.WatchResponse\"\x03\x90\x02\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12z4/v1/events.proto\x12\x05z4.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x86\x03\n\x05\x45vent\x12\x10\n\x08sequence\x18\x01 \x01(\x04\x12(\n\x04time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x1e\n\x04type\x18\x04 \x01(\x0e\x32\x10.z4.v1.EventType\x12,\n\x08next_try\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x15\n\x08priority\x18\x06 \x01(\rH\x00\x88\x01\x01\x12\r\n\x05group\x18\x07 \x01(\t\x12\x0b\n\x03key\x18\x08 \x01(\t\x12\x10\n\x08\x63onsumer\x18\t \x01(\t\x12\x13\n\x0blease_token\x18\n \x01(\x04\x12\x12\n\ndeliveries\x18\x0b \x01(\r\x12\x10\n\x08\x66\x61ilures\x18\x0c \x01(\r\x12/\n\x0blease_until\x18\r \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06reason\x18\x0e \x01(\t\x12\x14\n\x0cresume_token\x18\x0f \x01(\tB\x0b\n\t_priority\"\xd5\x01\n\x11ListEventsRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x1f\n\x04\x66rom\x18\x03 \x01(\x0e\x32\x11.z4.v1.EventsFrom\x12\x1f\n\x05types\x18\x04 \x03(\x0e\x32\x10.z4.v1.EventType\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12\x11\n\tpage_size\x18\x06 \x01(\r\x12\'\n\x04wait\x18\x07 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x0c\n\x04last\x18\x08 \x01(\r\"l\n\x12ListEventsResponse\x12\x1c\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0c.z4.v1.Event\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t\"\xb4\x01\n\x0cWatchRequest\x12\r\n\x05queue\x18\x01 \x01(\t\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x1f\n\x04\x66rom\x18\x03 \x01(\x0e\x32\x11.z4.v1.EventsFrom\x12\x1f\n\x05types\x18\x04 \x03(\x0e\x32\x10.z4.v1.EventType\x12\x0f\n\x07task_id\x18\x05 \x01(\t\x12,\n\theartbeat\x18\x06 \x01(\x0b\x32\x19.google.protobuf.Duration\"Y\n\rWatchResponse\x12\x1c\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x0c.z4.v1.Event\x12\x14\n\x0cresume_token\x18\x02 \x01(\t\x12\x14\n\x0c\x66orwarded_to\x18\x0f \x01(\t*\x94\x02\n\tEventType\x12\x1a\n\x16\x45VENT_TYPE_UNSPECIFIED\x10\x00\x12\x16\n\x12\x45VENT_TYPE_CREATED\x10\x01\x12\x15\n\x11\x45VENT_TYPE_LEASED\x10\x02\x12\x14\n\x10\x45VENT_TYPE_ACKED\x10\x03\x12\x15\n\x11\x45VENT_TYPE_FAILED\x10\x04\x12\x13\n\x0f\x45VENT_TYPE_DEAD\x10\x05\x12\x18\n\x14\x45VENT_TYPE_CANCELLED\x10\x06\x12\x16\n\x12\x45VENT_TYPE_EXPIRED\x10\x07\x12\x16\n\x12\x45VENT_TYPE_UPDATED\x10\x08\x12\x17\n\x13\x45VENT_TYPE_REDRIVEN\x10\t\x12\x17\n\x13\x45VENT_TYPE_RELEASED\x10\n*X\n\nEventsFrom\x12\x1b\n\x17\x45VENTS_FROM_UNSPECIFIED\x10\x00\x12\x18\n\x14\x45VENTS_FROM_EARLIEST\x10\x01\x12\x13\n\x0f\x45VENTS_FROM_NOW\x10\x02\x32\x8b\x01\n\x06\x45vents\x12\x46\n\nListEvents\x12\x18.z4.v1.ListEventsRequest\x1a\x19.z4.v1.ListEventsResponse\"\x03\x90\x02\x01\x12\x39\n\x05Watch\x12\x13.z4.v1.WatchRequest\x1a\x14.z4.v1.WatchResponse\"\x03\x90\x02\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -27,20 +27,20 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_EVENTS'].methods_by_name['ListEvents']._serialized_options = b'\220\002\001'
   _globals['_EVENTS'].methods_by_name['Watch']._options = None
   _globals['_EVENTS'].methods_by_name['Watch']._serialized_options = b'\220\002\001'
-  _globals['_EVENTTYPE']._serialized_start=1074
-  _globals['_EVENTTYPE']._serialized_end=1350
-  _globals['_EVENTSFROM']._serialized_start=1352
-  _globals['_EVENTSFROM']._serialized_end=1440
+  _globals['_EVENTTYPE']._serialized_start=1088
+  _globals['_EVENTTYPE']._serialized_end=1364
+  _globals['_EVENTSFROM']._serialized_start=1366
+  _globals['_EVENTSFROM']._serialized_end=1454
   _globals['_EVENT']._serialized_start=95
   _globals['_EVENT']._serialized_end=485
   _globals['_LISTEVENTSREQUEST']._serialized_start=488
-  _globals['_LISTEVENTSREQUEST']._serialized_end=687
-  _globals['_LISTEVENTSRESPONSE']._serialized_start=689
-  _globals['_LISTEVENTSRESPONSE']._serialized_end=797
-  _globals['_WATCHREQUEST']._serialized_start=800
-  _globals['_WATCHREQUEST']._serialized_end=980
-  _globals['_WATCHRESPONSE']._serialized_start=982
-  _globals['_WATCHRESPONSE']._serialized_end=1071
-  _globals['_EVENTS']._serialized_start=1443
-  _globals['_EVENTS']._serialized_end=1582
+  _globals['_LISTEVENTSREQUEST']._serialized_end=701
+  _globals['_LISTEVENTSRESPONSE']._serialized_start=703
+  _globals['_LISTEVENTSRESPONSE']._serialized_end=811
+  _globals['_WATCHREQUEST']._serialized_start=814
+  _globals['_WATCHREQUEST']._serialized_end=994
+  _globals['_WATCHRESPONSE']._serialized_start=996
+  _globals['_WATCHRESPONSE']._serialized_end=1085
+  _globals['_EVENTS']._serialized_start=1457
+  _globals['_EVENTS']._serialized_end=1596
 # @@protoc_insertion_point(module_scope)

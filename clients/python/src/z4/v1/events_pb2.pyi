@@ -77,7 +77,7 @@ class Event(_message.Message):
     def __init__(self, sequence: _Optional[int] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., task_id: _Optional[str] = ..., type: _Optional[_Union[EventType, str]] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., priority: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., consumer: _Optional[str] = ..., lease_token: _Optional[int] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., reason: _Optional[str] = ..., resume_token: _Optional[str] = ...) -> None: ...
 
 class ListEventsRequest(_message.Message):
-    __slots__ = ("queue", "resume_token", "types", "task_id", "page_size", "wait")
+    __slots__ = ("queue", "resume_token", "types", "task_id", "page_size", "wait", "last")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     RESUME_TOKEN_FIELD_NUMBER: _ClassVar[int]
     FROM_FIELD_NUMBER: _ClassVar[int]
@@ -85,13 +85,15 @@ class ListEventsRequest(_message.Message):
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
+    LAST_FIELD_NUMBER: _ClassVar[int]
     queue: str
     resume_token: str
     types: _containers.RepeatedScalarFieldContainer[EventType]
     task_id: str
     page_size: int
     wait: _duration_pb2.Duration
-    def __init__(self, queue: _Optional[str] = ..., resume_token: _Optional[str] = ..., types: _Optional[_Iterable[_Union[EventType, str]]] = ..., task_id: _Optional[str] = ..., page_size: _Optional[int] = ..., wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., **kwargs) -> None: ...
+    last: int
+    def __init__(self, queue: _Optional[str] = ..., resume_token: _Optional[str] = ..., types: _Optional[_Iterable[_Union[EventType, str]]] = ..., task_id: _Optional[str] = ..., page_size: _Optional[int] = ..., wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., last: _Optional[int] = ..., **kwargs) -> None: ...
 
 class ListEventsResponse(_message.Message):
     __slots__ = ("events", "resume_token", "more", "forwarded_to")

@@ -50,6 +50,14 @@ class TaskState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     TASK_STATE_EXPIRED: _ClassVar[TaskState]
     TASK_STATE_BLOCKED: _ClassVar[TaskState]
 
+class AttemptOutcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    ATTEMPT_OUTCOME_UNSPECIFIED: _ClassVar[AttemptOutcome]
+    ATTEMPT_OUTCOME_RUNNING: _ClassVar[AttemptOutcome]
+    ATTEMPT_OUTCOME_SUCCEEDED: _ClassVar[AttemptOutcome]
+    ATTEMPT_OUTCOME_FAILED: _ClassVar[AttemptOutcome]
+    ATTEMPT_OUTCOME_INTERRUPTED: _ClassVar[AttemptOutcome]
+
 class Obstacle(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     OBSTACLE_UNSPECIFIED: _ClassVar[Obstacle]
@@ -97,6 +105,11 @@ TASK_STATE_DONE: TaskState
 TASK_STATE_CANCELLED: TaskState
 TASK_STATE_EXPIRED: TaskState
 TASK_STATE_BLOCKED: TaskState
+ATTEMPT_OUTCOME_UNSPECIFIED: AttemptOutcome
+ATTEMPT_OUTCOME_RUNNING: AttemptOutcome
+ATTEMPT_OUTCOME_SUCCEEDED: AttemptOutcome
+ATTEMPT_OUTCOME_FAILED: AttemptOutcome
+ATTEMPT_OUTCOME_INTERRUPTED: AttemptOutcome
 OBSTACLE_UNSPECIFIED: Obstacle
 OBSTACLE_FINISHED: Obstacle
 OBSTACLE_DEAD: Obstacle
@@ -118,7 +131,7 @@ OBSTACLE_EMPTY: Obstacle
 OBSTACLE_GROUPS_HELD: Obstacle
 
 class NewTask(_message.Message):
-    __slots__ = ("payload", "metadata", "deliver_at", "delay", "priority", "max_attempts", "retry", "ttl", "request_id", "key", "key_policy", "key_window", "key_max_wait", "time_limit", "keep", "after", "on_failure", "group")
+    __slots__ = ("payload", "metadata", "deliver_at", "delay", "priority", "max_attempts", "retry", "ttl", "request_id", "key", "key_policy", "key_window", "key_max_wait", "time_limit", "keep", "after", "on_failure", "group", "type")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -144,6 +157,7 @@ class NewTask(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     ON_FAILURE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
     payload: bytes
     metadata: _containers.ScalarMap[str, str]
     deliver_at: _timestamp_pb2.Timestamp
@@ -162,7 +176,8 @@ class NewTask(_message.Message):
     after: _containers.RepeatedScalarFieldContainer[str]
     on_failure: OnFailure
     group: str
-    def __init__(self, payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., priority: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., key: _Optional[str] = ..., key_policy: _Optional[_Union[KeyPolicy, str]] = ..., key_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., key_max_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., group: _Optional[str] = ...) -> None: ...
+    type: str
+    def __init__(self, payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., priority: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., request_id: _Optional[str] = ..., key: _Optional[str] = ..., key_policy: _Optional[_Union[KeyPolicy, str]] = ..., key_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., key_max_wait: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., group: _Optional[str] = ..., type: _Optional[str] = ...) -> None: ...
 
 class RetryPolicy(_message.Message):
     __slots__ = ("initial_delay", "max_delay", "multiplier_percent", "jitter_percent")
@@ -407,7 +422,7 @@ class Revocation(_message.Message):
     def __init__(self, token: _Optional[int] = ..., reason: _Optional[_Union[RevocationReason, str]] = ...) -> None: ...
 
 class LeasedTask(_message.Message):
-    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit")
+    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit", "type", "is_last_attempt")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -429,6 +444,8 @@ class LeasedTask(_message.Message):
     KEY_FIELD_NUMBER: _ClassVar[int]
     CARE_FIELD_NUMBER: _ClassVar[int]
     HAS_TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     payload: bytes
@@ -443,7 +460,9 @@ class LeasedTask(_message.Message):
     key: str
     care: Care
     has_time_limit: bool
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ...) -> None: ...
+    type: str
+    is_last_attempt: bool
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ..., type: _Optional[str] = ..., is_last_attempt: bool = ...) -> None: ...
 
 class LeaseTasksRequest(_message.Message):
     __slots__ = ("queue", "consumer", "max_tasks", "max_bytes", "lease_duration", "wait")
@@ -470,20 +489,24 @@ class LeaseTasksResponse(_message.Message):
     def __init__(self, tasks: _Optional[_Iterable[_Union[LeasedTask, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("id", "token", "ack", "nack", "release", "extend")
+    __slots__ = ("id", "token", "ack", "nack", "release", "extend", "run_micros", "log")
     ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     NACK_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     EXTEND_FIELD_NUMBER: _ClassVar[int]
+    RUN_MICROS_FIELD_NUMBER: _ClassVar[int]
+    LOG_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     ack: Ack
     nack: Nack
     release: Release
     extend: Extend
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ...) -> None: ...
+    run_micros: int
+    log: str
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
     __slots__ = ("result",)
@@ -492,16 +515,18 @@ class Ack(_message.Message):
     def __init__(self, result: _Optional[bytes] = ...) -> None: ...
 
 class Nack(_message.Message):
-    __slots__ = ("delay", "reason", "dead", "slow_group")
+    __slots__ = ("delay", "reason", "dead", "slow_group", "stack_trace")
     DELAY_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     DEAD_FIELD_NUMBER: _ClassVar[int]
     SLOW_GROUP_FIELD_NUMBER: _ClassVar[int]
+    STACK_TRACE_FIELD_NUMBER: _ClassVar[int]
     delay: _duration_pb2.Duration
     reason: str
     dead: bool
     slow_group: _duration_pb2.Duration
-    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., dead: bool = ..., slow_group: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    stack_trace: str
+    def __init__(self, delay: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., dead: bool = ..., slow_group: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., stack_trace: _Optional[str] = ...) -> None: ...
 
 class Release(_message.Message):
     __slots__ = ("delay", "unstarted")
@@ -536,7 +561,7 @@ class SettleResponse(_message.Message):
     def __init__(self, errors: _Optional[_Iterable[_Union[ItemError, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since", "payload_hidden", "time_limit", "keep", "interruptions")
+    __slots__ = ("id", "queue", "state", "payload", "metadata", "priority", "deliver_at", "created_at", "expire_at", "deliveries", "failures", "max_attempts", "retry", "lease_until", "consumer", "token", "last_error", "etag", "key", "progress", "ended_at", "result", "result_bytes", "after", "on_failure", "blockers", "group", "next_try", "dead_since", "payload_hidden", "time_limit", "keep", "interruptions", "type", "started_at", "run_time", "cause", "attempts")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -577,6 +602,11 @@ class Task(_message.Message):
     TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
     INTERRUPTIONS_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_FIELD_NUMBER: _ClassVar[int]
+    RUN_TIME_FIELD_NUMBER: _ClassVar[int]
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     id: str
     queue: str
     state: TaskState
@@ -610,7 +640,32 @@ class Task(_message.Message):
     time_limit: _duration_pb2.Duration
     keep: _duration_pb2.Duration
     interruptions: int
-    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_hidden: bool = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., interruptions: _Optional[int] = ...) -> None: ...
+    type: str
+    started_at: _timestamp_pb2.Timestamp
+    run_time: _duration_pb2.Duration
+    cause: str
+    attempts: _containers.RepeatedCompositeFieldContainer[Attempt]
+    def __init__(self, id: _Optional[str] = ..., queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., expire_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., max_attempts: _Optional[int] = ..., retry: _Optional[_Union[RetryPolicy, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., consumer: _Optional[str] = ..., token: _Optional[int] = ..., last_error: _Optional[str] = ..., etag: _Optional[str] = ..., key: _Optional[str] = ..., progress: _Optional[str] = ..., ended_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., result: _Optional[bytes] = ..., result_bytes: _Optional[int] = ..., after: _Optional[_Iterable[str]] = ..., on_failure: _Optional[_Union[OnFailure, str]] = ..., blockers: _Optional[int] = ..., group: _Optional[str] = ..., next_try: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., dead_since: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., payload_hidden: bool = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., keep: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., interruptions: _Optional[int] = ..., type: _Optional[str] = ..., started_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., run_time: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., cause: _Optional[str] = ..., attempts: _Optional[_Iterable[_Union[Attempt, _Mapping]]] = ...) -> None: ...
+
+class Attempt(_message.Message):
+    __slots__ = ("number", "started_at", "duration", "consumer", "outcome", "error", "stack_trace", "log")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_FIELD_NUMBER: _ClassVar[int]
+    DURATION_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    STACK_TRACE_FIELD_NUMBER: _ClassVar[int]
+    LOG_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    started_at: _timestamp_pb2.Timestamp
+    duration: _duration_pb2.Duration
+    consumer: str
+    outcome: AttemptOutcome
+    error: str
+    stack_trace: str
+    log: str
+    def __init__(self, number: _Optional[int] = ..., started_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., consumer: _Optional[str] = ..., outcome: _Optional[_Union[AttemptOutcome, str]] = ..., error: _Optional[str] = ..., stack_trace: _Optional[str] = ..., log: _Optional[str] = ...) -> None: ...
 
 class Freshness(_message.Message):
     __slots__ = ("host", "applied", "time")
@@ -699,7 +754,7 @@ class ListConsumersResponse(_message.Message):
     def __init__(self, consumers: _Optional[_Iterable[_Union[ConsumerInfo, _Mapping]]] = ..., shards_without_leader: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ConsumerInfo(_message.Message):
-    __slots__ = ("queue", "name", "machine", "process", "address", "user", "connected_at", "held", "tasks", "credit", "draining")
+    __slots__ = ("queue", "name", "machine", "process", "address", "user", "connected_at", "held", "tasks", "credit", "draining", "without_stream")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
@@ -711,6 +766,7 @@ class ConsumerInfo(_message.Message):
     TASKS_FIELD_NUMBER: _ClassVar[int]
     CREDIT_FIELD_NUMBER: _ClassVar[int]
     DRAINING_FIELD_NUMBER: _ClassVar[int]
+    WITHOUT_STREAM_FIELD_NUMBER: _ClassVar[int]
     queue: str
     name: str
     machine: str
@@ -722,10 +778,11 @@ class ConsumerInfo(_message.Message):
     tasks: _containers.RepeatedScalarFieldContainer[str]
     credit: int
     draining: bool
-    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., user: _Optional[str] = ..., connected_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., held: _Optional[int] = ..., tasks: _Optional[_Iterable[str]] = ..., credit: _Optional[int] = ..., draining: bool = ...) -> None: ...
+    without_stream: bool
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., machine: _Optional[str] = ..., process: _Optional[int] = ..., address: _Optional[str] = ..., user: _Optional[str] = ..., connected_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., held: _Optional[int] = ..., tasks: _Optional[_Iterable[str]] = ..., credit: _Optional[int] = ..., draining: bool = ..., without_stream: bool = ...) -> None: ...
 
 class ListTasksRequest(_message.Message):
-    __slots__ = ("queue", "state", "to", "page_size", "page_token", "stale", "filter")
+    __slots__ = ("queue", "state", "to", "page_size", "page_token", "stale", "filter", "include_finished", "order_by", "include_results")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     FROM_FIELD_NUMBER: _ClassVar[int]
@@ -734,6 +791,9 @@ class ListTasksRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     STALE_FIELD_NUMBER: _ClassVar[int]
     FILTER_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_FINISHED_FIELD_NUMBER: _ClassVar[int]
+    ORDER_BY_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_RESULTS_FIELD_NUMBER: _ClassVar[int]
     queue: str
     state: TaskState
     to: _timestamp_pb2.Timestamp
@@ -741,19 +801,26 @@ class ListTasksRequest(_message.Message):
     page_token: str
     stale: bool
     filter: str
-    def __init__(self, queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., to: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., stale: bool = ..., filter: _Optional[str] = ..., **kwargs) -> None: ...
+    include_finished: bool
+    order_by: str
+    include_results: bool
+    def __init__(self, queue: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., to: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., stale: bool = ..., filter: _Optional[str] = ..., include_finished: bool = ..., order_by: _Optional[str] = ..., include_results: bool = ..., **kwargs) -> None: ...
 
 class ListTasksResponse(_message.Message):
-    __slots__ = ("tasks", "next_page_token", "freshness", "forwarded_to")
+    __slots__ = ("tasks", "next_page_token", "freshness", "sorted_among", "is_sample", "forwarded_to")
     TASKS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     FRESHNESS_FIELD_NUMBER: _ClassVar[int]
+    SORTED_AMONG_FIELD_NUMBER: _ClassVar[int]
+    IS_SAMPLE_FIELD_NUMBER: _ClassVar[int]
     FORWARDED_TO_FIELD_NUMBER: _ClassVar[int]
     tasks: _containers.RepeatedCompositeFieldContainer[Task]
     next_page_token: str
     freshness: Freshness
+    sorted_among: int
+    is_sample: bool
     forwarded_to: str
-    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., freshness: _Optional[_Union[Freshness, _Mapping]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
+    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., freshness: _Optional[_Union[Freshness, _Mapping]] = ..., sorted_among: _Optional[int] = ..., is_sample: bool = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class CancelTasksRequest(_message.Message):
     __slots__ = ("ids", "queue", "keys", "etags", "selection")

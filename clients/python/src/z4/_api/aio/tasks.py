@@ -48,7 +48,7 @@ class TaskCalls(Calls):
         first. The task goes on in that case.
 
         If the task was done before the call, its result is known only if it was kept; see the option `keep`. Ten
-        minutes after its creation, such a task is `NotFound`.
+        minutes after its creation, a task that is not kept is `NotFound`.
         """
         return await self._run(requests.wait(self._cluster, id, timeout))
 
@@ -71,7 +71,7 @@ class TaskCalls(Calls):
         With `stale`, the answer may be outdated, but it comes even if no majority of the hosts can be reached.
         """
         request = pb.GetTaskRequest(**which(id, queue, key), stale=check.flag("stale", stale))
-        return await self._call(call(request, lambda reply: StoredTask.from_pb(reply.task)))
+        return await self._call(call(request, lambda reply: StoredTask.from_pb(reply.task, has_attempts=True)))
 
     def tasks(
         self,
@@ -82,22 +82,30 @@ class TaskCalls(Calls):
         since: Optional[datetime] = None,
         before: Optional[datetime] = None,
         stale: bool = False,
+        order_by: str = "",
     ) -> AsyncIterator[StoredTask]:
         """Returns the tasks of a queue, ordered by when they are due. By default, all that have not ended.
 
         `filter` is an expression such as `metadata.user = "u1" AND failures > 2`. `since` and `before` limit their
-        `deliver_at`. `stale` is as in `get`.
+        `deliver_at`. `stale` is as in `get`. The state `all` includes the finished tasks that are kept.
+
+        `order_by="deliver_at desc"` gives the newest first. You can also sort by `created_at`, `started_at`,
+        `ended_at`, `next_try`, `run_time`, `priority`, `failures` or `type`. That gives at most 1,000 tasks, and a
+        warning if there are more.
         """
         request = pb.ListTasksRequest(
             queue=check.filled("queue", queue),
-            state=check.optional(check.choice, "state", state, pb.TaskState),
+            state=check.optional(check.choice, "state", None if state == "all" else state, pb.TaskState),
+            include_finished=state == "all",
+            include_results=True,
+            order_by=check.text("order_by", order_by),
             filter=check.text("filter", filter),
             stale=check.flag("stale", stale),
             page_size=requests.PAGE_SIZE,
             to=check.optional(check.moment, "before", before),
             **{"from": check.optional(check.moment, "since", since)},
         )
-        return self._pages(requests.pages(self._cluster, request, lambda reply: map(StoredTask.from_pb, reply.tasks)))
+        return self._pages(requests.pages(self._cluster, request, requests.read_tasks))
 
     async def explain(self, id: Optional[str] = None, *, queue: str = "", key: str = "") -> Explanation:
         """Explains why a task is not running, and what would change that."""
@@ -115,7 +123,7 @@ class TaskCalls(Calls):
         etag: str = "",
         **changes: Unpack[TaskChanges],
     ) -> str:
-        """Changes a task that waits, by its id, or by its queue and key. Returns its new etag.
+        """Changes a waiting or dead task, by its id, or by its queue and key. Returns its new etag.
 
         You can change `delay` or `deliver_at`, `priority`, `payload` and `metadata`. With an `etag` from `get`, it
         raises `ReadAgain` if the task has changed since.

@@ -1,0 +1,82 @@
+"""Makes one consumer of the functions that are registered for the types of a queue.
+
+A worker may get a type that it does not know, usually because a producer was deployed before it. That attempt fails
+like any other. So the task is tried again later, perhaps by a newer worker, and at worst it waits among the dead ones.
+Giving it back instead would hide the problem: the task would go round for ever, and nobody would be told.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+
+from z4 import _check as check
+from z4._rules import Rules, rules
+from z4._verdicts import Retry
+from z4.tasks import Task
+
+log = logging.getLogger("z4")
+
+Function = Callable[[Task], Any]
+
+
+class Handler(NamedTuple):
+    """A function as it was registered."""
+
+    rules: Rules
+    type: Optional[str]
+    function: Function
+
+
+def combine(handlers: List[Handler]) -> List[Tuple[Rules, Function]]:
+    """Returns the consumers. If a function has a type, it shares one with all functions for the same queues."""
+    consumers: List[Tuple[Rules, Function]] = []
+    for handler in handlers:
+        same = [other for other in handlers if other.rules.sources == handler.rules.sources]
+        if not any(other.type for other in same):
+            consumers.append((handler.rules, handler.function))
+        elif handler is same[0]:
+            _refuse_overlap(handler, handlers)
+            consumers.append((_shared_rules(same), _by_type(same)))
+    return consumers
+
+
+def _refuse_overlap(handler: Handler, handlers: List[Handler]) -> None:
+    """Two consumers of one queue would get each other's types."""
+    own = handler.rules
+    for other in (each.rules for each in handlers if each.rules.sources != own.sources):
+        names = [source.name for source in own.sources + other.sources]
+        for queue in own.queues(names).keys() & other.queues(names).keys():
+            raise check.refuse(f"queue {queue} has functions with types, so they must all name the same queues")
+
+
+def _shared_rules(handlers: List[Handler]) -> Rules:
+    first = handlers[0].rules
+    default = replace(rules("*", first.timeout), sources=first.sources)
+    given = {handler.rules for handler in handlers} - {default}
+    if len(given) > 1:
+        queue = first.sources[0].name
+        raise check.refuse(f"the functions for queue {queue} share one consumer; give its options to only one of them")
+    return given.pop() if given else default
+
+
+def _by_type(handlers: List[Handler]) -> Function:
+    functions: Dict[Optional[str], Function] = {}
+    for handler in handlers:
+        if handler.type in functions:
+            which = f"for the type {handler.type}" if handler.type else "without a type"
+            raise check.refuse(f"queue {handler.rules.sources[0].name} has two functions {which}; remove one")
+        functions[handler.type] = handler.function
+
+    def missing(task: Task) -> None:
+        if task.type:
+            what = f"the type {task.type}; add one, or push such tasks to another queue"
+        else:
+            what = "tasks without a type; give them one, or add a function without `type`"
+        reason = f"this worker has no handler for {what}. It handles: {', '.join(sorted(filter(None, functions)))}"
+        log.warning("task %s of queue %s failed: %s", task.id, task.queue, reason)
+        raise Retry(reason=reason)
+
+    otherwise = functions.get(None, missing)
+    return lambda task: functions.get(task.type, otherwise)(task)
