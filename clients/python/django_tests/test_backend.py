@@ -74,7 +74,8 @@ def test_a_task_that_raises_has_failed_after_one_attempt(kind, z4_client):
     assert result.errors[0].traceback.endswith(f"{kind.__name__}: no such user\n")
     assert "jobs/tasks.py" in result.errors[0].traceback
     assert result.enqueued_at <= result.started_at <= result.finished_at
-    assert z4_client.get(result.id).last_error.startswith(f"builtins.{kind.__name__}: no such user\n")
+    stored = z4_client.get(result.id)
+    assert (stored.type, stored.last_error) == ("jobs.tasks.fail", f"builtins.{kind.__name__}: no such user")
 
     z4_client.redrive(result.id)
     result.refresh()
@@ -90,7 +91,7 @@ def test_a_long_error_is_cut_but_keeps_its_class_and_worker():
 def test_more_attempts_can_be_configured():
     with override_settings(TASKS=backends(MAX_ATTEMPTS=9, RETRY=AT_ONCE)):
         result = done(tasks.succeed_at.enqueue(5), 5)
-    assert result.return_value == {"id": result.id, "status": "RUNNING", "errors": 1}
+    assert result.return_value == {"id": result.id, "status": "RUNNING", "errors": 4}
     assert result.worker_ids == ["unknown", "unknown", "w1", "w1", "w1"]
     assert result.errors[-1].traceback.endswith("KeyError: 4\n")
     assert result.started_at < result.last_attempted_at

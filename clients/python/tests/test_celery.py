@@ -233,9 +233,9 @@ def test_rejects_and_lost_processes(shared: Site) -> None:
     again, crashed, rejected = shared.send("reject", True), shared.send("crash"), shared.send("reject", False)
     foreign = shared.client.push("shared/celery", "not from Celery")
     assert (again.get(WITHIN), crashed.get(WITHIN)) == ("again", "again")
-    until(lambda: len(shared.tasks("dead")) == 2, "two dead tasks")
+    until(lambda: {"reject", ""} <= {task.type for task in shared.tasks("dead")}, "two dead tasks")
     dead = {task.metadata.get("celery_id", task.id): task.last_error for task in shared.tasks("dead")}
-    assert "rejected" in dead[rejected.id]
+    assert "not now" in dead[rejected.id]
     assert "not a message of Celery" in dead[foreign]
 
 
@@ -394,3 +394,25 @@ def test_the_example(server: Server, tmp_path: Path) -> None:
 
 def test_no_task_is_lost_or_repeated_when_workers_and_the_leader_are_killed(program: Path, tmp_path: Path) -> None:
     assert celery_faults.run(program, tmp_path, tasks=300, seconds=6, workers=2).faults == []
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_an_exception_makes_a_task_dead_and_a_retry_does_not(site: Site, pool: str) -> None:
+    site.start("-c", "1", "-P", pool)
+    with pytest.raises(KeyError):
+        site.send("fail").get(timeout=WITHIN)
+    assert site.send("flaky").get(timeout=WITHIN) == 2
+    until(lambda: len(site.tasks("done")) == 3, "the acks")
+
+    [dead] = site.tasks("dead")
+    [attempt] = site.client.get(dead.id).attempts
+    assert (dead.type, attempt.error) == ("fail", "KeyError: 'no such thing'")
+    assert 'raise KeyError("no such thing")' in attempt.stack_trace
+    assert "self.retry" in site.client.get(site.tasks("done")[0].id).attempts[0].log
+
+
+def test_failures_need_not_be_dead(site: Site) -> None:
+    site.start("-P", "solo", broker_transport_options={"namespace": site.namespace, "failures_are_dead": False})
+    site.send("fail")
+    until(lambda: site.tasks("done"), "the ack")
+    assert "KeyError" in site.client.get(site.tasks("done")[0].id).attempts[0].log

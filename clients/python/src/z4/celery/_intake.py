@@ -17,10 +17,11 @@ from celery.worker import state as worker
 
 from z4._driving import Driver
 from z4._rules import rules
-from z4._verdicts import ack, nack, release
+from z4._verdicts import nack, release
 from z4.celery import _messages as messages
 from z4.celery._inbox import Inbox
 from z4.celery._queues import Queues
+from z4.celery._runs import Run
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
@@ -42,8 +43,10 @@ Callback = Callable[[Any], None]
 class Intake:
     """Gives the tasks of some queues to kombu's consumers, and settles them."""
 
-    def __init__(self, channel: Any, queues: Queues, inbox: Inbox, lease: Optional[float]) -> None:
-        self._channel, self._queues, self._inbox, self._lease = channel, queues, inbox, lease
+    def __init__(self, channel: Any, queues: Queues, inbox: Inbox, options: Dict[str, Any]) -> None:
+        self._channel, self._queues, self._inbox = channel, queues, inbox
+        self._lease: Optional[float] = options.get("lease")
+        self._failures_are_dead = bool(options.get("failures_are_dead", True))
         self._process = os.getpid()
         self._places = PREFETCH_MAX
         self._driver: Optional[Driver] = None
@@ -53,6 +56,7 @@ class Intake:
         self._arrived: Dict[int, Task] = {}
         #: The tasks that Celery has, by delivery tag.
         self._handed: Dict[int, Task] = {}
+        self._runs: Dict[int, Run] = {}
         self._last_tag = 0
         self._is_closed = False
 
@@ -91,15 +95,14 @@ class Intake:
                     self._finish(self._arrived, tag, release(unstarted=True))
 
     def ack(self, tag: int) -> None:
-        """Says that a task is done."""
-        self._finish(self._handed, tag, ack())
+        """Says that Celery is done with a task."""
+        if run := self._runs.get(tag):
+            self._finish(self._handed, tag, run.acked(self._failures_are_dead))
 
     def reject(self, tag: int, requeue: bool) -> None:
         """Says that a task has failed. z4 counts that, so a task that kills its process does not come back for ever."""
-        if requeue:
-            self._finish(self._handed, tag, nack("Celery has rejected the task and asked to requeue it"))
-        else:
-            self._finish(self._handed, tag, nack("Celery has rejected the task; see the worker's log", dead=True))
+        if run := self._runs.get(tag):
+            self._finish(self._handed, tag, run.rejected(requeue))
 
     def give_back(self, keep_running: bool = False) -> None:
         """Gives back the tasks that Celery has not settled. That is no failure."""
@@ -124,6 +127,7 @@ class Intake:
     def _finish(self, tasks: Dict[int, Task], tag: int, verdict: pb.Settlement) -> None:
         task = tasks.pop(tag, None)
         if task is not None and self._driver:
+            self._runs.pop(tag, None)
             self._driver.finish(task, verdict)
 
     # In the consumer's thread
@@ -164,6 +168,7 @@ class Intake:
         if messages.REVOKED in task.metadata or task.stop_reason in ("cancelled", "expired"):
             _revoke(task)
         callback, no_ack = self._consumers[task.queue]
+        self._runs[tag] = message.z4_run = Run(task)
         self._handed[tag] = task
         self._arrived.pop(tag, None)
         if no_ack:

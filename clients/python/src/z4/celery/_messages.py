@@ -9,6 +9,7 @@ from typing import Any, Dict, Optional
 import kombu
 from kombu.utils.json import dumps, loads
 
+from z4._texts import as_type
 from z4.v1 import tasks_pb2 as pb
 
 NAME = "celery_task"
@@ -52,6 +53,7 @@ def new_task(message: Outgoing) -> pb.NewTask:
     """Returns the task for a message."""
     headers, properties = message["headers"], message["properties"]
     task = pb.NewTask(payload=encode(message), request_id=properties["delivery_tag"])
+    task.type = as_type(str(headers.get("task") or ""))
     for label, header in LABELS.items():
         if headers.get(header):
             task.metadata[label] = str(headers[header])

@@ -52,7 +52,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
         self._queues, self._broadcasts = connection.queues, connection.broadcasts
-        self._intake = Intake(self, self._queues, connection.inbox, connection.client.transport_options.get("lease"))
+        self._intake = Intake(self, self._queues, connection.inbox, connection.client.transport_options)
 
     # Queues
 

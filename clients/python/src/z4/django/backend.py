@@ -20,6 +20,7 @@ from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 
 import z4
+from z4._texts import as_type
 from z4.django import options
 from z4.django.history import UNKNOWN, History, errors_of, value_of
 
@@ -79,6 +80,7 @@ class Backend(BaseTaskBackend):
             more["deliver_at"] = task.run_after.astimezone(timezone.utc)
             call["run_after"] = more["deliver_at"].isoformat()
         more["priority"] = MIDDLE_PRIORITY - int(task.priority)
+        more["type"] = as_type(task.module_path)
         more["metadata"] = {"task": task.module_path}
         id = self.client.push(self.config.prefix + task.queue_name, json.dumps(call), **more)
         result = self._result(task, id, call, now, TaskResultStatus.READY, History(), [])

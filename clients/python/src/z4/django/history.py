@@ -1,12 +1,12 @@
-"""What Django wants to know about the attempts of a task, and z4 does not record: who has made them, and when.
+"""What Django wants to know about the attempts of a task: who has made them, when, and what they have raised.
 
-A worker writes it as one line of JSON into the three texts that z4 stores with a task:
+The errors come from z4's attempts. For the rest, a worker writes one line of JSON, which servers of 0.1.0 keep too:
 
-    progress      when an attempt begins      HISTORY
-    last_error    when it fails               builtins.ValueError: its text \\n the end of the traceback \\n HISTORY
+    progress      at each start and failure   HISTORY
     result        when it succeeds            {"value": ..., "history": HISTORY}
 
-The first two have at most 1,024 bytes. So only the last workers are named, and the traceback is cut.
+Progress has at most 1,024 bytes, so only the last workers are named. Workers of 0.1.0 also wrote the end of the
+traceback and HISTORY into `last_error`, and we still read that.
 """
 
 from __future__ import annotations
@@ -20,12 +20,11 @@ from typing import Any, Dict, List, Optional, Tuple
 
 from django.tasks.base import TaskError
 
-from z4._verdicts import RESULT_MAX, TEXT_MAX
+from z4._verdicts import RESULT_MAX
 from z4.tasks import StoredTask
 
 WORKERS_MAX = 3
 WORKER_BYTES_MAX = 80
-HEADLINE_BYTES_MAX = 200
 UNKNOWN = "unknown"
 """Stands for a worker whose name is not known any more."""
 NOT_RAISED = "z4.errors.TaskFailed"
@@ -84,15 +83,6 @@ class History:
             raise ValueError(f"the result has {len(data)} bytes, and the limit is {RESULT_MAX}; return less")
         return data
 
-    def last_error(self, error: TaskError, text: str) -> str:
-        """Returns the text for `last_error`. `text` is that of the exception."""
-        headline = _first(f"{error.exception_class_path}: {' '.join(text.split())}", HEADLINE_BYTES_MAX)
-        history = self.progress()
-        room = max(TEXT_MAX - len(headline.encode()) - len(history.encode()) - len("\n...\n"), 1)
-        whole = error.traceback.encode(errors="replace")
-        rest = whole.decode() if len(whole) <= room else "..." + whole[-room:].decode(errors="ignore")
-        return f"{headline}\n{rest}\n{history}"
-
     def _json(self) -> Dict[str, Any]:
         times = {"first": self.started_at, "last": self.last_attempted_at, "end": self.finished_at}
         known = {name: time.timestamp() for name, time in times.items() if time}
@@ -107,13 +97,10 @@ def error_of(exception: BaseException) -> TaskError:
 
 
 def errors_of(task: StoredTask) -> List[TaskError]:
-    """Returns the errors of a task that z4 still knows: the last one, and why the task has ended."""
-    errors = []
-    found = re.fullmatch(r"([^\s:]+)[^\n]*\n(.*)\n(\{[^\n]*\})", task.last_error, re.DOTALL)
-    if found and _read(_load(found[3])).attempts:
-        errors.append(TaskError(exception_class_path=found[1], traceback=found[2]))
-    elif task.last_error:
-        errors.append(_not_raised(task.last_error))
+    """Returns the errors of a task that z4 still knows: the first and the last few, and why the task has ended."""
+    errors = [_error(each.error, each.stack_trace) for each in task.attempts or () if each.outcome == "failed"]
+    if task.last_error and not errors:
+        errors.append(_error(task.last_error, ""))
     if task.state in ("cancelled", "expired"):
         errors.append(_not_raised("the task was cancelled" if task.state == "cancelled" else "the task has expired"))
     elif task.state == "dead" and not errors:
@@ -124,6 +111,14 @@ def errors_of(task: StoredTask) -> List[TaskError]:
 def value_of(task: StoredTask) -> Any:
     """Returns what the function of a task has returned."""
     return _load(task.result).get("value")
+
+
+def _error(text: str, trace: str) -> TaskError:
+    old = re.fullmatch(r"([^\s:]+)[^\n]*\n(.*)\n(\{[^\n]*\})", text, re.DOTALL)
+    if old and _read(_load(old[3])).attempts:
+        return TaskError(exception_class_path=old[1], traceback=old[2])
+    raised = re.match(r"([\w.<>]+\.\w+):", text)
+    return TaskError(exception_class_path=raised[1], traceback=trace or text) if raised else _not_raised(text)
 
 
 def _not_raised(why: str) -> TaskError:

@@ -43,11 +43,11 @@ class Worker:
     def _attempt(self, task: z4.Task) -> bytes:
         history, errors = self._earlier(task)
         history = history.at_least(task.failures).begin(self.name, datetime.now(timezone.utc))
+        task.progress(history.progress())
         result: Optional[TaskResult] = None
         has_returned = False
         try:
             result = self.backend.result_of(task, TaskResultStatus.RUNNING, history, errors)
-            task.progress(history.progress())
             # Robust, because a receiver that raises must not make a healthy task fail. Django logs it.
             task_started.send_robust(type(self.backend), task_result=result)
             context = [TaskContext(task_result=result)] if result.task.takes_context else []
@@ -62,7 +62,9 @@ class Worker:
             is_final = has_returned or isinstance(error, (NotOurs, z4.Reject))
             if has_returned:
                 error.add_note("The task has run, but its result cannot be stored.")  # type: ignore[attr-defined,unused-ignore]
-            reason = self._failed(task, result, history.end(), error)
+            history = history.end()
+            task.progress(history.progress())
+            reason = self._failed(task, result, history, error)
             if is_final:
                 raise z4.Reject(reason) from error
             if isinstance(error, z4.Retry):
@@ -84,7 +86,7 @@ class Worker:
         text = ""
         with contextlib.suppress(Exception):
             text = str(error)
-        return history.last_error(described, text)
+        return f"{described.exception_class_path}: {' '.join(text.split())}"
 
     def _earlier(self, task: z4.Task) -> Tuple[History, List[TaskError]]:
         """Returns what is known about earlier attempts. A worker without the right `read` can only count them."""
