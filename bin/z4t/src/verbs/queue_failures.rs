@@ -1,4 +1,4 @@
-//! `queue failures QUEUE`: the dead tasks and those that wait for another try, counted by their last error.
+//! `queue failures QUEUE`: the dead tasks and those that wait for another try, counted by their cause.
 
 use serde_json::json;
 use z4_client::{FailureCount, Failures};
@@ -6,6 +6,8 @@ use z4_client::{FailureCount, Failures};
 use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text};
 use crate::session::Session;
+use crate::settings::millis;
+use crate::time::format_time;
 
 pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
     let Failures { failures, counted, is_sample } = z4.client.failures(queue).await?;
@@ -13,21 +15,39 @@ pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
     let columns = [
         Column::number("DEAD").always(),
         Column::number("RETRYING").always(),
-        Column::word("EXAMPLE"),
-        Column::text("ERROR", 16).always(),
+        Column::word("FIRST").spare(),
+        Column::word("LAST").spare(),
+        Column::word("CAUSE"),
+        Column::word("EXAMPLE").spare(),
+        Column::word("TYPE").spare(),
+        Column::text("ERROR", 32).always(),
+        Column::text("WHERE", 32).spare(),
     ];
-    let mut table = Table::new(z4.format, columns);
-    for FailureCount { error, dead, retrying, example_id } in failures {
-        if z4.is_json() {
-            output::json(
-                &json!({ "error": error, "dead": dead, "retrying": retrying, "example_id": example_id }),
-            )?;
-        } else {
-            let error = if error.is_empty() { "(no reason given)".to_owned() } else { error };
-            table.row([Text::bad_unless_zero(dead), retrying.into(), example_id.into(), error.into()]);
+    if z4.is_json() {
+        failures.iter().try_for_each(print_json)?;
+    } else {
+        let clock = z4.clock().await;
+        let when = |at| millis(at).map(|at| clock.when(at)).into();
+        let mut table = Table::new(z4.format, columns);
+        for count in &failures {
+            table.row([
+                Text::bad_unless_zero(count.dead),
+                count.retrying.into(),
+                when(count.first_seen),
+                when(count.last_seen),
+                count.cause.as_str().into(),
+                count.example_id.as_str().into(),
+                count.r#type.as_str().into(),
+                if count.error.is_empty() { "(no reason given)" } else { &count.error }.into(),
+                count.location.as_str().into(),
+            ]);
+        }
+        table.print()?;
+        if let Some(first) = failures.first().filter(|first| !first.filter.is_empty()) {
+            advise(queue, first);
         }
     }
-    table.print()?;
+
     if listed < counted {
         let others = output::things(counted - listed, "more task");
         output::talk_of("note", Mark::Warn, format_args!("{others} failed with other errors"));
@@ -42,4 +62,24 @@ pub(super) async fn run(z4: &Session, queue: &str) -> Result<(), Failure> {
         output::talk(format_args!("no failed tasks"));
     }
     Ok(())
+}
+
+/// Says how to go on with the commonest cause. A narrow table has neither its example nor its place.
+fn advise(queue: &str, first: &FailureCount) {
+    if !first.location.is_empty() {
+        output::talk(format_args!("the first cause is at {}", output::harmless(&first.location)));
+    }
+    let verb = if first.dead > 0 { "redrive" } else { "run" };
+    output::talk(format_args!("to see an example: z4t task get {}", first.example_id));
+    output::talk(format_args!("to retry those now: z4t task {verb} {queue} --filter '{}'", first.filter));
+}
+
+fn print_json(count: &FailureCount) -> Result<(), Failure> {
+    let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    output::json(&json!({
+        "error": count.error, "dead": count.dead, "retrying": count.retrying, "example_id": count.example_id,
+        "cause": given(&count.cause), "filter": given(&count.filter), "type": given(&count.r#type),
+        "first_seen": millis(count.first_seen).map(format_time), "last_seen": millis(count.last_seen).map(format_time),
+        "location": given(&count.location), "code": given(&count.code),
+    }))
 }

@@ -1,7 +1,7 @@
-//! The failed tasks of a queue, counted by their last error.
+//! The failed tasks of a queue, counted by the cause of their last failure.
 //!
-//! Whoever may list the tasks sees their errors there, so this needs no other right. With many failed tasks, the answer
-//! is used again for some seconds (`reuse.rs`).
+//! Whoever may list the tasks sees their errors there, so only the line of code needs another right. With many failed
+//! tasks, the answer is used again for some seconds (`reuse.rs`).
 
 use z4_access::{Resource, Verb};
 use z4_tasks::Failures;
@@ -11,7 +11,7 @@ use super::Queues;
 use crate::refusals::of_queue;
 use crate::step::Step;
 
-/// How many different errors an answer has at most.
+/// How many different causes an answer has at most.
 const ERRORS_MAX: usize = 50;
 /// How many dead tasks are read at most, and how many waiting ones. Each takes a microsecond or two.
 const TASKS_MAX: usize = 100_000;
@@ -25,7 +25,7 @@ pub(super) static FAILURES: Step<QueueName, Failures> = Step::new("queues.failur
 });
 
 impl Queues<'_> {
-    /// Counts the dead tasks of a queue, and those that wait for another try, by their last error. If they are more
+    /// Counts the dead tasks of a queue, and those that wait for another try, by their cause. If they are more
     /// than a thousand, the answer can be some seconds old.
     pub async fn failures(self, queue: QueueName) -> Result<Failures, Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
@@ -34,6 +34,15 @@ impl Queues<'_> {
             let work = found.tasks_read * TASK_WORK;
             Ok((found, work))
         };
-        self.0.service().0.failures.answer((queue.clone(), ()), self.0.deadline, compute).await
+        let mut found =
+            self.0.service().0.failures.answer((queue.clone(), ()), self.0.deadline, compute).await?;
+
+        // Callers with different rights share the stored answer.
+        if !self.0.shows_payloads(&queue) {
+            for details in found.errors.iter_mut().filter_map(|count| count.details.as_mut()) {
+                details.location = None;
+            }
+        }
+        Ok(found)
     }
 }

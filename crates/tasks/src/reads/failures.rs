@@ -1,8 +1,8 @@
-//! Counts the failed tasks of a queue by the text of their last error.
+//! Counts the failed tasks of a queue by the cause of their last failure (`cause.rs`).
 //!
 //! The index by date has the dead tasks, and those waiting tasks that have a state row. So we neither pass new tasks
-//! nor read a payload (ADR-0007). All texts may differ, and each can have a kilobyte. So we count by their hashes, and
-//! read only the most frequent texts again at the end.
+//! nor read a payload (ADR-0007). Only for the most frequent causes do we read an example at the end: its error, its
+//! type and its stack trace.
 //!
 //! # Caveats
 //! - A waiting task can have a state row without having failed, for instance if it has a time limit. It then counts
@@ -14,17 +14,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
-use z4_types::{QueueName, TaskId, TaskState};
+use z4_types::{Millis, QueueName, TaskId, TaskState};
 
 use super::queue_number;
-use crate::rows::{State, key};
-use crate::{Fault, Read};
+use crate::cause::without_traceback;
+use crate::rows::{State, key, read_body};
+use crate::{AttemptOutcome, Cause, Fault, Location, Read, attempts};
 
-/// The failed tasks of a queue, by their last error.
+/// The failed tasks of a queue, by the cause of their last failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {
-    /// The most frequent errors first.
+    /// The most frequent causes first.
     pub errors: Vec<FailureCount>,
     /// How many failed tasks were counted, including those whose errors are not in the list.
     pub counted: u64,
@@ -34,20 +34,47 @@ pub struct Failures {
     pub tasks_read: u64,
 }
 
-/// Tasks that have failed with the same text.
+/// Tasks that have failed with the same cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureCount {
-    /// Their last error. It is empty if the consumer gave no reason.
+    /// The last error of the example, without a traceback. It is empty if the consumer gave no reason.
     pub error: String,
     /// How many of them are dead.
     pub dead: u64,
     /// How many of them wait for another try.
     pub retrying: u64,
-    /// One of them. It is dead if any is.
+    /// The one that has failed last. It is dead if any is.
     pub example: TaskId,
+    /// More about them. `None` if the answer comes from another host, and the cluster still has version 1.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub details: Option<FailureDetails>,
 }
 
-/// Returns the `errors_max` most frequent errors of a queue, or `None` if it does not exist. Reads at most `tasks_max`
+/// What is known about a group of failures, besides its size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureDetails {
+    /// Their cause.
+    pub cause: Cause,
+    /// When the first of the tasks began to fail. `None`: they all failed in cluster version 1.
+    pub first_seen: Option<Millis>,
+    /// When the last one has failed.
+    pub last_seen: Option<Millis>,
+    /// The type of the example.
+    pub task_type: Option<String>,
+    /// Where the example has failed. It comes from the stack trace, so it needs the right to read payloads.
+    pub location: Option<Location>,
+}
+
+/// The tasks with one cause, while they are counted.
+struct Group {
+    dead: u64,
+    retrying: u64,
+    first_seen: Option<Millis>,
+    last_seen: Option<Millis>,
+    example: TaskId,
+}
+
+/// Returns the `errors_max` most frequent causes of a queue, or `None` if it does not exist. Reads at most `tasks_max`
 /// dead tasks, and as many waiting ones.
 ///
 /// # Errors
@@ -59,29 +86,65 @@ pub fn failures(
     tasks_max: usize,
 ) -> Result<Option<Failures>, Fault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
-    let (mut found, mut by_hash) = (Failures::default(), BTreeMap::new());
+    let mut found = Failures::default();
+    let mut groups = BTreeMap::new();
     for phase in [TaskState::Dead, TaskState::Waiting] {
         let mut ids = first_by_date(store, number, phase, tasks_max.saturating_add(1))?;
         found.is_sample |= ids.len() > tasks_max;
         ids.truncate(tasks_max);
         found.tasks_read += ids.len() as u64;
-        each_state(store, ids, |example, state, error| {
+        each_state(store, ids, |id, state, error| {
             if phase == TaskState::Dead || state.failures > 0 {
-                let new = || FailureCount { error: String::new(), dead: 0, retrying: 0, example };
-                let count = by_hash.entry(xxh3_128(error.as_bytes())).or_insert_with(new);
-                *(if phase == TaskState::Dead { &mut count.dead } else { &mut count.retrying }) += 1;
+                groups.entry(state.cause(error)).or_insert_with(|| Group::new(id)).add(id, state);
                 found.counted += 1;
             }
         })?;
     }
-    found.errors = by_hash.into_values().collect();
-    found.errors.sort_unstable_by_key(|count| (Reverse(count.dead + count.retrying), count.example));
-    found.errors.truncate(errors_max);
-    found.errors.shrink_to_fit();
-    for count in &mut found.errors {
-        each_state(store, vec![count.example], |_, _, error| error.clone_into(&mut count.error))?;
+
+    let mut groups = Vec::from_iter(groups);
+    groups.sort_unstable_by_key(|(_, group)| (Reverse(group.dead + group.retrying), group.example));
+    for (cause, group) in groups.into_iter().take(errors_max) {
+        found.errors.push(group.describe(store, cause)?);
     }
     Ok(Some(found))
+}
+
+impl Group {
+    fn new(example: TaskId) -> Self {
+        Self { dead: 0, retrying: 0, first_seen: None, last_seen: None, example }
+    }
+
+    /// Counts a task. The dead ones must come first.
+    fn add(&mut self, id: TaskId, state: &State) {
+        let is_dead = state.phase == TaskState::Dead;
+        self.dead += u64::from(is_dead);
+        self.retrying += u64::from(!is_dead);
+
+        let Some(failure) = state.history.failure else { return };
+        self.first_seen = Some(self.first_seen.map_or(failure.first_at, |at| at.min(failure.first_at)));
+        if self.last_seen < Some(failure.last_at) {
+            self.last_seen = Some(failure.last_at);
+            if is_dead || self.dead == 0 {
+                self.example = id;
+            }
+        }
+    }
+
+    fn describe(self, store: &dyn Read, cause: Cause) -> Result<FailureCount, Fault> {
+        let Self { dead, retrying, first_seen, last_seen, example } = self;
+        let mut error = String::new();
+        each_state(store, vec![example], |_, _, text| without_traceback(text).clone_into(&mut error))?;
+
+        let body =
+            store.get(&key::body(example))?.ok_or_else(|| Fault::corrupt("a failed task has no body"))?;
+        let task_type = read_body(&body)?.task_type().map(str::to_owned);
+        let failed =
+            attempts(store, example)?.into_iter().rfind(|attempt| attempt.outcome == AttemptOutcome::Failed);
+        let location = failed.and_then(|attempt| Location::of(&attempt.stack_trace));
+
+        let details = Some(FailureDetails { cause, first_seen, last_seen, task_type, location });
+        Ok(FailureCount { error, dead, retrying, example, details })
+    }
 }
 
 /// Returns the first `limit` tasks of the index by date.

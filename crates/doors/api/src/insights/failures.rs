@@ -1,11 +1,11 @@
-//! `ListFailures`: the failed tasks of a queue, counted by their last error.
+//! `ListFailures`: the failed tasks of a queue, counted by the cause of their last failure.
 
 use z4_proto::v1;
 use z4_service::Call;
 use z4_tasks::{FailureCount, Failures};
 use z4_types::Failure;
 
-use crate::convert::queue_name;
+use crate::convert::{queue_name, timestamp};
 use crate::messages::id_text;
 
 pub(super) async fn list(
@@ -14,11 +14,24 @@ pub(super) async fn list(
 ) -> Result<v1::ListFailuresResponse, Failure> {
     let Failures { errors, counted, is_sample, .. } =
         call.queues().failures(queue_name(&request.queue, "queue")?).await?;
-    let count = |FailureCount { error, dead, retrying, example }| v1::FailureCount {
-        error,
-        dead,
-        retrying,
-        example_id: id_text(example),
-    };
     Ok(v1::ListFailuresResponse { failures: errors.into_iter().map(count).collect(), counted, is_sample })
+}
+
+fn count(count: FailureCount) -> v1::FailureCount {
+    let FailureCount { error, dead, retrying, example, details } = count;
+    let counts =
+        v1::FailureCount { error, dead, retrying, example_id: id_text(example), ..Default::default() };
+    let Some(details) = details else { return counts };
+    let (location, code) =
+        details.location.map(|location| (location.place, location.code)).unwrap_or_default();
+    v1::FailureCount {
+        cause: details.cause.to_string(),
+        filter: format!("cause = \"{}\"", details.cause),
+        first_seen: details.first_seen.map(timestamp),
+        last_seen: details.last_seen.map(timestamp),
+        r#type: details.task_type.unwrap_or_default(),
+        location,
+        code,
+        ..counts
+    }
 }

@@ -29,7 +29,7 @@ impl Runner {
             "counted={} read={} sample={}",
             found.counted, found.tasks_read, found.is_sample
         ));
-        for FailureCount { error, dead, retrying, example } in found.errors {
+        for FailureCount { error, dead, retrying, example, .. } in found.errors {
             self.say(format_args!(
                 "- {error:?} dead={dead} retrying={retrying} such as task {}",
                 number(example)
