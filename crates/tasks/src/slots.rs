@@ -242,8 +242,13 @@ impl Bucket {
         slot: Millis,
         fate: &SlotFate,
     ) {
+        let now = self.time().wall;
+        if let Some(queue) = self.queues.get_mut(number) {
+            queue.health.slot_passed(name, fate, now);
+        }
+
         self.buffer.clear();
-        write_fate(slot, self.time().wall, fate, &mut self.buffer);
+        write_fate(slot, now, fate, &mut self.buffer);
         store.put(&key::history(number, name, progress.rows), &self.buffer);
         if let Some(old) = progress.rows.checked_sub(SCHEDULE_HISTORY_MAX) {
             store.delete(&key::history(number, name, old));

@@ -1,10 +1,17 @@
-//! Goes through the leases of a shard: all of them in portions, those of a bucket, or those whose time is over.
+//! Goes through the leases of a shard: all of them in portions, those of a bucket or a queue, or those that are
+//! overdue.
 
-use z4_types::{BucketId, Duration, Millis, TaskId, Time, Token};
+use std::collections::BTreeSet;
 
+use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
+
+use super::queue_record;
 use crate::codec::Malformed;
-use crate::rows::{LeaseRow, key};
+use crate::rows::{LeaseRow, State, key};
 use crate::{Fault, Machine, Owner, Read};
+
+/// How many leased tasks of a queue are read while its shard waits.
+const LEASED_READ_MAX: u64 = 256;
 
 /// A lease, as it is stored in its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,7 +79,62 @@ fn leases_from(
     malformed.map_or(Ok(()), |error| Err(error.into()))
 }
 
+/// Returns the queue of a leased task and the name of its consumer, or `None` if it is not leased.
+///
+/// # Errors
+/// If storage fails, or a row is damaged.
+pub fn holder_of(store: &dyn Read, id: TaskId) -> Result<Option<(QueueName, String)>, Fault> {
+    let Some(value) = store.get(&key::leased(id))? else { return Ok(None) };
+    let (_, texts) = State::read(id, &value)?;
+    Ok(Some((queue_record(store, id.queue())?.name, texts.consumer.to_owned())))
+}
+
+/// Visits the oldest tasks of a queue that has `leased` leases, each with the name of its consumer.
+pub(super) fn oldest_leased(
+    store: &dyn Read,
+    queue: u32,
+    leased: u64,
+    mut visit: impl FnMut(TaskId, &State, &str),
+) -> Result<(), Fault> {
+    let mut left = leased.min(LEASED_READ_MAX);
+    if left == 0 {
+        return Ok(());
+    }
+
+    let mut read_row = |key: &[u8], value: &[u8]| {
+        let id = key::read_id(key)?;
+        let (state, texts) = State::read(id, value)?;
+        visit(id, &state, texts.consumer);
+        Ok::<_, Malformed>(())
+    };
+    let mut result = Ok(());
+    store.scan(&key::leased(TaskId::new(Millis(0), queue, 0)), Some(b"U"), &mut |key, value| {
+        result = read_row(key, value);
+        left -= 1;
+        result.is_ok() && left > 0
+    })?;
+    Ok(result?)
+}
+
 impl Machine {
+    /// Returns the names of the consumers that hold tasks of a queue. Only its oldest leased tasks are read.
+    ///
+    /// # Errors
+    /// If storage fails, or a row is damaged.
+    pub fn holders(&self, store: &dyn Read, queue: &QueueName) -> Result<BTreeSet<String>, Fault> {
+        let mut names = BTreeSet::new();
+        if let Some((number, queue)) =
+            self.bucket(BucketId::of(queue)).and_then(|bucket| bucket.named(queue.as_str()))
+        {
+            oldest_leased(store, number, queue.stats.leased, |_, _, name| {
+                if !names.contains(name) {
+                    names.insert(name.to_owned());
+                }
+            })?;
+        }
+        Ok(names)
+    }
+
     /// Returns up to `limit` of the leases that an `Advance` command would end at `now`.
     ///
     /// # Errors

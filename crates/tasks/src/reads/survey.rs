@@ -3,9 +3,14 @@
 //! This is called every few seconds for each of many thousand queues. For most of them it reads only memory, because
 //! the first waiting task and the counts by due time are remembered (`head.rs`, `steps.rs`).
 
-use z4_types::{BucketId, Millis, QueueName};
+use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState};
 
+use super::leases::oldest_leased;
+use crate::health::{Setback, Skip, Troubles};
+use crate::index::state_row;
 use crate::machine::Machine;
+use crate::queue::Queue;
+use crate::rows::{State, key};
 use crate::stats::{DueCounts, QueueStats};
 use crate::{Fault, Read};
 
@@ -27,6 +32,8 @@ pub struct QueueReading {
     pub is_paused_by_breaker: bool,
     /// Whether tasks are due, but a consumer would get none of them because of a pause or a limit.
     pub is_held: bool,
+    /// What else keeps its work from getting done. `None`: nothing.
+    pub troubles: Option<Box<Troubles>>,
 }
 
 impl Machine {
@@ -56,8 +63,62 @@ impl Machine {
                 is_paused_by_breaker: paused.is_some_and(|paused| paused.until.is_some()),
                 is_held: due.oldest_due.is_some()
                     && bucket.next_due(store, &queue.name)?.is_none_or(|at| at > now),
+                troubles: troubles(store, number, queue, now),
             });
         }
         Ok(())
     }
+}
+
+/// Returns whether a task that has been delivered before is still to be done. If its row is damaged, we assume so.
+pub fn is_open(store: &dyn Read, id: TaskId) -> bool {
+    let read = || {
+        let Some(value) = state_row(store, id)? else { return Ok(false) };
+        let (state, _) = State::read(id, &value)?;
+        Ok::<_, Fault>(matches!(state.phase, TaskState::Waiting | TaskState::Leased))
+    };
+    read().unwrap_or(true)
+}
+
+/// Ignores damaged rows, because one of them should not hide all queues of its shard.
+fn troubles(store: &dyn Read, number: u32, queue: &Queue, now: Millis) -> Option<Box<Troubles>> {
+    let outcomes = &queue.health.outcomes;
+    let is_open = |id| is_open(store, id);
+    let still_exists = |skip: &&Skip| !matches!(store.get(&key::progress(number, &skip.schedule)), Ok(None));
+    let troubles = Troubles {
+        failing: outcomes.failing(now, &is_open),
+        interrupted: outcomes.too_many(Setback::Interrupted, now, &is_open),
+        expiring: outcomes.too_many(Setback::Expired, now, &is_open),
+        stuck: stuck(store, number, queue, now).unwrap_or_default(),
+        skip: queue.health.skip(now).filter(still_exists).cloned(),
+        full_at: queue.effective.max_backlog.filter(|limit| queue.stats.backlog() >= *limit),
+    };
+    (troubles != Troubles::default()).then(|| Box::new(troubles))
+}
+
+/// Returns the task that has been running longest and its start, if that is too long ago. A task with a time limit is
+/// never stuck: somebody has said how long it may take, and z4 will end it.
+fn stuck(
+    store: &dyn Read,
+    number: u32,
+    queue: &Queue,
+    now: Millis,
+) -> Result<Option<(TaskId, Millis)>, Fault> {
+    let health = &queue.health;
+    let is_too_old = |start: Millis| now.since(start) > health.stuck_after();
+    let clock_was_set_back = now < health.running_since.get();
+    if !is_too_old(health.running_since.get()) && !clock_was_set_back {
+        return Ok(None);
+    }
+
+    let mut longest: Option<(TaskId, Millis)> = None;
+    oldest_leased(store, number, queue.stats.leased, |id, state, _| {
+        let start = state.history.started_at;
+        let can_be_stuck = start.0 > 0 && state.deadline == Millis::NEVER;
+        if can_be_stuck && longest.is_none_or(|(_, earliest)| start < earliest) {
+            longest = Some((id, start));
+        }
+    })?;
+    health.running_since.set(longest.map_or(now, |(_, start)| start));
+    Ok(longest.filter(|(_, start)| is_too_old(*start)))
 }

@@ -1,0 +1,224 @@
+//! How the latest attempts of a queue or a type have ended, and whether too many of them were setbacks.
+//!
+//! The simplest rule is a share of the last minute. But a queue with a task an hour has nothing in most minutes. And
+//! when everything fails, the back-off soon makes any queue look like that. So there are three ways to have too many:
+//!
+//! | setbacks | for |
+//! |---|---|
+//! | at least 10 in the last minute, and a quarter of all outcomes | busy queues |
+//! | more than half of the last 20 outcomes, unless these were all in the last minute | slow queues |
+//! | at least 3 since the last success, if the first was 15 seconds ago or more | queues in which nothing works |
+//!
+//! The last two could stay true for ever in a queue that is no longer used. So after a minute, they hold only while the
+//! task of the last setback is still to be done. An expired task never is, so for those they hold for an hour.
+
+use serde::{Deserialize, Serialize};
+use z4_types::{Duration, Millis, TaskId};
+
+use super::Failing;
+use super::errors::{CommonError, CommonErrors};
+use crate::{AttemptOutcome, Cause, EndedAttempt};
+
+/// The last minute is the present step and those before it.
+const STEPS: usize = 4;
+const STEP_MS: u64 = 15_000;
+const MINUTE: Duration = Duration(STEPS as u64 * STEP_MS);
+
+// The numbers of the table above.
+const IN_MINUTE_MIN: u64 = 10;
+const IN_MINUTE_ONE_OF: u64 = 4;
+const LATEST: u64 = 20;
+const IN_A_ROW_MIN: u64 = 3;
+/// The default back-off has had its first retries by then, so a hiccup is over.
+const IN_A_ROW_FOR: Duration = Duration::from_secs(15);
+const EXPIRY_SHOWN_FOR: Duration = Duration::from_secs(3_600);
+
+/// An outcome that is not a success.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Setback {
+    /// An attempt has failed.
+    Failed,
+    /// An attempt has ended without a result.
+    Interrupted,
+    /// A task has expired.
+    Expired,
+}
+
+/// How many of the latest outcomes were setbacks of one kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Share {
+    /// The setbacks.
+    pub count: u64,
+    /// All outcomes, including these.
+    pub of: u64,
+}
+
+/// See the documentation of the module.
+#[derive(Debug, Default)]
+pub struct Outcomes {
+    /// The number of all outcomes. It also numbers them.
+    count: u64,
+    /// The number of the last success.
+    last_success: u64,
+    minute: Minute,
+    /// By [`Setback`]. Most queues have none, and a success does not have to touch them.
+    setbacks: [Option<Box<Setbacks>>; 3],
+}
+
+/// The setbacks of one kind.
+#[derive(Debug)]
+struct Setbacks {
+    minute: Minute,
+    /// The number of the last one among all outcomes, its time and its task.
+    number: u64,
+    at: Millis,
+    task: TaskId,
+    /// Bit `n` is set if the outcome `number - n` was one of them.
+    bits: u64,
+    /// How many there were without a success in between, up to the last one, and when these began.
+    in_a_row: u64,
+    in_a_row_since: Millis,
+    errors: CommonErrors,
+}
+
+/// Counts events of the last minute.
+#[derive(Debug, Default)]
+struct Minute {
+    step: u64,
+    /// The events in `step`, and in the steps before it.
+    counts: [u32; STEPS],
+}
+
+impl Outcomes {
+    /// Notes an attempt if it has succeeded or failed.
+    #[inline]
+    pub fn ended(&mut self, attempt: &EndedAttempt, now: Millis) {
+        if attempt.outcome == AttemptOutcome::Succeeded {
+            self.succeeded(now);
+        } else if let Some((cause, error)) = attempt.failure.as_deref() {
+            self.failed(attempt.id, *cause, error, now);
+        }
+    }
+
+    #[inline]
+    pub(super) fn succeeded(&mut self, now: Millis) {
+        self.count += 1;
+        self.last_success = self.count;
+        self.minute.add(now);
+    }
+
+    pub(super) fn failed(&mut self, task: TaskId, cause: Cause, error: &str, now: Millis) {
+        self.add(Setback::Failed, task, now).errors.count(task, cause, error, now);
+    }
+
+    /// Notes a setback that has no error.
+    pub(crate) fn set_back(&mut self, kind: Setback, task: TaskId, now: Millis) {
+        self.add(kind, task, now);
+    }
+
+    /// Returns the commonest of the latest errors.
+    #[must_use]
+    pub fn commonest_error(&self) -> Option<&CommonError> {
+        self.setbacks[Setback::Failed as usize].as_ref()?.errors.commonest()
+    }
+
+    /// Returns the failures if they are too many. `is_open` tells whether a task is still to be done.
+    pub fn failing(&self, now: Millis, is_open: &dyn Fn(TaskId) -> bool) -> Option<Failing> {
+        let share = self.too_many(Setback::Failed, now, is_open)?;
+        Some(Failing { share, task_type: None, error: self.commonest_error().cloned() })
+    }
+
+    /// Returns the share of the setbacks of one kind if they are too many.
+    pub(crate) fn too_many(
+        &self,
+        kind: Setback,
+        now: Millis,
+        is_open: &dyn Fn(TaskId) -> bool,
+    ) -> Option<Share> {
+        let setbacks = self.setbacks[kind as usize].as_ref()?;
+        let in_minute = Share { count: setbacks.minute.sum(now), of: self.minute.sum(now) };
+        if in_minute.count >= IN_MINUTE_MIN && in_minute.count * IN_MINUTE_ONE_OF >= in_minute.of {
+            return Some(in_minute);
+        }
+
+        let nothing_works = setbacks.number > self.last_success
+            && setbacks.in_a_row >= IN_A_ROW_MIN
+            && now.since(setbacks.in_a_row_since) >= IN_A_ROW_FOR;
+        let of_latest = u64::from(setbacks.latest_bits(self.count).count_ones());
+        let share = if nothing_works {
+            Share { count: setbacks.in_a_row, of: self.count - self.last_success }
+        } else if in_minute.of < LATEST && of_latest > LATEST / 2 {
+            Share { count: of_latest, of: self.count.min(LATEST) }
+        } else {
+            return None;
+        };
+
+        let age = now.since(setbacks.at);
+        let still_matters = match kind {
+            Setback::Expired => age < EXPIRY_SHOWN_FOR,
+            Setback::Failed | Setback::Interrupted => age < MINUTE || is_open(setbacks.task),
+        };
+        still_matters.then_some(share)
+    }
+
+    fn add(&mut self, kind: Setback, task: TaskId, now: Millis) -> &mut Setbacks {
+        self.count += 1;
+        self.minute.add(now);
+
+        let setbacks = self.setbacks[kind as usize].get_or_insert_with(|| Box::new(Setbacks::new(task, now)));
+        if setbacks.number < self.last_success {
+            setbacks.in_a_row = 0;
+            setbacks.in_a_row_since = now;
+        }
+        setbacks.in_a_row += 1;
+        setbacks.minute.add(now);
+        setbacks.bits = setbacks.latest_bits(self.count) | 1;
+        setbacks.number = self.count;
+        setbacks.at = now;
+        setbacks.task = task;
+        setbacks
+    }
+}
+
+impl Setbacks {
+    fn new(task: TaskId, now: Millis) -> Self {
+        Self {
+            minute: Minute::default(),
+            number: 0,
+            at: now,
+            task,
+            bits: 0,
+            in_a_row: 0,
+            in_a_row_since: now,
+            errors: CommonErrors::default(),
+        }
+    }
+
+    /// Returns the bits of the [`LATEST`] outcomes, when there have been `outcomes` in all.
+    fn latest_bits(&self, outcomes: u64) -> u64 {
+        (self.bits << (outcomes - self.number).min(LATEST)) & ((1 << LATEST) - 1)
+    }
+}
+
+impl Minute {
+    #[inline]
+    fn add(&mut self, now: Millis) {
+        let step = now.0 / STEP_MS;
+        if step != self.step {
+            let passed = self.steps_passed(now);
+            self.counts.rotate_right(passed);
+            self.counts[..passed].fill(0);
+            self.step = step;
+        }
+        self.counts[0] = self.counts[0].saturating_add(1);
+    }
+
+    fn sum(&self, now: Millis) -> u64 {
+        self.counts[..STEPS - self.steps_passed(now)].iter().copied().map(u64::from).sum()
+    }
+
+    /// A clock that is set back makes the counts old too.
+    fn steps_passed(&self, now: Millis) -> usize {
+        (now.0 / STEP_MS).abs_diff(self.step).min(STEPS as u64) as usize
+    }
+}

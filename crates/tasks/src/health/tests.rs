@@ -1,0 +1,78 @@
+//! When setbacks are too many. In a story, `.` is a success, `x` a failure, and `e` an expiry.
+
+use super::*;
+use crate::cause::Cause;
+
+const TASK: TaskId = TaskId(1);
+
+/// Plays a story with an outcome every `pause_ms`. Returns for each whether the failures were then too many.
+fn play(story: &str, pause_ms: u64) -> (Outcomes, Vec<bool>) {
+    let mut outcomes = Outcomes::default();
+    let mut verdicts = Vec::new();
+    for (number, outcome) in (0..).zip(story.chars()) {
+        let now = Millis(number * pause_ms);
+        match outcome {
+            '.' => outcomes.succeeded(now),
+            'x' => outcomes.failed(TASK, Cause(1), "boom", now),
+            _ => outcomes.set_back(Setback::Expired, TASK, now),
+        }
+        verdicts.push(outcomes.failing(now, &|_| true).is_some());
+    }
+    (outcomes, verdicts)
+}
+
+fn first_alarm(story: &str, pause_ms: u64) -> Option<usize> {
+    play(story, pause_ms).1.iter().position(|is_failing| *is_failing)
+}
+
+#[test]
+fn occasional_failures_are_quiet_at_any_speed() {
+    for pause_ms in [1, 100, 5_000, 3_600_000] {
+        for successes in [9, 99] {
+            assert_eq!(first_alarm(&format!("x{}", ".".repeat(successes)).repeat(200), pause_ms), None);
+        }
+    }
+    assert_eq!(first_alarm("xxx.", 2_000), None, "a hiccup");
+    let timeouts_come_last = [".".repeat(1_980), "x".repeat(20), ".".repeat(20)].concat();
+    assert_eq!(first_alarm(&timeouts_come_last, 5), None);
+}
+
+#[test]
+fn many_failures_are_noticed_at_any_speed() {
+    assert_eq!(first_alarm(&"x".repeat(100), 1), Some(9));
+    assert_eq!(first_alarm(&"x..".repeat(100), 10), Some(27));
+    assert_eq!(first_alarm("....xxx", 3_600_000), Some(6));
+    assert_eq!(first_alarm(&"xx.".repeat(10), 3_600_000), Some(15));
+
+    let (after_a_burst, _) = play(&(".".repeat(100_000) + "xxx"), 0);
+    let failing = after_a_burst.failing(Millis(15_000), &|_| true).expect("nothing works any more");
+    assert_eq!(failing.share, Share { count: 3, of: 3 });
+}
+
+#[test]
+fn the_alarm_lasts_through_the_back_off_and_ends_with_its_tasks() {
+    let (broken, _) = play(&"x".repeat(50), 1);
+    assert!(broken.failing(Millis(7_200_000), &|_| true).is_some());
+    assert!(broken.failing(Millis(61_000), &|_| false).is_none());
+
+    let (cured, _) = play(&["x".repeat(50), ".".repeat(50)].concat(), 1);
+    assert!(cured.failing(Millis(61_000), &|_| true).is_none());
+
+    let (expired, _) = play("eee", 1);
+    let is_shown = |now| expired.too_many(Setback::Expired, Millis(now), &|_| false).is_some();
+    assert_eq!([3_000_000, 4_000_000].map(is_shown), [true, false]);
+}
+
+#[test]
+fn the_commonest_error_is_found_among_a_million_others_in_fixed_memory() {
+    let mut outcomes = Outcomes::default();
+    for number in 0..1_500_000 {
+        let cause = Cause(if number % 3 == 0 { 1 } else { number + 1 });
+        outcomes.failed(TASK, cause, "", Millis(0));
+    }
+    assert_eq!(outcomes.commonest_error().map(|error| error.cause), Some(Cause(1)));
+    assert!(format!("{outcomes:?}").len() < 2_000);
+
+    outcomes.failed(TASK, Cause(2), "a new problem\nwith details", Millis(3_600_000));
+    assert_eq!(outcomes.commonest_error().expect("has one").text, "a new problem…");
+}
