@@ -15,6 +15,7 @@ mod schedules;
 mod shard;
 mod times;
 mod upcoming;
+mod work;
 
 pub use kind::{TaskKind, TasksShown, read_tasks, with_tasks};
 pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
@@ -27,4 +28,5 @@ pub use shard::{
 };
 pub use times::schedule_out_of_limits;
 pub use upcoming::{SlotCounts, Upcoming};
+pub use work::{AttemptStats, Durations, Resolution, Timeline, TypeKey, TypeRecord, Work};
 pub use z4_cron::portable_expression;

@@ -75,6 +75,7 @@ mod metrics;
 mod moves;
 mod notices;
 mod owners;
+mod pollers;
 mod rates;
 mod reads;
 mod requests;
@@ -100,10 +101,12 @@ use z4_types::{
 };
 
 use crate::rows::{Rows, RowsRef};
+use crate::work::Running;
 use delivery::{Asked, Backlog, Consumers};
 use expiry::Outages;
 use notices::Courier;
 use owners::Owners;
+use pollers::Pollers;
 use rates::Activity;
 use results::Results;
 use room::{DELIVERY_OVERHEAD, metadata_weight};
@@ -166,6 +169,8 @@ pub struct TaskShard {
     awaited_chunk: Option<(u64, Millis)>,
     consumers: Consumers,
     owners: Owners,
+    pollers: Pollers,
+    running: Running,
     shares: Shares,
     outages: Outages,
     results: Results,
@@ -225,6 +230,8 @@ impl TaskShard {
             awaited_chunk: None,
             consumers: Consumers::new(Arc::clone(&outbox)),
             owners: Owners::default(),
+            pollers: Pollers::default(),
+            running: Running::default(),
             shares: Shares::default(),
             outages: Outages::default(),
             results: Results::default(),
@@ -366,6 +373,9 @@ impl StateMachine for TaskShard {
                 if let Some(mut before) = before.and_then(|before| self.consumers.close(before)) {
                     before.sink.closed(owners::replaced().into());
                 }
+                if terms.once {
+                    self.pollers.polled(&queue, &name, &terms.origin);
+                }
                 self.consumers.open(consumer, queue, name, lease, terms, sink);
             }
             Write::Credit { consumer, tasks, bytes } => self.consumers.credit(consumer, tasks, bytes),
@@ -478,6 +488,7 @@ impl StateMachine for TaskShard {
         let (.., waiters) = self.inflight.pop_front().expect("looked at above");
         assert_eq!(waiters.len(), outcomes.len(), "one outcome per command");
         self.metrics.applied(self.machine.tallies());
+        self.count_ended_attempts();
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
             self.answer(store, waiter, outcome)?;
         }
@@ -530,6 +541,7 @@ impl StateMachine for TaskShard {
         self.courier.close(&refused);
         (self.advancing, self.firing) = (false, 0);
         self.activity.clear();
+        self.running.forget(&BucketSet::ALL);
     }
 
     fn clock_moved(&mut self, by: z4_types::Duration) {

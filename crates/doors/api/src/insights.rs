@@ -5,6 +5,7 @@ mod forecast;
 mod history;
 mod overview;
 mod search;
+mod types;
 
 use z4_port::Door;
 use z4_proto::v1::{self, insights_server::Insights};
@@ -15,6 +16,8 @@ z4_port::methods! {
     impl Insights for InsightsService, in v1 {
         get_overview(GetOverviewRequest) -> GetOverviewResponse = overview::get;
         get_history(GetHistoryRequest) -> GetHistoryResponse = history::get;
+        list_types(ListTypesRequest) -> ListTypesResponse = types::list;
+        get_type_history(GetTypeHistoryRequest) -> GetTypeHistoryResponse = types::history;
         get_forecast(GetForecastRequest) -> GetForecastResponse = forecast::get;
         list_failures(ListFailuresRequest) -> ListFailuresResponse = failures::list;
         search_tasks(SearchTasksRequest) -> SearchTasksResponse = search::tasks;

@@ -155,7 +155,7 @@ impl Here<'_> {
     }
 
     /// Checks that a queue exists. It may be newer than the last reading.
-    async fn check_exists(self, queue: QueueName) -> Result<(), Error> {
+    pub(super) async fn check_exists(self, queue: QueueName) -> Result<(), Error> {
         let (shard, bucket) = (self.shard, BucketId::of(&queue));
         let is_held = self.service.handle().registry().buckets.holder(bucket) == Some(shard);
         let found = self.local().look_at(shard, move |driver| {

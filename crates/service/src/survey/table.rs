@@ -1,15 +1,15 @@
 //! Where a host keeps its surveys and histories. The rounds fill it, and calls read it or wait for the next round.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use z4_host::{Error, Handle};
-use z4_types::{BucketSet, ShardId};
+use z4_types::{BucketSet, Millis, ShardId};
 
 use super::history::ShardHistory;
 use super::numbers::Survey;
@@ -26,6 +26,8 @@ pub(crate) struct Surveys {
     pub(super) pace: watch::Sender<Pace>,
     /// When a call has last asked for a survey.
     pub(super) asked_at: Mutex<Option<Instant>>,
+    /// When the host began to count attempts. The uptime would not do, because a test can move the clock.
+    pub(super) started_at: OnceLock<Millis>,
 }
 
 /// What is known about one shard.

@@ -92,11 +92,14 @@ impl TaskShard {
         );
         let Some(largest) = largest else { return Ok(()) };
         self.consumers.learn(&asked, largest as usize, held.metadata);
+        self.note_types(&held.deliveries);
         if let Some(consumer) = self.consumers.get_mut(asked.consumer) {
             gone = handed > 0 && !consumer.sink.deliver(held.deliveries);
         }
-        if let (false, Some(first)) = (gone, picks.first()) {
-            self.owners.granted(asked.consumer, first.token);
+        match picks.first() {
+            Some(first) if gone => self.running.unsent(first.id.queue(), first.token),
+            Some(first) => self.owners.granted(asked.consumer, first.token),
+            None => {}
         }
         let back = picks.split_off(if gone { 0 } else { handed });
         self.metrics.delivered(self.machine.time().wall, &picks);
@@ -104,11 +107,27 @@ impl TaskShard {
             self.consumers.drain(asked.consumer);
         }
         if !back.is_empty() {
-            let release =
-                |pick: &Pick| Settlement { id: pick.id, token: pick.token, verdict: Verdict::Unsent };
+            let release = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Unsent);
             self.pend(encode(&Command::Settle(back.iter().map(release).collect())), Waiter::Nobody);
         }
         Ok(())
+    }
+
+    /// Remembers the types of tasks that are being delivered, for the statistics.
+    fn note_types(&mut self, deliveries: &[Delivery]) {
+        let Some(first) = deliveries.first().map(|delivery| delivery.pick.id) else { return };
+        let Some((queue, _)) = self.machine.queue_of(first) else { return };
+        let types = deliveries.iter().map(|delivery| {
+            (delivery.pick.token, z4_types::task_type(&delivery.body.metadata).unwrap_or_default())
+        });
+        self.running.delivered(&self.metrics.work, (first.queue(), queue), types, self.machine.time().wall);
+    }
+
+    /// Adds the attempts that the last entry has ended to the statistics.
+    pub(super) fn count_ended_attempts(&mut self) {
+        let machine = &self.machine;
+        let queue_of = |id| machine.queue_of(id).map(|(queue, _)| queue);
+        self.running.ended(&self.metrics.work, machine.ended_attempts(), queue_of, machine.time().wall);
     }
 
     /// Gives back the tasks whose bodies are damaged, with a delay, so that they do not hold up the others.
@@ -118,9 +137,8 @@ impl TaskShard {
         }
         let unreadable = picks.extract_if(.., |pick| z4_tasks::hydrate(&RowsRef(store), &[*pick]).is_err());
         let verdict = Verdict::Release { delay: UNREADABLE_DELAY };
-        let back: Vec<_> = unreadable
-            .map(|pick| Settlement { id: pick.id, token: pick.token, verdict: verdict.clone() })
-            .collect();
+        let back: Vec<_> =
+            unreadable.map(|pick| Settlement::new(pick.id, pick.token, verdict.clone())).collect();
         if !back.is_empty() {
             self.pend(encode(&Command::Settle(back)), Waiter::Nobody);
         }

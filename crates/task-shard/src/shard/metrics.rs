@@ -12,6 +12,8 @@ use z4_tasks::Tally;
 use z4_tasks::outcome::{Fired, Pick, Refusal, Settled};
 use z4_types::{Millis, QueueName};
 
+use crate::work::Work;
+
 /// For how many queues there are separate counters, besides those that the operator has named.
 const QUEUES_MAX: usize = 100;
 
@@ -31,6 +33,8 @@ pub struct TaskMetrics {
     pub slots_refused: AtomicU64,
     /// The time from when a task was created or due, whichever is later, to its delivery.
     pub lateness: Histogram,
+    /// The attempts, by queue and type.
+    pub work: Work,
 }
 
 /// What happened to tasks, by queue.

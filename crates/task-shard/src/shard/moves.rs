@@ -62,6 +62,7 @@ impl TaskShard {
             }
         }
         self.watchers.close_buckets(&closed);
+        self.running.forget(&closed);
         self.close_results(&closed, Error::BucketMoved);
         let opened = before.without(&closed);
         // Their totals jump from zero to what they were, which is no activity.

@@ -2,7 +2,7 @@
 
 use z4_proto::v1;
 use z4_service::{Call, HistoryStep, Span};
-use z4_types::{Failure, reason};
+use z4_types::{Failure, QueueName, reason};
 
 use crate::convert::{pb_duration, queue_name, timestamp};
 
@@ -10,21 +10,30 @@ pub(super) async fn get(
     call: Call<'_>,
     request: v1::GetHistoryRequest,
 ) -> Result<v1::GetHistoryResponse, Failure> {
-    let span = match v1::Span::try_from(request.span) {
-        Ok(v1::Span::Unspecified | v1::Span::Hour) => Span::Hour,
-        Ok(v1::Span::Day) => Span::Day,
-        Err(_) => {
-            let what = format_args!("{} is not a span; use SPAN_HOUR or SPAN_DAY", request.span);
-            return Err(Failure::invalid("span", reason::FIELD_INVALID, what));
-        }
-    };
-    let queue = (!request.queue.is_empty()).then(|| queue_name(&request.queue, "queue")).transpose()?;
+    let span = span(request.span)?;
+    let queue = one_or_all(&request.queue)?;
     let history = call.queues().history(queue.as_ref(), span).await?;
     Ok(v1::GetHistoryResponse {
         steps: history.steps.iter().map(step).collect(),
         step: Some(pb_duration(span.step())),
         until: Some(timestamp(history.until)),
     })
+}
+
+pub(super) fn span(number: i32) -> Result<Span, Failure> {
+    match v1::Span::try_from(number) {
+        Ok(v1::Span::Unspecified | v1::Span::Hour) => Ok(Span::Hour),
+        Ok(v1::Span::Day) => Ok(Span::Day),
+        Err(_) => {
+            let what = format_args!("{number} is not a span; use SPAN_HOUR or SPAN_DAY");
+            Err(Failure::invalid("span", reason::FIELD_INVALID, what))
+        }
+    }
+}
+
+/// Reads the field `queue`, which is empty for all queues.
+pub(super) fn one_or_all(queue: &str) -> Result<Option<QueueName>, Failure> {
+    (!queue.is_empty()).then(|| queue_name(queue, "queue")).transpose()
 }
 
 fn step(step: &HistoryStep) -> v1::HistoryStep {
