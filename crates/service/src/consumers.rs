@@ -49,12 +49,15 @@ const NO_WAIT: Duration = Duration::from_millis(250);
 /// How many bytes of tasks a lease call can ask for.
 const LEASE_BYTES_MAX: u64 = 16 << 20;
 
+/// The name of all who poll without giving one. With a new name for each poll, one worker would look like hundreds.
+const UNNAMED: &str = "unnamed";
+
 /// A request to lease tasks once.
 #[derive(Debug, Clone)]
 pub struct Lease {
     /// The queue.
     pub queue: QueueName,
-    /// The name of the consumer, which `explain` shows. If it is empty, the host chooses one.
+    /// The name of the consumer, which `explain` shows. If it is empty, it is "unnamed".
     pub consumer: String,
     /// The duration of the leases, or zero for that of the queue.
     pub duration: z4_types::Duration,
@@ -150,6 +153,7 @@ impl Tasks<'_> {
         let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait }) =
             (self.0, Instant::now(), lease);
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
+        call.queues().refuse_pattern(&queue).await?;
         if tasks > LEASE_TASKS_MAX {
             let what = format_args!("{tasks} is over the limit of {LEASE_TASKS_MAX}");
             return Err(Failure::invalid("max_tasks", reason::FIELD_INVALID, what));
@@ -157,10 +161,10 @@ impl Tasks<'_> {
         if call.service().is_stopping() {
             return Err(Error::Stopping.into());
         }
-        let (way, name) =
-            (call.route(BucketId::of(&queue), Repeat::Unsafe), call.service().0.consumers.name(consumer));
+        let way = call.route(BucketId::of(&queue), Repeat::Unsafe);
+        let name = if consumer.is_empty() { UNNAMED.to_owned() } else { consumer };
         let checked = call.checked_queue(&queue);
-        let origin = Origin { user: self.user(), ..Origin::default() };
+        let origin = Origin { user: self.user(), connected_at: call.handle().wall(), ..Origin::default() };
         let opening =
             Opening { queue, name, lease: duration, terms: Terms { once: true, origin, ..Terms::default() } };
         let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
@@ -197,6 +201,7 @@ impl Tasks<'_> {
         let Subscription { queue, name, id, lease, epoch, keep_leases, held, is_managed, origin } =
             subscription;
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
+        call.queues().refuse_pattern(&queue).await?;
         if service.is_stopping() {
             return Err(Error::Stopping.into());
         }

@@ -35,6 +35,7 @@ fn print_json(consumer: &ConsumerInfo) -> Result<(), Failure> {
         "process": process(consumer), "address": consumer.address, "user": given(&consumer.user),
         "connected_at": millis(consumer.connected_at).map(format_time), "held": consumer.held,
         "tasks": consumer.tasks, "credit": consumer.credit, "draining": consumer.draining,
+        "without_stream": consumer.without_stream,
     }))
 }
 
@@ -56,6 +57,7 @@ async fn print_table(z4: &Session, consumers: &[ConsumerInfo]) -> Result<(), Fai
     for consumer in consumers {
         let status = match consumer {
             ConsumerInfo { draining: true, .. } => Text::warn("stopping"),
+            ConsumerInfo { held: 0, without_stream: true, .. } => "polling".into(),
             ConsumerInfo { held: 0, .. } => "idle".into(),
             _ => Text::good("working"),
         };

@@ -1,19 +1,22 @@
-//! The list of consumers. Each shard's leader knows who is connected, and its rows say what each of them holds.
+//! The list of consumers. Each shard's leader knows who is connected or polls, and its rows say who holds leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_access::{Realm, Resource, Verb};
 use z4_host::Repeat;
-use z4_task_shard::ConsumerInfo;
+use z4_task_shard::{ConsumerInfo, Origin, ViewRows};
 use z4_tasks::Owner;
-use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, ShardId, TaskId};
+use z4_types::{BucketId, BucketSet, Failure, Fault, Kind, QueueName, ShardId};
 
 use crate::step::Step;
 use crate::tasks::Tasks;
 
 /// How many of a consumer's tasks are named.
 const TASKS_SHOWN_MAX: usize = 16;
+
+/// How many consumers of a shard are listed that are known only by their leases. Each lease may have another name.
+const HOLDERS_MAX: usize = 10_000;
 
 /// How long we wait for a shard to elect a leader. A new one has no consumers yet anyway.
 const ELECTION: Duration = Duration::from_millis(250);
@@ -30,41 +33,76 @@ pub struct ConsumerList {
 pub(super) static LIST: Step<Option<QueueName>, Vec<ConsumerInfo>> =
     Step::new("consumer.list", |here, queue| {
         Box::pin(async move {
-            let (_, mut consumers) = here
-                .read(queue.as_ref().map(BucketId::of), move |tasks| {
-                    Ok(tasks.shard.consumers(queue.as_ref()))
+            let bucket = queue.as_ref().map(BucketId::of);
+            let of = queue.clone();
+            let (_, (known, buckets)) = here
+                .read(bucket, move |tasks| {
+                    let in_use = tasks.shard.machine().next_tokens().map(|(bucket, _)| bucket);
+                    let buckets: Vec<_> =
+                        in_use.filter(|other| bucket.is_none_or(|bucket| bucket == *other)).collect();
+                    Ok((tasks.shard.consumers(of.as_ref(), tasks.now.wall), buckets))
                 })
                 .await?;
-            let buckets: BTreeSet<BucketId> =
-                consumers.iter().map(|consumer| BucketId::of(&consumer.queue)).collect();
+
             // A bucket that is leaving still has its rows, which are good enough here.
-            let count = move |rows: &z4_task_shard::ViewRows<'_>, _| {
-                let mut held: BTreeMap<Owner, (u32, Vec<TaskId>)> = BTreeMap::new();
-                for bucket in &buckets {
-                    z4_tasks::leases_in(rows, *bucket, |lease| {
-                        let (count, tasks) = held.entry(lease.owner).or_default();
-                        *count += 1;
-                        tasks.extend((tasks.len() < TASKS_SHOWN_MAX).then_some(lease.id));
-                        true
-                    })?;
-                }
-                Ok(held)
-            };
-            let mut held = here.view(BucketSet::NONE, count).await?;
-            for consumer in consumers.iter_mut().filter(|consumer| consumer.owner != Owner::NONE) {
-                (consumer.held, consumer.tasks) = held.remove(&consumer.owner).unwrap_or_default();
-            }
-            Ok(consumers)
+            let count =
+                move |rows: &ViewRows<'_>, _| Ok(with_leases(rows, known.clone(), &buckets, queue.as_ref())?);
+            here.view(BucketSet::NONE, count).await
         })
     });
 
+/// Counts the leases of the known consumers, and adds a consumer for each other name that holds some.
+fn with_leases(
+    rows: &ViewRows<'_>,
+    mut consumers: Vec<ConsumerInfo>,
+    buckets: &[BucketId],
+    of: Option<&QueueName>,
+) -> Result<Vec<ConsumerInfo>, Fault> {
+    let length_max = consumers.len() + HOLDERS_MAX;
+    let mut by_owner = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
+    for (at, consumer) in consumers.iter().enumerate() {
+        by_owner.extend((consumer.owner != Owner::NONE).then_some((consumer.owner, at)));
+        by_name.insert((consumer.queue.clone(), consumer.name.clone()), at);
+    }
+
+    let mut count = |lease: z4_tasks::Lease| {
+        let mut place = by_owner.get(&lease.owner).copied();
+        if place.is_none()
+            && let Some(holder) =
+                z4_tasks::holder_of(rows, lease.id)?.filter(|(queue, _)| of.is_none_or(|of| of == queue))
+        {
+            if !by_name.contains_key(&holder) && consumers.len() < length_max {
+                let (queue, name) = holder.clone();
+                by_name.insert(holder.clone(), consumers.len());
+                consumers.push(ConsumerInfo::without_stream(queue, name, Origin::default()));
+            }
+            place = by_name.get(&holder).copied();
+        }
+        if let Some(consumer) = place.map(|at| &mut consumers[at]) {
+            consumer.held += 1;
+            consumer.tasks.extend((consumer.tasks.len() < TASKS_SHOWN_MAX).then_some(lease.id));
+        }
+        Ok::<_, Fault>(())
+    };
+    for bucket in buckets {
+        let mut counted = Ok(());
+        z4_tasks::leases_in(rows, *bucket, |lease| {
+            counted = count(lease);
+            counted.is_ok()
+        })?;
+        counted?;
+    }
+    Ok(consumers)
+}
+
 impl Tasks<'_> {
-    /// Returns the consumers of a queue, or of all queues that the caller may read. Callers of [`Tasks::lease`] are
-    /// left out.
+    /// Returns the consumers of a queue, or of all queues that the caller may read.
     pub async fn consumers(self, queue: Option<&QueueName>) -> Result<ConsumerList, Failure> {
         let (call, mut list) = (self.0.aside(), ConsumerList::default());
         if let Some(queue) = queue {
             call.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
+            call.queues().refuse_pattern(queue).await?;
             list.consumers = call.ask(BucketId::of(queue), &LIST, Some(queue.clone())).await?;
         } else {
             let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;

@@ -230,13 +230,17 @@ impl Consumers {
         })
     }
 
-    /// Returns the consumers that stay connected, of one queue or of all.
+    /// Returns the name of each consumer that takes tasks of a queue, and whether it is only a poll.
+    pub(crate) fn names(&self, queue: &QueueName) -> impl Iterator<Item = (&str, bool)> {
+        let members = self.names.get(queue).into_iter().flat_map(|line| &self.lines[line].members);
+        members.map(|id| &self.by_id[id]).map(|consumer| (consumer.name.as_str(), consumer.terms.once))
+    }
+
+    /// Returns the streams and the waiting polls of one queue or of all.
     pub(crate) fn list(&self, of: Option<&QueueName>) -> Vec<ConsumerInfo> {
         let taking = self.by_id.values().map(|consumer| (&self.lines[&consumer.line].queue, consumer, false));
         let draining = self.draining.values().map(|(queue, consumer)| (queue, consumer, true));
-        let all = taking
-            .chain(draining)
-            .filter(|(queue, consumer, _)| !consumer.terms.once && of.is_none_or(|of| of == *queue));
+        let all = taking.chain(draining).filter(|(queue, ..)| of.is_none_or(|of| of == *queue));
         all.map(|(queue, consumer, is_draining)| consumer.info(queue, is_draining)).collect()
     }
 

@@ -3,14 +3,15 @@
 //! # Not here
 //! - Reads that need only rows. Callers use the functions of `z4-tasks` for them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use z4_tasks::command::Which;
-use z4_tasks::{Fault, Fields, QueueConfig, Settings};
-use z4_types::{QueueName, Time};
+use z4_tasks::{Fault, Fields, QueueConfig, QueueReading, Settings};
+use z4_types::{BucketId, Millis, QueueName, Time};
 
 use super::TaskShard;
-use super::requests::{ConsumerInfo, Explained, Held, QueueCounts, QueueSetup};
+use super::requests::{ConsumerInfo, Explained, Held, QueueCounts, QueueSetup, Waiters};
 use crate::rows::RowsRef;
 
 impl TaskShard {
@@ -45,24 +46,70 @@ impl TaskShard {
         };
         let Some(task) = task else { return Ok(None) };
         let why = z4_tasks::explain(rows, &self.machine, task.id, now)?;
-        let waiting = self.consumers.waiting(&task.queue);
+        let waiting = self.waiters(rows, &task.queue, now.wall);
         Ok(why.map(|why| Explained { why, task, waiting }))
     }
 
     /// Returns what keeps the tasks of a queue from running, or None if there is no such queue.
     pub fn held(&self, rows: &RowsRef<'_>, queue: &QueueName, now: Time) -> Result<Option<Held>, Fault> {
         let holds = z4_tasks::explain_queue(rows, &self.machine, queue, now)?;
-        Ok(holds.map(|holds| Held { holds, waiting: self.consumers.waiting(queue) }))
+        Ok(holds.map(|holds| Held { holds, waiting: self.waiters(rows, queue, now.wall) }))
     }
 
-    /// Returns the consumers of one queue or of all, without the tasks that they hold.
-    pub fn consumers(&self, of: Option<&QueueName>) -> Vec<ConsumerInfo> {
-        self.consumers.list(of)
+    /// Returns the streams and the pollers of one queue or of all, without the tasks that they hold.
+    pub fn consumers(&self, of: Option<&QueueName>, now: Millis) -> Vec<ConsumerInfo> {
+        let (mut polls, mut all): (Vec<_>, Vec<_>) =
+            self.consumers.list(of).into_iter().partition(|consumer| consumer.is_without_stream);
+        let is_wanted =
+            |queue: &&QueueName| of.is_none_or(|of| of == *queue) && self.machine.serves(BucketId::of(queue));
+        for queue in self.pollers.queues().filter(is_wanted) {
+            for (name, origin) in self.pollers.of(queue, now) {
+                polls.push(ConsumerInfo::without_stream(queue.clone(), name.clone(), origin.clone()));
+            }
+        }
+
+        // A poll that is waiting comes first, and has the credit.
+        let mut pollers = BTreeMap::new();
+        for poll in polls {
+            pollers.entry((poll.queue.clone(), poll.name.clone())).or_insert(poll);
+        }
+        all.extend(pollers.into_values());
+        all
     }
 
-    /// Returns how many consumers of a queue are connected, including long polls that wait now.
-    pub fn consumer_count(&self, queue: &QueueName) -> u64 {
-        self.consumers.waiting(queue).consumers
+    /// Counts the consumers of a queue: its streams, and all other names that poll or hold leases.
+    pub fn waiters(&self, rows: &RowsRef<'_>, queue: &QueueName, now: Millis) -> Waiters {
+        // If a row is damaged, the others are still worth counting.
+        let holders = self.machine.holders(rows, queue).unwrap_or_default();
+        let mut others: BTreeSet<&str> = holders.iter().map(String::as_str).collect();
+
+        let mut streams = 0;
+        for (name, _) in self.consumers.names(queue).filter(|(_, is_poll)| !is_poll) {
+            others.remove(name);
+            streams += 1;
+        }
+        others.extend(self.consumers.names(queue).filter(|(_, is_poll)| *is_poll).map(|(name, _)| name));
+        others.extend(self.pollers.of(queue, now).map(|(name, _)| name.as_str()));
+
+        let consumers = streams + others.len() as u64;
+        Waiters { consumers, hungry: self.consumers.waiting(queue).hungry.min(consumers) }
+    }
+
+    /// Adds to a reading what only the leader knows: which type fails. That may be too few tasks for the whole queue to
+    /// count as failing.
+    pub fn judge_types(&self, rows: &RowsRef<'_>, queue: &mut QueueReading, now: Millis) {
+        if queue.stats.failed + queue.stats.lease_expired == 0 {
+            return;
+        }
+        let types = self.metrics.work.failing(&queue.name, now, &|id| z4_tasks::is_open(rows, id));
+        let Some(worst) = types.into_iter().max_by_key(|failing| failing.share.count) else { return };
+
+        // If other types fail just as much, naming one would point the wrong way.
+        let failing = &mut queue.troubles.get_or_insert_default().failing;
+        let has_name = worst.task_type.as_deref() != Some("");
+        if failing.as_ref().is_none_or(|whole| has_name && 4 * worst.share.count >= 3 * whole.share.count) {
+            *failing = Some(worst);
+        }
     }
 
     /// Returns the queues that have a consumer, and at least `waiting_min` waiting tasks.

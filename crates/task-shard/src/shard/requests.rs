@@ -151,11 +151,11 @@ pub struct Origin {
     pub address: String,
     /// The user that it is logged in as.
     pub user: String,
-    /// When it has opened its stream, by the wall clock.
+    /// When it has opened its stream or last polled, by the wall clock. 0 if that is not known.
     pub connected_at: Millis,
 }
 
-/// A consumer that is connected.
+/// A consumer: somebody who asks for tasks, or holds leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerInfo {
     /// The queue that it consumes.
@@ -174,6 +174,27 @@ pub struct ConsumerInfo {
     pub held: u32,
     /// Some of these tasks.
     pub tasks: Vec<TaskId>,
+    /// Whether it polls, or is known only by its leases.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub is_without_stream: bool,
+}
+
+impl ConsumerInfo {
+    /// Returns a consumer that has no stream, and whose tasks are not counted yet.
+    #[must_use]
+    pub fn without_stream(queue: QueueName, name: String, origin: Origin) -> Self {
+        Self {
+            queue,
+            name,
+            owner: Owner::NONE,
+            origin,
+            credit: 0,
+            is_draining: false,
+            held: 0,
+            tasks: Vec::new(),
+            is_without_stream: true,
+        }
+    }
 }
 
 /// How a consumer has gone. Unless it has said goodbye, it may come back.
@@ -243,7 +264,7 @@ pub struct Held {
     pub waiting: Waiters,
 }
 
-/// The consumers of a queue. All of them are connected to the leader of its shard.
+/// The consumers of a queue, as the leader of its shard knows them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waiters {
     /// Number of consumers.

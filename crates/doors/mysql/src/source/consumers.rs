@@ -35,7 +35,7 @@ pub(super) async fn list(call: Call<'_>, bounds: &Bounds, page: &mut Builder<'_>
             ("process", &Some(consumer.origin.process).filter(|id| *id != 0)),
             ("address", &consumer.origin.address),
             ("user", &given(&consumer.origin.user)),
-            ("connected_at", &consumer.origin.connected_at),
+            ("connected_at", &Some(consumer.origin.connected_at).filter(|at| at.0 > 0)),
             ("held", &consumer.held),
             ("credit", &consumer.credit),
             ("draining", &consumer.is_draining),

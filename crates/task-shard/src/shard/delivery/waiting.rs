@@ -11,7 +11,7 @@ use z4_host::Budget;
 
 pub(crate) struct Waiting {
     pub(super) line: LineId,
-    name: String,
+    pub(super) name: String,
     lease: Duration,
     pub(super) terms: Terms,
     /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
@@ -77,6 +77,7 @@ impl Waiting {
             is_draining,
             held: 0,
             tasks: Vec::new(),
+            is_without_stream: self.terms.once,
         }
     }
 
