@@ -16,6 +16,8 @@
 //! writes nothing and wakes no shard. Another thread adds the numbers to the shard's *history* (`history.rs`). For a
 //! shard that the host leads, it also sorts and sums them into a [`Survey`] (`numbers.rs`). Calls only copy from these.
 //!
+//! What needs attention is decided in `attention.rs`. The statistics of types need no rounds (`types.rs`).
+//!
 //! How often that happens depends on what a round costs (`pace.rs`). With a few queues, each call gets new numbers.
 //!
 //! # Invariants
@@ -26,6 +28,7 @@
 //!
 //! Sources: ADR-0033.
 
+mod attention;
 mod history;
 mod numbers;
 mod overview;
@@ -34,6 +37,7 @@ mod past;
 mod ring;
 mod rounds;
 mod table;
+mod types;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,11 +51,13 @@ use z4_types::{BucketId, BucketSet, Failure, Kind, ShardId};
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::service::Service;
-pub use numbers::{Attention, Numbers, Survey, SurveyedQueue};
+pub use attention::{Attention, Needing};
+pub use numbers::{Numbers, Survey, SurveyedQueue};
 pub use overview::{QueueOverview, QueueSelection};
 pub use past::History;
 pub use ring::{HistoryStep, Span};
 pub(crate) use table::Surveys;
+pub use types::{Coverage, TypeHistory, TypeList, TypeOrder, TypeSummary};
 
 /// How long a call waits for a shard that has no leader. People look when something is wrong, and should not have to
 /// wait for that.
@@ -62,6 +68,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(3);
 pub(crate) fn start(service: &Service) {
     overview::PART.offer(service);
     past::offer(service);
+    types::offer(service);
     let service = service.clone();
     tokio::spawn(async move {
         tokio::select! {

@@ -12,7 +12,8 @@ use serde_json::json;
 use z4_client::{Error, Kind, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
 
-use super::queue_list::{Queues, lateness, why_late};
+use super::attention::{self, Concerns};
+use super::queue_list::Queues;
 use super::schedule_list;
 use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text, things};
@@ -42,13 +43,15 @@ struct Problem {
     /// Where the problem is: a host, a shard or a queue.
     place: String,
     trouble: Text,
+    /// The commonest error, if attempts fail.
+    error: Option<String>,
     /// The command to run next, to find out more or to solve the problem.
     next: String,
 }
 
 impl Problem {
     fn new(place: impl Into<String>, trouble: Text, next: impl Into<String>) -> Self {
-        Self { place: place.into(), trouble, next: next.into() }
+        Self { place: place.into(), trouble, error: None, next: next.into() }
     }
 }
 
@@ -104,7 +107,11 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     let clock = z4.clock().await;
     let mut problems: Vec<_> =
         info.members.iter().filter_map(|host| of_host(host, &shards)).chain(of_shards(&shards)).collect();
-    problems.extend(of_queues(z4, &queues, clock).await);
+    if !queues.list.is_empty() {
+        let concerns = Concerns::ask(z4).await;
+        problems.extend(of_queues(&queues, &concerns, clock));
+        warnings.extend(concerns.warning.filter(|_| queues.shards_without_leader.is_empty()));
+    }
     if !queues.list.is_empty() && queues.shards_without_leader.is_empty() {
         match schedule_list::all(client, None).await {
             Ok(schedules) => problems.extend(schedules.iter().filter_map(of_schedule)),
@@ -121,7 +128,10 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     if z4.is_json() {
         let problems: Vec<_> = problems
             .iter()
-            .map(|each| json!({ "place": each.place, "trouble": each.trouble.text, "next": each.next }))
+            .map(|each| {
+                let Problem { place, trouble, error, next } = each;
+                json!({ "place": place, "trouble": trouble.text, "error": error, "next": next })
+            })
             .collect();
         let [hosts, tolerated, shards] = [info.members.len(), failures_tolerated(&shards), shards.len()]
             .map(|count| sees_hosts.then_some(count));
@@ -197,10 +207,18 @@ async fn host_warnings(z4: &Session, hosts: &[Member]) -> Vec<String> {
 fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
     let columns = [Column::name("WHERE"), Column::text("PROBLEM", 24), Column::word("WHAT TO DO").spare()];
     let (mut table, all) = (Table::new(z4.format, columns), problems.len());
-    for Problem { place, trouble, next } in problems.into_iter().take(PROBLEMS_MAX) {
+    let mut errors = Vec::new();
+    for Problem { place, trouble, error, next } in problems.into_iter().take(PROBLEMS_MAX) {
+        errors.extend(error.map(|error| format!("commonest error in {place}: {}", output::harmless(&error))));
         table.row([place.into(), trouble, next.into()]);
     }
     table.print()?;
+
+    // In a column, a terminal would cut them off.
+    if !errors.is_empty() {
+        output::line("")?;
+        errors.into_iter().try_for_each(output::line)?;
+    }
     if all > PROBLEMS_MAX {
         output::talk(format_args!("and {} more: see `z4t queue list`", all - PROBLEMS_MAX));
     }
@@ -314,13 +332,20 @@ fn trouble_of(shard: &ShardPlacement) -> Text {
     }
 }
 
-async fn of_queues(z4: &Session, queues: &Queues, clock: Clock) -> Vec<Problem> {
-    let late = why_late(z4, &queues.list, clock).await;
+fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem> {
     let mut problems = Vec::new();
     for queue in &queues.list {
         let (name, stats) = (&queue.queue, queue.stats.unwrap_or_default());
+        for concern in concerns.of(name) {
+            let problem =
+                Problem::new(name, Text::bad(&concern.text), attention::next_command(name, concern));
+            problems.push(Problem {
+                error: Some(concern.error.clone()).filter(|error| !error.is_empty()),
+                ..problem
+            });
+        }
         if stats.dead > 0 {
-            let trouble = Text::bad(format!("{} dead", things(stats.dead, "task")));
+            let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
             problems.push(Problem::new(name, trouble, format!("z4t task list {name} --state dead")));
         }
         if let Some(pause) = &queue.pause {
@@ -329,9 +354,6 @@ async fn of_queues(z4: &Session, queues: &Queues, clock: Clock) -> Vec<Problem> 
                 Text::warn(paused(pause, clock)),
                 format!("z4t queue resume {name}"),
             ));
-        } else if let Some(why) = late.get(name) {
-            let trouble = format!("{} {why}", lateness(&stats, clock));
-            problems.push(Problem::new(name, Text::warn(trouble), format!("z4t queue explain {name}")));
         }
     }
     problems

@@ -9,7 +9,14 @@ use super::*;
 
 /// The variants that were added after 0.1.0, with their cluster version: `(2, "Outcome::Archived")`. Whoever adds one
 /// promises that it is not sent before the cluster has that version.
-const LATER_VARIANTS: &[(u8, &str)] = &[];
+const LATER_VARIANTS: &[(u8, &str)] = &[
+    (2, "Attention::Failing"),
+    (2, "Attention::Interrupted"),
+    (2, "Attention::Expiring"),
+    (2, "Attention::Stuck"),
+    (2, "Attention::ScheduleSkips"),
+    (2, "Attention::Full"),
+];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \
     the types of all fields and variants.\n\

@@ -9,7 +9,7 @@
 //! # Invariants
 //! - The sum counts only differences of single queues. So it does not jump when a queue is deleted, or moves.
 //! - Each queue keeps its last minute. Beyond that, all rings together have a limited number of points. If there are
-//!   too many, the least active queues lose their past, and the late ones last.
+//!   too many, the least active queues lose their past, and those in trouble last.
 //! # Caveats
 //! - A queue that moves to another shard begins a new history there.
 //! - If a queue is deleted, created again and used more than before, all between two readings, too little is counted.
@@ -21,9 +21,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use z4_tasks::QueueReading;
+use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, BucketSet, Duration, Index, Millis, QueueName};
 
-use super::numbers::{LATE_AFTER, SurveyedQueue};
+use super::numbers::SurveyedQueue;
 use super::ring::{Counts, HistoryStep, Level, Ring, Seen, Span, clamped};
 
 /// If readings are further apart than this, there is a gap between them.
@@ -46,7 +47,7 @@ pub(super) struct Reading {
     /// The applied index when the reading began, and when it ended.
     pub(super) applied: (Index, Index),
     pub(super) buckets: BucketSet,
-    /// All queues of these buckets in the order of their numbers, each with its connected consumers.
+    /// All queues of these buckets in the order of their numbers, each with the number of its consumers.
     pub(super) queues: Vec<(QueueReading, u64)>,
 }
 
@@ -182,7 +183,10 @@ impl ShardHistory {
         large.sort_by_cached_key(|(tracked, (queue, _))| {
             let is_late =
                 !queue.is_paused && queue.due.oldest_due.is_some_and(|at| now.since(at) > LATE_AFTER);
-            (is_late, tracked.rings[Span::Hour as usize].counts_from(0).iter().sum::<u64>())
+            (
+                is_late || queue.troubles.is_some(),
+                tracked.rings[Span::Hour as usize].counts_from(0).iter().sum::<u64>(),
+            )
         });
         for (tracked, _) in large {
             if points == 0 {

@@ -4,30 +4,10 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_tasks::{DueCounts, QueueReading, QueueStats};
-use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, Term};
+use z4_tasks::{DueCounts, QueueReading, QueueStats, Troubles};
+use z4_types::{BucketSet, Millis, QueueName, ShardId, Term};
 
-/// A queue is late if a task has been due for longer than this.
-pub(super) const LATE_AFTER: Duration = Duration::from_secs(60);
-/// For how long a task must be due before we miss a consumer. One that takes queues by a pattern needs a few seconds to
-/// find a new queue.
-const UNCLAIMED_FOR: Duration = Duration::from_secs(10);
-/// For how long a queue counts as consumed after the last sign of that. A worker that polls is not connected between
-/// two polls, and all consumers are away for a moment when the leader changes.
-const CONSUMED_FOR: Duration = Duration::from_secs(15);
-
-/// Why a queue needs attention, the most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Attention {
-    /// A task has been due for ten seconds, and nobody has consumed the queue lately. A paused queue does not count.
-    NoConsumer,
-    /// A task has been due for more than a minute. A paused queue does not count.
-    Late,
-    /// A person or the circuit breaker has paused the queue.
-    Paused,
-    /// The queue has dead tasks.
-    Dead,
-}
+use super::attention::{self, Needing};
 
 /// The numbers of a queue, or the sums of several.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -36,7 +16,7 @@ pub struct Numbers {
     pub stats: QueueStats,
     /// How many tasks are due now and soon.
     pub due: DueCounts,
-    /// Consumers that are connected now. A worker that polls is not counted between two polls.
+    /// Consumers that have a stream, have polled lately, or hold leases.
     pub consumers: u64,
     /// Tasks that were created, over about the last minute.
     pub created_per_second: f64,
@@ -57,8 +37,11 @@ pub struct SurveyedQueue {
     pub is_paused: bool,
     /// Whether it was the circuit breaker.
     pub is_paused_by_breaker: bool,
-    /// One bit for each kind of attention. The lowest is the most urgent.
-    needs: u8,
+    /// One bit for each kind of attention that its counters show.
+    pub(super) needs: u8,
+    /// The facts behind the other kinds.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub troubles: Option<Box<Troubles>>,
 }
 
 /// The numbers of all queues of a shard, as its leader has read them.
@@ -71,7 +54,7 @@ pub struct Survey {
     /// The sums of all queues. `oldest_due` leaves out paused queues.
     pub total: Numbers,
     /// How many queues need each kind of attention.
-    pub(super) needing: [u64; 4],
+    pub(super) needing: Needing,
     /// The buckets that were read.
     pub(super) buckets: BucketSet,
     pub(super) origin: Origin,
@@ -88,11 +71,6 @@ pub(super) struct Origin {
     pub(super) began: Instant,
     /// What the clock of the host showed then.
     pub(super) clock: Millis,
-}
-
-impl Attention {
-    /// All kinds, the most urgent first.
-    pub const ALL: [Self; 4] = [Self::NoConsumer, Self::Late, Self::Paused, Self::Dead];
 }
 
 impl Numbers {
@@ -129,31 +107,12 @@ impl SurveyedQueue {
         consumed_at: Millis,
         now: Millis,
     ) -> Self {
-        let QueueReading { name, stats, due, is_paused, is_paused_by_breaker, .. } = reading;
-        let lateness = match due.oldest_due {
-            Some(oldest) if !is_paused => now.since(oldest),
-            _ => Duration(0),
-        };
-        let is_forsaken = lateness.0 >= UNCLAIMED_FOR.0 && now.since(consumed_at).0 >= CONSUMED_FOR.0;
-        let needs = u8::from(is_forsaken) << Attention::NoConsumer as u8
-            | u8::from(lateness.0 > LATE_AFTER.0) << Attention::Late as u8
-            | u8::from(is_paused) << Attention::Paused as u8
-            | u8::from(stats.dead > 0) << Attention::Dead as u8;
+        let needs = attention::from_counters(&reading, consumed_at, now);
+        let QueueReading { name, stats, due, is_paused, is_paused_by_breaker, troubles, .. } = reading;
         let [created_per_second, acked_per_second, failed_per_second] = rates;
         let numbers =
             Numbers { stats, due, consumers, created_per_second, acked_per_second, failed_per_second };
-        Self { name, numbers, is_paused, is_paused_by_breaker, needs }
-    }
-
-    /// Returns whether the queue needs this kind of attention.
-    #[must_use]
-    pub fn needs(&self, attention: Attention) -> bool {
-        self.needs >> attention as u8 & 1 == 1
-    }
-
-    /// Returns why the queue needs attention, the most urgent first.
-    pub fn attention(&self) -> impl Iterator<Item = Attention> {
-        Attention::ALL.into_iter().filter(|attention| self.needs(*attention))
+        Self { name, numbers, is_paused, is_paused_by_breaker, needs, troubles }
     }
 
     /// Returns `Less` if this queue comes first: by the most urgent attention, then the later one, then the one with
@@ -161,22 +120,20 @@ impl SurveyedQueue {
     #[must_use]
     pub fn cmp_urgency(&self, other: &Self) -> Ordering {
         let oldest = |queue: &Self| queue.numbers.due.oldest_due.unwrap_or(Millis::NEVER);
-        (self.needs.trailing_zeros().cmp(&other.needs.trailing_zeros()))
+        (self.urgency().cmp(&other.urgency()))
             .then_with(|| oldest(self).cmp(&oldest(other)))
             .then_with(|| other.numbers.stats.backlog().cmp(&self.numbers.stats.backlog()))
             .then_with(|| self.name.cmp(&other.name))
     }
 
     /// Adds this queue to the sums of several, and to their counts of queues that need attention.
-    pub(super) fn add_to(&self, total: &mut Numbers, needing: &mut [u64; 4]) {
+    pub(super) fn add_to(&self, total: &mut Numbers, needing: &mut Needing) {
         let oldest_before = total.due.oldest_due;
         *total = total.plus(&self.numbers);
         if self.is_paused {
             total.due.oldest_due = oldest_before;
         }
-        if self.needs != 0 {
-            self.attention().for_each(|attention| needing[attention as usize] += 1);
-        }
+        needing.count(self);
     }
 }
 
@@ -188,7 +145,7 @@ impl Survey {
         queues: Vec<SurveyedQueue>,
         before: Option<&Self>,
     ) -> Self {
-        let (mut total, mut needing) = (Numbers::default(), [0; 4]);
+        let (mut total, mut needing) = (Numbers::default(), Needing::default());
         queues.iter().for_each(|queue| queue.add_to(&mut total, &mut needing));
         // Most queues keep their places, and a list that is nearly sorted is sorted much faster.
         let mut order = before.map_or_else(Vec::new, |before| before.order.clone());
@@ -207,11 +164,5 @@ impl Survey {
     /// Returns all queues, the most urgent first.
     pub fn queues(&self) -> impl ExactSizeIterator<Item = &SurveyedQueue> {
         self.order.iter().map(|at| &self.queues[*at])
-    }
-
-    /// Returns how many queues need this kind of attention.
-    #[must_use]
-    pub fn needing(&self, attention: Attention) -> u64 {
-        self.needing[attention as usize]
     }
 }

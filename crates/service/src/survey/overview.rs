@@ -11,9 +11,10 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Names, Realm, Verb};
 use z4_host::{Error, Pauses, Repeat, Route};
-use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Millis, ShardId};
 
-use super::numbers::{Attention, Numbers, Survey, SurveyedQueue};
+use super::attention::{Attention, Needing};
+use super::numbers::{Numbers, Survey, SurveyedQueue};
 use super::{holders, is_unanswered};
 use crate::queues::Queues;
 use crate::refusals::has_moved;
@@ -42,8 +43,11 @@ pub struct QueueOverview {
     pub total: Numbers,
     /// How many queues there are.
     pub queue_count: u64,
-    /// How many of them need each kind of attention, in the order of [`Attention::ALL`].
-    pub needing: [u64; 4],
+    /// How many of them need each kind of attention that cluster version 1 has. See [`QueueOverview::needing`].
+    needing: [u64; 4],
+    /// The same for the later kinds.
+    #[serde(with = "z4_types::Since::<2>")]
+    needing_later: Vec<u64>,
     /// The selected queues, the most urgent first.
     pub queues: Vec<SurveyedQueue>,
     /// How many queues are selected, including those that were skipped or did not fit.
@@ -75,6 +79,10 @@ impl Queues<'_> {
         let handle = self.0.handle();
         let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         handle.router().refuse_if_idle()?;
+        if selection.attention.is_some_and(|attention| !attention.is_in_first_version()) {
+            call.require_version(ClusterVersion::SECOND, "selecting queues by this kind of attention")
+                .await?;
+        }
 
         // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
         let mut overview = QueueOverview::default();
@@ -126,10 +134,18 @@ impl Queues<'_> {
 }
 
 impl QueueOverview {
+    /// Returns how many of the queues need each kind of attention.
+    #[must_use]
+    pub fn needing(&self) -> Needing {
+        Needing::join(&self.needing, &self.needing_later)
+    }
+
     fn add(&mut self, part: Self) {
         self.total = self.total.plus(&part.total);
         self.queue_count += part.queue_count;
-        self.needing.iter_mut().zip(part.needing).for_each(|(count, more)| *count += more);
+        let mut needing = self.needing();
+        needing.add(&part.needing());
+        (self.needing, self.needing_later) = needing.split();
         self.queues.extend(part.queues);
         self.selected += part.selected;
         self.read_at = self.read_at.into_iter().chain(part.read_at).min();
@@ -147,18 +163,20 @@ fn part(survey: &Survey, buckets: &BucketSet, names: &Names, selection: &QueueSe
                 && (has_all_buckets || buckets.contains(BucketId::of(&queue.name)))
         })
     };
+    let mut counts = Needing::default();
     if is_whole {
-        (part.total, part.needing, part.queue_count) =
-            (survey.total, survey.needing, survey.queues().len() as u64);
+        (part.total, counts, part.queue_count) = (survey.total, survey.needing, survey.queues().len() as u64);
     } else {
         for queue in shown() {
-            queue.add_to(&mut part.total, &mut part.needing);
+            queue.add_to(&mut part.total, &mut counts);
             part.queue_count += 1;
         }
     }
+    (part.needing, part.needing_later) = counts.split();
+
     let QueueSelection { name_contains, attention, skip, limit } = selection;
     // We know how many need the attention, so the search can end at the last of them.
-    let count = attention.map_or(part.queue_count, |attention| part.needing[attention as usize]);
+    let count = attention.map_or(part.queue_count, |attention| counts.of(attention));
     let needing =
         shown().filter(|queue| attention.is_none_or(|attention| queue.needs(attention))).take(count as usize);
     let mut selected = needing.filter(|queue| queue.name.as_str().contains(name_contains));

@@ -219,8 +219,12 @@ impl Progress {
         }
         while let Some(bucket) = held.get(self.next) {
             let before = queues.len();
-            machine.survey(rows, *bucket, *at, &mut |queue| {
-                let consumers = if leads { tasks.consumer_count(&queue.name) } else { 0 };
+            machine.survey(rows, *bucket, *at, &mut |mut queue| {
+                let mut consumers = 0;
+                if leads {
+                    tasks.judge_types(rows, &mut queue, *at);
+                    consumers = tasks.waiters(rows, &queue.name, *at).consumers;
+                }
                 queues.push((queue, consumers));
             })?;
             self.next += 1;

@@ -2,9 +2,10 @@
 
 use z4_proto::v1;
 use z4_service::{Attention, Call, Numbers, QueueSelection, SurveyedQueue};
-use z4_types::{Failure, reason};
+use z4_types::{Failure, Millis, reason};
 
 use crate::convert::timestamp;
+use crate::messages::id_text;
 
 /// How many queues a page has if the request does not say, and at most.
 const PAGE_DEFAULT: u32 = 50;
@@ -17,14 +18,17 @@ pub(super) async fn get(
     request: v1::GetOverviewRequest,
 ) -> Result<v1::GetOverviewResponse, Failure> {
     let overview = call.queues().overview(&selection(request)?).await?;
-    let needed = Attention::ALL.into_iter().zip(overview.needing).filter(|(_, queues)| *queues > 0);
+    let now = call.service().handle().wall();
+    let needing = overview.needing();
+    let needed =
+        Attention::ALL.into_iter().map(|kind| (kind, needing.of(kind))).filter(|(_, queues)| *queues > 0);
     Ok(v1::GetOverviewResponse {
         total: Some(summary(&overview.total)),
         queue_count: overview.queue_count,
         attention: needed
             .map(|(kind, queues)| v1::AttentionCount { attention: pb_attention(kind), queues })
             .collect(),
-        queues: overview.queues.iter().map(queue).collect(),
+        queues: overview.queues.iter().map(|each| queue(each, now)).collect(),
         selected: overview.selected,
         shards_without_leader: overview.without_leader.iter().map(|shard| shard.0).collect(),
         read_at: overview.read_at.map(timestamp),
@@ -53,12 +57,40 @@ fn pb_attention(attention: Attention) -> i32 {
         Attention::Late => v1::Attention::Late,
         Attention::Paused => v1::Attention::Paused,
         Attention::Dead => v1::Attention::Dead,
+        Attention::Failing => v1::Attention::Failing,
+        Attention::Interrupted => v1::Attention::Interrupted,
+        Attention::Expiring => v1::Attention::Expiring,
+        Attention::Stuck => v1::Attention::Stuck,
+        Attention::ScheduleSkips => v1::Attention::ScheduleSkips,
+        Attention::Full => v1::Attention::Full,
     })
 }
 
-fn queue(queue: &SurveyedQueue) -> v1::QueueSummary {
-    let attention = queue.attention().map(pb_attention).collect();
-    v1::QueueSummary { queue: queue.name.to_string(), attention, ..summary(&queue.numbers) }
+fn queue(queue: &SurveyedQueue, now: Millis) -> v1::QueueSummary {
+    v1::QueueSummary {
+        queue: queue.name.to_string(),
+        attention: queue.attention().map(pb_attention).collect(),
+        concerns: queue.attention().map(|attention| concern(queue, attention, now)).collect(),
+        ..summary(&queue.numbers)
+    }
+}
+
+fn concern(queue: &SurveyedQueue, attention: Attention, now: Millis) -> v1::Concern {
+    let troubles = |kind| queue.troubles.as_deref().filter(|_| attention == kind);
+    let failing = troubles(Attention::Failing).and_then(|troubles| troubles.failing.as_ref());
+    let error = failing.and_then(|failing| failing.error.as_ref());
+    let stuck = troubles(Attention::Stuck).and_then(|troubles| troubles.stuck);
+    let skip = troubles(Attention::ScheduleSkips).and_then(|troubles| troubles.skip.as_ref());
+    v1::Concern {
+        attention: pb_attention(attention),
+        text: queue.sentence(attention, now).unwrap_or_default(),
+        error: error.map(|error| error.text.clone()).unwrap_or_default(),
+        cause: error.map(|error| error.cause.to_string()).unwrap_or_default(),
+        r#type: failing.and_then(|failing| failing.task_type.clone()).unwrap_or_default(),
+        task_id: stuck.map(|(task, _)| id_text(task)).unwrap_or_default(),
+        schedule: skip.map(|skip| skip.schedule.clone()).unwrap_or_default(),
+        is_urgent: attention.is_urgent(),
+    }
 }
 
 fn summary(numbers: &Numbers) -> v1::QueueSummary {
@@ -66,6 +98,7 @@ fn summary(numbers: &Numbers) -> v1::QueueSummary {
     v1::QueueSummary {
         queue: String::new(),
         attention: Vec::new(),
+        concerns: Vec::new(),
         waiting: stats.waiting,
         due: due.due,
         leased: stats.leased,

@@ -17,6 +17,7 @@ fn queue(name: &str, pushed: u64) -> QueueReading {
         is_paused: false,
         is_paused_by_breaker: false,
         is_held: false,
+        troubles: None,
     }
 }
 
