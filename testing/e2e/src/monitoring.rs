@@ -101,6 +101,20 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
     let client = hosts.admin.clone();
     let limit = |tasks| QueuePatch::new().max_backlog(tasks);
 
+    let broken =
+        client.consumer("receipts").run(async |_: Task| Err::<(), _>(HandlerError::new("no template")))?;
+    client.create_batch("receipts", vec![NewTask::new("fails"); 100]).await?;
+    client.create_batch("codes", vec![NewTask::new("expires").ttl(Duration::from_secs(1)); 100]).await?;
+    let alerts = ["Z4QueueFailing receipts", "Z4QueueFailing codes"];
+    prometheus.expect("all attempts of a queue fail; all tasks of another expire", &alerts).await?;
+
+    // Otherwise their alerts would outlast the next steps.
+    broken.drain().await?;
+    for queue in ["receipts", "codes"] {
+        client.purge_queue(queue, &[]).await?;
+        client.delete_queue(queue, None).await?;
+    }
+
     let long_ago = Millis(RealClock::new().wall().0 - 600_000);
     client.create("stuck", NewTask::new("waits").deliver_at(long_ago)).await?;
     hosts.issue_certificate(0, 3).await?;
@@ -115,7 +129,12 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
     hosts.fill_disk(Disk::Empty)?;
     client.update_queue("reports", limit(1)).await?;
     hosts.set_clock(5)?;
-    let alerts = ["Z4QueuePaused stuck", "Z4ScheduleSkipped", "Z4ClockWrong peer2"];
+    let alerts = [
+        "Z4QueuePaused stuck",
+        "Z4ScheduleSkipped reports",
+        "Z4QueueStuckOrFull reports",
+        "Z4ClockWrong peer2",
+    ];
     prometheus
         .expect("the late queue is paused; a schedule's queue is full; a clock is 5 s ahead", &alerts)
         .await?;
@@ -127,7 +146,12 @@ async fn faults_in_operation(hosts: &mut Hosts, prometheus: &mut Prometheus) -> 
     client.create("invoices", NewTask::new("fails")).await?;
     client.update_queue("uploads", limit(1)).await?;
     hosts.break_certificate(0)?;
-    let alerts = ["Z4QueueHasDeadTasks invoices", "Z4CallsRefused", "Z4CertificateFilesBroken peer1"];
+    let alerts = [
+        "Z4QueueHasDeadTasks invoices",
+        "Z4CallsRefused",
+        "Z4QueueStuckOrFull uploads",
+        "Z4CertificateFilesBroken peer1",
+    ];
     prometheus
         .expect("a task dies; a producer's queue is full; a certificate file is garbage", &alerts)
         .await?;

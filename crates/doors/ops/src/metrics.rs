@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `queues.rs` | what is in each queue now | the leader of its shard |
 //! | `tasks.rs` | what has happened to tasks and schedules | the host that was the leader then |
+//! | `types.rs` | how attempts have ended, by queue and type | the same |
 //! | `cluster.rs` | the health of hosts and shards | every host, for all |
 //! | `host.rs` | calls, disk, memory, clock and certificates | every host, for itself |
 //!
@@ -18,6 +19,7 @@ mod cluster;
 mod host;
 mod queues;
 mod tasks;
+mod types;
 
 use std::time::Duration;
 
@@ -54,6 +56,7 @@ pub(crate) async fn metrics(
     let mut page = Page::default();
     let counted = tasks::by_queue(&mut page, service.task_metrics(), &may_name);
     tasks::of_all_queues(&mut page, service);
+    types::attempts(&mut page, service.task_metrics(), &may_name);
     queues::gauges(&mut page, handle, &surveys, &counted, &may_name);
     cluster::health(&mut page, handle);
     cluster::raft(&mut page, &replicas);

@@ -50,18 +50,14 @@ impl Page {
 
     /// Adds a histogram. Each bucket has its upper bound, in seconds, and its count; the last one has no upper bound.
     pub(crate) fn histogram(&mut self, metric: Metric, buckets: impl Iterator<Item = (f64, u64)>, sum: f64) {
-        let name = self.begin(metric).name;
         let mut total = 0;
-        let mut buckets = buckets.peekable();
-        while let Some((bound, count)) = buckets.next() {
+        let mut sums = Vec::new();
+        for (bound, count) in buckets {
             total += count;
-            if buckets.peek().is_some() {
-                self.put(format_args!("{name}_bucket{{le=\"{bound}\"}} {total}\n"));
-            }
+            sums.push((bound, total));
         }
-        self.put(format_args!(
-            "{name}_bucket{{le=\"+Inf\"}} {total}\n{name}_sum {sum}\n{name}_count {total}\n"
-        ));
+        sums.pop();
+        self.begin(metric).add_histogram(&[], sums, total, sum);
     }
 
     /// Returns the text of the page.
@@ -77,8 +73,29 @@ impl Page {
 impl Samples<'_> {
     /// Adds a sample.
     pub(crate) fn add(&mut self, labels: &[(&str, &str)], value: impl Display) {
+        self.add_part("", labels, value);
+    }
+
+    /// Adds a histogram of `count` values. Each bucket has its upper bound, and the number of all values up to that.
+    pub(crate) fn add_histogram(
+        &mut self,
+        labels: &[(&str, &str)],
+        buckets: impl IntoIterator<Item = (f64, u64)>,
+        count: u64,
+        sum: f64,
+    ) {
+        let buckets = buckets.into_iter().map(|(bound, below)| (bound.to_string(), below));
+        for (bound, below) in buckets.chain([("+Inf".to_owned(), count)]) {
+            self.add_part("_bucket", &[labels, &[("le", &bound)]].concat(), below);
+        }
+        self.add_part("_sum", labels, sum);
+        self.add_part("_count", labels, count);
+    }
+
+    fn add_part(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
         let page = &mut *self.page;
         page.out.push_str(self.name);
+        page.out.push_str(suffix);
         for (at, (label, text)) in labels.iter().enumerate() {
             let before = if at == 0 { '{' } else { ',' };
             page.put(format_args!("{before}{label}=\""));

@@ -4,18 +4,40 @@
 groups:
   - name: z4-queues
     rules:
-      # The ranges in these three rules bridge the gap when a shard changes its leader.
-      - alert: Z4QueueLate
-        expr: max by (job, queue) (max_over_time(z4_queue_oldest_due_age_seconds{paused="false"}[1m])) > 300
-        for: 2m
+      # z4 decides what needs attention, so these rules say only for how long it must have been so. Their ranges bridge
+      # the gap when a shard changes its leader.
+      - alert: Z4QueueFailing
+        expr: |
+          max by (job, queue, reason) (
+            max_over_time(z4_queue_needs_attention{reason=~"failing|interrupted|expiring"}[1m])
+          ) > 0
+        for: 3m
         labels:
           severity: critical
         annotations:
-          summary: "A task in queue {{ $labels.queue }} has been due for {{ $value | humanizeDuration }}."
+          summary: "Many tasks of queue {{ $labels.queue }} are {{ $labels.reason }}."
+          guide: docs/guide/monitoring.md#z4queuefailing
+
+      - alert: Z4QueueLate
+        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason=~"late|no_consumer"}[1m])) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Queue {{ $labels.queue }} is late, or has no consumer."
           guide: docs/guide/monitoring.md#z4queuelate
 
+      - alert: Z4QueueStuckOrFull
+        expr: max by (job, queue, reason) (max_over_time(z4_queue_needs_attention{reason=~"stuck|full"}[1m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queue {{ $labels.queue }} needs attention: {{ $labels.reason }}."
+          guide: docs/guide/monitoring.md#z4queuestuckorfull
+
       - alert: Z4QueueHasDeadTasks
-        expr: max by (job, queue) (max_over_time(z4_queue_dead_tasks[1m])) > 0
+        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="dead"}[1m])) > 0
         for: 5m
         labels:
           severity: warning
@@ -24,7 +46,7 @@ groups:
           guide: docs/guide/monitoring.md#z4queuehasdeadtasks
 
       - alert: Z4QueuePaused
-        expr: max by (job, queue) (max_over_time(z4_queue_paused[1m])) > 0
+        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="paused"}[1m])) > 0
         for: 1h
         labels:
           severity: warning
@@ -33,11 +55,11 @@ groups:
           guide: docs/guide/monitoring.md#z4queuepaused
 
       - alert: Z4ScheduleSkipped
-        expr: sum by (job) (increase(z4_schedule_slots_late_total[15m]) + increase(z4_schedule_slots_refused_total[15m])) > 0
+        expr: max by (job, queue) (max_over_time(z4_queue_needs_attention{reason="schedule_skips"}[1m])) > 0
         labels:
           severity: warning
         annotations:
-          summary: "A schedule has not created a task that it should have."
+          summary: "A schedule of queue {{ $labels.queue }} has not created a task that it should have."
           guide: docs/guide/monitoring.md#z4scheduleskipped
 
       - alert: Z4CallsRefused

@@ -4,7 +4,7 @@
 //! largest queues would hide the one that matters most: a small queue whose worker has died. So every queue is counted,
 //! but only some under their names:
 //! 1. Those that have counters of their own. They include the ones that the operator has named.
-//! 2. Up to a hundred that need attention, the latest first.
+//! 2. Up to a hundred that need attention, the urgent ones first, and of those the latest.
 //! 3. The largest of the others, until there are a hundred names.
 //!
 //! All others together are `queue="_other"`. Their tasks are added up, and their age is the greatest one.
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use z4_host::Handle;
 use z4_service::Combine::{Max, Sum};
-use z4_service::{Attention, Metric, Numbers, Survey, SurveyedQueue};
+use z4_service::{Attention, Metric, Needing, Numbers, Survey, SurveyedQueue};
 use z4_types::{Millis, QueueName};
 
 use super::OTHER;
@@ -37,14 +37,14 @@ struct Row {
     numbers: Numbers,
     /// How many of the queues are paused.
     paused: u64,
-    /// How many of the queues have due tasks that nobody asks for.
-    without_consumer: u64,
+    /// How many of the queues need each kind of attention.
+    needing: Needing,
     /// The age of the oldest due task in the queues that are not paused, milliseconds.
     running_age_ms: u64,
     /// The same for those that are paused.
     paused_age_ms: u64,
-    /// Whether tasks wait for too long.
-    is_late: bool,
+    /// Whether some of that attention is urgent.
+    is_urgent: bool,
 }
 
 /// Reads the value of a gauge from a row.
@@ -65,7 +65,7 @@ const SUMS: [(&str, &str, Gauge); 12] = [
         row.numbers.stats.dead
     }),
     ("z4_queue_finished_tasks", "Finished tasks that are kept.", |row| row.numbers.stats.finished),
-    ("z4_queue_consumers", "Connected consumers. One that polls counts only while it waits.", |row| {
+    ("z4_queue_consumers", "Consumers that have a stream, have polled lately, or hold leases.", |row| {
         row.numbers.consumers
     }),
     ("z4_queue_paused", "1 for each queue that a person or its circuit breaker has paused.", |row| {
@@ -74,7 +74,7 @@ const SUMS: [(&str, &str, Gauge); 12] = [
     (
         "z4_queue_without_consumer",
         "1 for each queue with due tasks that nobody has asked for lately.",
-        |row| row.without_consumer,
+        |row| row.needing.of(Attention::NoConsumer),
     ),
 ];
 
@@ -109,6 +109,17 @@ pub(super) fn gauges(
         let samples = rows().chain([(OTHER, &others)]).map(|(queue, row)| (queue, value(row)));
         page.by(Metric::gauge(name, Sum, meaning), "queue", samples);
     }
+
+    // Most queues need no attention, and ten zeros for each would double the number of series.
+    let meaning =
+        "1 for each queue that needs attention for this reason, as in z4t status and the dashboard.";
+    let mut needs = page.begin(Metric::gauge("z4_queue_needs_attention", Sum, meaning));
+    for (queue, row) in rows().chain([(OTHER, &others)]) {
+        for kind in Attention::ALL.into_iter().filter(|kind| queue == OTHER || row.needing.of(*kind) > 0) {
+            needs.add(&[("queue", queue), ("reason", kind.name())], row.needing.of(kind));
+        }
+    }
+
     let meaning = "How long the oldest due task has been due.";
     let mut ages = page.begin(Metric::gauge("z4_queue_oldest_due_age_seconds", Max, meaning));
     let both = [(OTHER, &others, false), (OTHER, &others, true)];
@@ -152,27 +163,29 @@ fn choose<'a>(
 impl Row {
     fn of(queue: &SurveyedQueue, now: Millis) -> Self {
         let age_ms = queue.numbers.due.oldest_due.map_or(0, |since| now.since(since).0);
+        let mut needing = Needing::default();
+        needing.count(queue);
         Self {
             numbers: queue.numbers,
             paused: queue.is_paused.into(),
-            without_consumer: queue.needs(Attention::NoConsumer).into(),
+            needing,
             running_age_ms: if queue.is_paused { 0 } else { age_ms },
             paused_age_ms: if queue.is_paused { age_ms } else { 0 },
-            is_late: queue.needs(Attention::NoConsumer) || queue.needs(Attention::Late),
+            is_urgent: queue.attention().any(Attention::is_urgent),
         }
     }
 
     fn add(&mut self, other: &Self) {
         self.numbers = self.numbers.plus(&other.numbers);
         self.paused += other.paused;
-        self.without_consumer += other.without_consumer;
+        self.needing.add(&other.needing);
         self.running_age_ms = self.running_age_ms.max(other.running_age_ms);
         self.paused_age_ms = self.paused_age_ms.max(other.paused_age_ms);
-        self.is_late |= other.is_late;
+        self.is_urgent |= other.is_urgent;
     }
 
     fn needs_attention(&self) -> bool {
-        self.is_late || self.paused > 0 || self.numbers.stats.dead > 0
+        self.is_urgent || self.paused > 0 || self.numbers.stats.dead > 0
     }
 
     /// Returns what decides whether a queue gets a label. The lowest comes first.
@@ -180,7 +193,7 @@ impl Row {
     /// Of the size, only the number of digits counts. Otherwise busy queues would take turns from scrape to scrape, and
     /// Prometheus would end up with series for all of them.
     fn rank(&self) -> Reverse<(Option<u64>, bool, Option<u32>)> {
-        let age_ms = self.is_late.then_some(self.running_age_ms);
+        let age_ms = self.is_urgent.then_some(self.running_age_ms);
         Reverse((age_ms, self.needs_attention(), self.numbers.stats.backlog().checked_ilog10()))
     }
 }
@@ -213,7 +226,7 @@ mod tests {
     }
 
     fn late(number: u64, row: &mut Row) {
-        (row.is_late, row.running_age_ms) = (true, 100_000 + number);
+        (row.is_urgent, row.running_age_ms) = (true, 100_000 + number);
     }
 
     #[test]
