@@ -29,6 +29,8 @@ const TEXT_BYTES_MAX: usize = 2 << 10;
 const SERIES_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 /// So many changes of single tasks within a minute are a bulk change too.
 const SINGLE_CHANGES_MIN: u64 = 100;
+/// How many cancelled tasks an entry names. That is a page of the dashboard, and so many ids fit into the text.
+const NAMED_MAX: usize = 50;
 
 impl Call<'_> {
     /// Writes `text` to the audit trail, and then makes the change. `kind` names it for programs, as `docs/FORMATS.md`
@@ -86,13 +88,19 @@ impl Call<'_> {
     pub(crate) async fn audit_named(self, kind: &'static str, verb: &str, tasks: &[&Target]) {
         let Some(first) = tasks.first().filter(|_| !self.is_audited) else { return };
         let count = tasks.len() as u64;
-        let text = || {
-            let first = match &first.which {
-                Which::Id(id) => id.to_string(),
-                Which::Key { queue, key } => format!("{key:?} of queue {queue}"),
-            };
-            format!("{verb} {} by id or key, beginning with {first}", things(count, "task"))
+        let name = |task: &Target| match &task.which {
+            Which::Id(id) => id.to_string(),
+            Which::Key { queue, key } => format!("{key:?} of queue {queue}"),
         };
+        let is_small_cancel = kind == "tasks-cancelled" && tasks.len() <= NAMED_MAX;
+        if is_small_cancel && self.session.usage().series.lock().take_own_entry(Instant::now()) {
+            let names = Vec::from_iter(tasks.iter().map(|task| name(task))).join(", ");
+            let text = format!("{verb} {} by id or key: {names}", things(count, "task"));
+            return self.write_note_or_log(kind, text).await;
+        }
+
+        let text =
+            || format!("{verb} {} by id or key, beginning with {}", things(count, "task"), name(first));
         let least = if count == 1 { SINGLE_CHANGES_MIN } else { 1 };
         self.add_to_series((kind, ""), count, least, text).await;
     }
@@ -108,8 +116,11 @@ impl Call<'_> {
             self.session.usage().series.lock().add((kind, subject.into()), count, least, Instant::now());
         let Some(total) = added else { return };
         let text = if total == count { text() } else { format!("{} ({total} within a minute)", text()) };
+        self.write_note_or_log(kind, text).await;
+    }
 
-        // The series counts as entered now. So the entry must be written even if the caller goes away.
+    async fn write_note_or_log(self, kind: &'static str, text: String) {
+        // The call counts as entered now. So the entry must be written even if the caller goes away.
         let session = self.session.clone();
         let writing = tokio::spawn(async move {
             if let Err(failure) = session.call().write_note(kind, &text).await {

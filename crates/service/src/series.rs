@@ -3,6 +3,9 @@
 //! An export has many pages, and a program may cancel tasks by id all day. An entry for each call would soon push
 //! everything else out of the trail. So within a minute, a series gets one entry at first, and another one whenever it
 //! has become ten times as large.
+//!
+//! But people ask who has cancelled a task, and a person cancels only now and then. So a user's first cancels in each
+//! hour get entries of their own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +18,18 @@ const WINDOW: Duration = Duration::from_secs(60);
 const GROWTH: u64 = 10;
 /// How many series of a user are remembered. If we forget one, the audit trail only gets an extra entry.
 const SERIES_MAX: usize = 256;
+/// How many cancels get entries of their own in an hour. A program that cancels all day makes half as many of these as
+/// its series does.
+const OWN_ENTRIES_MAX: u32 = 30;
+const HOUR: Duration = Duration::from_secs(3_600);
 
 /// The recent series of one user on this host, by their kind and subject.
 #[derive(Default)]
-pub(crate) struct Series(BTreeMap<(&'static str, String), Tally>);
+pub(crate) struct Series {
+    tallies: BTreeMap<(&'static str, String), Tally>,
+    /// When the present hour began, and how many calls have had an entry of their own since.
+    own_entries: Option<(Instant, u32)>,
+}
 
 struct Tally {
     began: Instant,
@@ -28,6 +39,15 @@ struct Tally {
 }
 
 impl Series {
+    /// Returns whether a call may have an entry of its own, and counts it if so.
+    pub(crate) fn take_own_entry(&mut self, now: Instant) -> bool {
+        self.own_entries.take_if(|(began, _)| now >= *began + HOUR);
+        let (_, taken) = self.own_entries.get_or_insert((now, 0));
+        let has_room = *taken < OWN_ENTRIES_MAX;
+        *taken += u32::from(has_room);
+        has_room
+    }
+
     /// Adds `count` things to a series. If that needs an entry, returns how many it has now. With fewer than `least` it
     /// needs none.
     pub(crate) fn add(
@@ -37,12 +57,12 @@ impl Series {
         least: u64,
         now: Instant,
     ) -> Option<u64> {
-        self.0.retain(|_, tally| now < tally.began + WINDOW);
-        if self.0.len() >= SERIES_MAX {
-            self.0.retain(|_, tally| tally.entered == 0);
+        self.tallies.retain(|_, tally| now < tally.began + WINDOW);
+        if self.tallies.len() >= SERIES_MAX {
+            self.tallies.retain(|_, tally| tally.entered == 0);
         }
 
-        let tally = self.0.entry(name).or_insert(Tally { began: now, total: 0, entered: 0 });
+        let tally = self.tallies.entry(name).or_insert(Tally { began: now, total: 0, entered: 0 });
         tally.total += count;
         if tally.total < least.max(tally.entered * GROWTH) {
             return None;
@@ -55,6 +75,14 @@ impl Series {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_first_calls_of_each_hour_have_their_own_entries() {
+        let mut series = Series::default();
+        let began = Instant::now();
+        let own = (0..7_200).filter(|second| series.take_own_entry(began + Duration::from_secs(*second)));
+        assert!(own.eq((0..30).chain(3_600..3_630)));
+    }
 
     #[test]
     fn a_long_series_has_few_entries_each_minute() {
