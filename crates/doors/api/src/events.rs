@@ -2,6 +2,8 @@
 
 mod watch;
 
+use std::time::Duration;
+
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use z4_port::Door;
@@ -10,7 +12,7 @@ use z4_proto::v1;
 use z4_proto::v1::events_server::Events as EventsApi;
 use z4_service::{Call, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
-use z4_tasks::{EventPage, Events, Position, ResumeToken};
+use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
 use z4_types::{Failure, Kind, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
@@ -38,9 +40,27 @@ async fn list(call: Call<'_>, request: v1::ListEventsRequest) -> Result<v1::List
         limit: page_size(request.page_size) as usize,
         queue: queue.clone(),
     };
-    let EventPage { events, next, more } = page(&queue, call.queues().events(asked, wait).await?)?;
+    let found = match request.last {
+        0 => call.queues().events(asked, wait).await?,
+        last => latest(call, asked, last, wait).await?,
+    };
+    let EventPage { events, next, more } = page(&queue, found)?;
     let events = events.into_iter().map(|event| pb_event(&queue, next, event)).collect();
     Ok(v1::ListEventsResponse { events, resume_token: token(&queue, next), more, ..Default::default() })
+}
+
+/// Reads from `last` events before the end on.
+async fn latest(call: Call<'_>, asked: EventsRequest, last: u32, wait: Duration) -> Result<Events, Failure> {
+    if asked.start != Start::Now {
+        return Err(Failure::invalid("last", reason::FIELD_INVALID, "needs `from` to be EVENTS_FROM_NOW"));
+    }
+    let end = page(&asked.queue, call.queues().events(asked.clone(), Duration::ZERO).await?)?.next;
+
+    let read = |start| call.queues().events(EventsRequest { start, ..asked.clone() }, wait);
+    match read(Start::At(end.earlier(last.into()))).await? {
+        Events::Compacted { .. } => read(Start::Earliest).await,
+        found => Ok(found),
+    }
 }
 
 fn token(queue: &QueueName, position: Position) -> String {
@@ -54,7 +74,11 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
         Events::NoQueue => {
             let what =
                 format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
-            Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+            Failure::new(
+                Kind::NotFound,
+                reason::QUEUE_NOT_FOUND,
+                z4_service::pattern_advice(queue).unwrap_or(what),
+            )
         }
         Events::Off => {
             let what = format!(

@@ -48,6 +48,12 @@ impl Position {
     pub fn behind(self, event: &Event) -> Self {
         Self { next: event.sequence + 1, ..self }
     }
+
+    /// Returns the position that is `events` earlier. The events from there on may no longer be kept.
+    #[must_use]
+    pub fn earlier(self, events: u64) -> Self {
+        Self { next: self.next.saturating_sub(events), ..self }
+    }
 }
 
 /// Where to start reading events.

@@ -68,6 +68,7 @@ pub(super) fn watch(session: Session, request: v1::WatchRequest) -> Result<Recei
             task_id: request.task_id,
             page_size: PAGE_EVENTS,
             wait: None,
+            last: 0,
         },
     };
     let (replies, stream) = mpsc::channel(1);

@@ -135,6 +135,11 @@ async fn invalid_tokens_and_queues_without_events_are_refused_with_a_reason() {
         resume_token: resume_token.into(),
         ..Default::default()
     };
+    for (last, expected) in [(2, &[4, 5][..]), (100, &[3, 4, 5])] {
+        let latest = v1::ListEventsRequest { from: v1::EventsFrom::Now.into(), last, ..request("sms", "") };
+        let events = raw.list_events(latest).await.expect("lists").into_inner().events;
+        assert_eq!(Vec::from_iter(events.iter().map(|event| event.sequence)), expected);
+    }
     refused(raw.list_events(request("sms", &place)).await, Code::OutOfRange, reason::EVENTS_COMPACTED);
     refused(raw.list_events(request("sms", "00")).await, Code::InvalidArgument, reason::RESUME_TOKEN_INVALID);
     client.update_queue("sms", QueuePatch::new().events_kept(0)).await.expect("set");
