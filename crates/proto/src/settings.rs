@@ -2,9 +2,12 @@
 //!
 //! With this, `z4t` and the dashboard handle all settings without naming any of them.
 
+mod text;
+
 use z4_types::queue_settings::{SETTINGS, Setting};
 
 use crate::{Duration, v1};
+pub use text::{parse_breaker, parse_retry};
 
 /// The value of a setting. There is a variant for each [`Kind`](z4_types::queue_settings::Kind).
 #[derive(Debug, Clone, PartialEq)]

@@ -1,19 +1,14 @@
 //! The options for the settings of a queue. They are made from [`SETTINGS`], by the kind of each setting.
 
-use std::time::Duration;
-
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
-use z4_client::{Breaker, QueuePatch, QueueSettings, RetryPolicy};
+use z4_client::{QueuePatch, QueueSettings, RetryPolicy};
 use z4_proto::convert::pb_duration;
-use z4_proto::settings::Value;
+use z4_proto::settings::{Value, parse_breaker};
 use z4_proto::v1;
 use z4_types::queue_settings::{Kind, SETTINGS, Setting};
 
 use super::values::{parse_count, parse_rate};
 use crate::time::parse_span;
-
-/// The longest wait between two attempts, if `--retry` gives only the first wait.
-const LONGEST_WAIT: Duration = Duration::from_secs(3_600);
 
 /// The settings that were given on the command line.
 #[derive(Debug, Default)]
@@ -114,41 +109,7 @@ fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
 
 /// Parses a retry policy, written as `FIRST[:LONGEST[:GROWTH[:JITTER]]]`, such as `5s:10m`.
 pub(super) fn parse_retry(text: &str) -> Result<RetryPolicy, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    let percent = |at: usize, usual: u32| parts.get(at).map_or(Ok(usual), |text| number(text));
-    if parts.len() > 4 {
-        return Err("write 5s, or 5s:10m for 5s at first, doubling up to 10m".to_owned());
-    }
-    let initial = parse_span(parts[0])?;
-    Ok(RetryPolicy {
-        initial,
-        max: parts.get(1).map_or(Ok(initial.max(LONGEST_WAIT)), |text| parse_span(text))?,
-        multiplier_percent: percent(2, 200)?,
-        jitter_percent: percent(3, 20)?,
-    })
-}
-
-/// Parses the settings of a circuit breaker, written as `PERCENT[:DELIVERIES[:WINDOW[:COOL_DOWN]]]`, such as
-/// `95:20:1m:5m`.
-fn parse_breaker(text: &str) -> Result<Breaker, String> {
-    let parts: Vec<&str> = text.split(':').collect();
-    if parts.len() > 4 {
-        return Err("write at most four parts, such as 95:20:1m:1m".to_owned());
-    }
-    let span = |at: usize| {
-        let text = parts.get(at);
-        text.map(|text| parse_pb_span(text)).transpose()
-    };
-    Ok(Breaker {
-        failure_percent: Some(number(parts[0])?),
-        min_deliveries: parts.get(1).map(|text| number(text)).transpose()?,
-        window: span(2)?,
-        cool_down: span(3)?,
-    })
-}
-
-fn number(text: &str) -> Result<u32, String> {
-    parse_count(text.trim_end_matches('%'), u32::MAX)
+    RetryPolicy::try_from(z4_proto::settings::parse_retry(text)?).map_err(|why| why.to_string())
 }
 
 fn parse_pb_span(text: &str) -> Result<z4_proto::Duration, String> {
@@ -157,6 +118,8 @@ fn parse_pb_span(text: &str) -> Result<z4_proto::Duration, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::settings::{retry_json, text, value_json};
 
@@ -183,7 +146,7 @@ mod tests {
             (Duration::from_secs(3_600), 200, 20)
         );
         assert_eq!(parse_retry("1s:1h:150%:0").expect("fine").multiplier_percent, 150);
-        assert_eq!(parse_retry("5s").expect("fine").max, LONGEST_WAIT);
+        assert_eq!(parse_retry("5s").expect("fine").max, Duration::from_secs(3_600));
         assert_eq!(parse_retry("2h").expect("fine").max, Duration::from_secs(7_200), "never below the first");
         for wrong in ["", "1", "1s:1h:x", "1s:2s:3:4:5"] {
             assert!(parse_retry(wrong).is_err(), "{wrong}");

@@ -1,0 +1,147 @@
+//! The values of settings as people type them, in the options of `z4t` and in the forms of the dashboard.
+//!
+//! A rate and a retention have a second text, for the burst and for the count. Errors are sentences for people.
+
+use z4_types::queue_settings::Kind;
+use z4_types::values::{parse_count, parse_rate, rate_text};
+
+use super::Value;
+use crate::convert::{duration, pb_duration};
+use crate::{Duration, v1};
+
+/// The longest wait between two attempts, if a retry policy gives only the first wait.
+const LONGEST_WAIT: Duration = Duration { seconds: 3_600, nanos: 0 };
+
+impl Value {
+    /// Reads a value of this kind. Reasons are on a line each.
+    ///
+    /// # Errors
+    /// If a text does not fit the kind.
+    pub fn parse(kind: Kind, text: &str, second: &str) -> Result<Self, String> {
+        let second = Some(second).filter(|second| !second.is_empty());
+        Ok(match kind {
+            Kind::Duration => Self::Duration(span(text)?),
+            Kind::Count { max } => Self::Count(count(text, max)?),
+            Kind::Switch => Self::Switch(text.parse().map_err(|_| "write true or false")?),
+            Kind::Reasons => {
+                let reasons = text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
+                Self::Reasons(v1::ReasonList { reasons })
+            }
+            Kind::Rate { .. } => Self::Rate(v1::Rate {
+                per_second: parse_rate(text).map_err(|why| format!("{text:?} {why}"))?,
+                burst: second.map(number).transpose()?,
+            }),
+            Kind::Retention { .. } => Self::Retention(v1::Retention {
+                age: Some(span(text)?),
+                count: second.map(|text| count(text, u64::MAX)).transpose()?,
+            }),
+            Kind::Retry => Self::Retry(parse_retry(text)?),
+            Kind::Breaker => Self::Breaker(parse_breaker(text)?),
+        })
+    }
+
+    /// Returns the two texts that [`Value::parse`] reads. All parts of the value must be set, as in a server's answer.
+    #[must_use]
+    pub fn texts(&self) -> [String; 2] {
+        let span = |span: Option<Duration>| {
+            duration(span.unwrap_or_default(), "").map(z4_types::Duration::text).unwrap_or_default()
+        };
+        let text = match self {
+            Self::Duration(duration) => span(Some(*duration)),
+            Self::Count(count) => count.to_string(),
+            Self::Switch(is_on) => is_on.to_string(),
+            Self::Reasons(list) => list.reasons.join("\n"),
+            Self::Rate(rate) => rate_text(rate.per_second),
+            Self::Retention(kept) => span(kept.age),
+            Self::Retry(policy) => {
+                let waits = format!("{}:{}", span(policy.initial_delay), span(policy.max_delay));
+                match (policy.multiplier_percent(), policy.jitter_percent()) {
+                    (200, 20) => waits,
+                    (growth, jitter) => format!("{waits}:{growth}:{jitter}"),
+                }
+            }
+            Self::Breaker(breaker) => {
+                let times = format!("{}:{}", span(breaker.window), span(breaker.cool_down));
+                format!("{}:{}:{times}", breaker.failure_percent(), breaker.min_deliveries())
+            }
+        };
+        let second = match self {
+            Self::Rate(rate) => rate.burst.map(u64::from),
+            Self::Retention(kept) => kept.count,
+            _ => None,
+        };
+        [text, second.map(|number| number.to_string()).unwrap_or_default()]
+    }
+}
+
+/// Reads a retry policy, written as `FIRST[:LONGEST[:GROWTH[:JITTER]]]`, such as `5s:10m`.
+///
+/// # Errors
+/// If the text is something else.
+pub fn parse_retry(text: &str) -> Result<v1::RetryPolicy, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    if parts.len() > 4 {
+        return Err("write 5s, or 5s:10m for 5s at first, doubling up to 10m".to_owned());
+    }
+    let percent = |at: usize, usual: u32| parts.get(at).map_or(Ok(usual), |text| number(text));
+    let first = span(parts[0])?;
+    let longest = if first.seconds < LONGEST_WAIT.seconds { LONGEST_WAIT } else { first };
+    Ok(v1::RetryPolicy {
+        initial_delay: Some(first),
+        max_delay: Some(parts.get(1).map_or(Ok(longest), |text| span(text))?),
+        multiplier_percent: Some(percent(2, 200)?),
+        jitter_percent: Some(percent(3, 20)?),
+    })
+}
+
+/// Reads a circuit breaker, written as `PERCENT[:DELIVERIES[:WINDOW[:COOL_DOWN]]]`, such as `95:20:1m:5m`.
+///
+/// # Errors
+/// If the text is something else.
+pub fn parse_breaker(text: &str) -> Result<v1::Breaker, String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    if parts.len() > 4 {
+        return Err("write at most four parts, such as 95:20:1m:1m".to_owned());
+    }
+    Ok(v1::Breaker {
+        failure_percent: Some(number(parts[0])?),
+        min_deliveries: parts.get(1).copied().map(number).transpose()?,
+        window: parts.get(2).copied().map(span).transpose()?,
+        cool_down: parts.get(3).copied().map(span).transpose()?,
+    })
+}
+
+fn count(text: &str, max: u64) -> Result<u64, String> {
+    let count = parse_count(text).filter(|count| *count <= max);
+    count.ok_or_else(|| format!("{text:?} is not a whole number from 0 to {max}"))
+}
+
+fn number(text: &str) -> Result<u32, String> {
+    count(text.trim_end_matches('%'), u32::MAX.into()).map(|number| number as u32)
+}
+
+fn span(text: &str) -> Result<Duration, String> {
+    text.parse().map(pb_duration).map_err(|why| format!("{text:?} {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_written_as_it_is_read() {
+        for (kind, text, second) in [
+            (Kind::Duration, "1h30m", ""),
+            (Kind::Count { max: 9 }, "9", ""),
+            (Kind::Switch, "false", ""),
+            (Kind::Reasons, "a, b\nc", ""),
+            (Kind::Rate { burst_flag: "" }, "30/m", "5"),
+            (Kind::Retention { count_flag: "" }, "1d", "100"),
+            (Kind::Retry, "5s:10m", ""),
+            (Kind::Retry, "5s:10m:150:0", ""),
+            (Kind::Breaker, "95:20:1m:5m", ""),
+        ] {
+            assert_eq!(Value::parse(kind, text, second).expect(text).texts(), [text, second]);
+        }
+    }
+}
