@@ -1,9 +1,8 @@
 //! An imaginary web shop that uses z4, so that the dashboard has something to show.
 //!
 //! [`set_up`] creates what a shop would have after some weeks: queues, schedules, keys, a few dead tasks, and many
-//! reminders for later. [`open`] starts its producers and consumers, which handle some tens of tasks a second. Like in
-//! any real system, not everything is all right: one queue has lost its consumer, one is paused, and one tenant sends
-//! too much.
+//! reminders for later. [`open`] starts its producers and consumers, which handle some tens of tasks a second. The shop
+//! keeps up, and retries cure most failures. One thing is worth a look: a bug makes some webhooks about refunds fail.
 //!
 //! # Invariants
 //! - The data is bounded, however long the shop runs. Each queue has a limit on its backlog, and on what it keeps.
@@ -17,15 +16,20 @@ mod plan;
 mod reminders;
 mod tasks;
 mod traffic;
+mod troubles;
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
-use z4_client::{Client, Consumer, GroupPatch, Lease, NewTask, QueuePatch, SchedulePatch, Verdict};
+use z4_client::{
+    AttemptDetails, Client, Consumer, GroupPatch, Lease, NewTask, NewUser, QueuePatch, SchedulePatch,
+    UserRole, Verdict,
+};
 
 use dice::Dice;
 use plan::{QUEUES, Queue, SCHEDULES, TENANTS};
+use troubles::{Trouble, Victims};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
@@ -51,11 +55,15 @@ pub(super) async fn set_up(client: &Client) -> Result<()> {
     }
     push_all(client, plan::REMINDERS, reminders::booked(&mut dice)).await?;
     for (queue, name, cron, zone, payload) in SCHEDULES {
-        let schedule = SchedulePatch::new().cron(cron).time_zone(zone).payload(payload);
+        let schedule = SchedulePatch::new()
+            .cron(cron)
+            .time_zone(zone)
+            .payload(payload)
+            .task_type(plan::scheduled_type(queue));
         client.create_schedule(queue, name, schedule).await?;
     }
     keys::set_up(client).await?;
-    operate(client).await
+    operate(client, &mut dice).await
 }
 
 /// Starts the producers and consumers of the shop, on the hosts with these addresses.
@@ -82,15 +90,32 @@ pub(super) fn open(addresses: &[String]) -> Result<Open> {
 /// Creates a queue with its dead tasks and its backlog.
 async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
     client.create_queue(queue.name, (queue.settings)(plan::bounds())).await?;
-    for trouble in queue.troubles.iter().filter(|trouble| trouble.dead_at_start > 0) {
-        let count = trouble.dead_at_start;
-        push_all(client, queue.name, (0..count).map(|_| (queue.task)(dice)).collect()).await?;
-        let lease = Lease { consumer: queue.consumers[0].into(), max_tasks: count, ..Lease::one(queue.name) };
-        let dead = || Verdict::NackDead { reason: trouble.error.into() };
-        let settlements: Vec<_> = client.lease(lease).await?.iter().map(|task| task.settle(dead())).collect();
-        client.settle(&settlements).await?.into_iter().collect::<Result<(), _>>()?;
+    for trouble in queue.troubles.iter().rev().filter(|trouble| trouble.dead_at_start > 0) {
+        let_die(client, queue, trouble, dice).await?;
     }
     push_all(client, queue.name, (0..queue.backlog).map(|_| (queue.task)(dice)).collect()).await
+}
+
+/// Creates the webhooks that have died of a trouble.
+async fn let_die(client: &Client, queue: &Queue, trouble: &Trouble, dice: &mut Dice) -> Result<()> {
+    let count = trouble.dead_at_start;
+    let victim = |_| match trouble.victims {
+        Victims::Containing(_) => tasks::refund(',', dice),
+        Victims::Share(_) => tasks::ordinary_webhook(dice),
+    };
+    push_all(client, queue.name, (0..count).map(victim).collect()).await?;
+
+    let lease = Lease { consumer: queue.consumers[0].into(), max_tasks: count, ..Lease::one(queue.name) };
+    let mut settlements = Vec::new();
+    for task in client.lease(lease).await? {
+        let (reason, stack_trace) = trouble.report(&task.payload);
+        let log = troubles::log(&task.payload).unwrap_or_default();
+        let mut settlement = task.settle(Verdict::NackDead { reason });
+        settlement.details =
+            AttemptDetails { run_time: Some(traffic::run_time(queue, dice)), stack_trace, log };
+        settlements.push(settlement);
+    }
+    Ok(client.settle(&settlements).await?.into_iter().collect::<Result<(), _>>()?)
 }
 
 async fn push_all(client: &Client, queue: &str, tasks: Vec<NewTask>) -> Result<()> {
@@ -101,17 +126,30 @@ async fn push_all(client: &Client, queue: &str, tasks: Vec<NewTask>) -> Result<(
 }
 
 /// Makes the changes that the shop's operators have made lately. They are the newest entries of the audit trail.
-async fn operate(client: &Client) -> Result<()> {
+async fn operate(client: &Client, dice: &mut Dice) -> Result<()> {
+    for (name, role) in
+        [("maria", "admin"), ("jonas", "viewer"), ("storefront", "producer"), ("workers", "consumer")]
+    {
+        let roles = vec![UserRole { role: role.into(), scope: Vec::new() }];
+        // The tokens are thrown away. The demo asks nobody for a login.
+        client.create_user(NewUser { name: name.into(), roles, ..NewUser::default() }).await?;
+    }
+
     client.update_queue(plan::WEBHOOKS, QueuePatch::new().group_concurrency(12)).await?;
     for tenant in TENANTS.iter().filter(|tenant| tenant.weight > 1) {
         client.set_group(plan::WEBHOOKS, tenant.name, GroupPatch::new().weight(tenant.weight)).await?;
     }
-    let limits = GroupPatch::new().rate(5.5, Some(10)).concurrency(10);
+    let limits = GroupPatch::new().rate(7.5, Some(10)).concurrency(10);
     client.set_group(plan::WEBHOOKS, plan::NOISY_TENANT, limits).await?;
-    client.update_queue(plan::SEARCH, QueuePatch::new().rate(7.0, Some(10))).await?;
+    client.update_queue(plan::SEARCH, QueuePatch::new().rate(9.0, Some(10))).await?;
     let note = "Nobody reads it until the new warehouse opens";
     client.pause_schedule(plan::REPORTS, plan::PAUSED_SCHEDULE, note, "jonas").await?;
     let note = "The CRM is moving to its new API. Resume when OPS-482 is closed";
     client.pause_queue(plan::CRM, note, "maria").await?;
+    let outdated = (0..8).map(|_| tasks::contact(dice)).collect();
+    let outdated =
+        client.create_batch(plan::CRM, outdated).await?.into_iter().collect::<Result<Vec<_>, _>>()?;
+    client.cancel(&outdated).await?;
+    client.resume_queue(plan::CRM).await?;
     Ok(())
 }

@@ -89,6 +89,7 @@ impl Hosts {
         let mut servers = super::servers(parent, ZONES.len())?;
         for (server, zone) in servers.iter_mut().zip(ZONES) {
             server.command.arg("--exit-with-stdin").envs(SIZES);
+            server.set("Z4_CLUSTER_NAME", "web-shop");
             server.set("Z4_HOST_TAGS", format!("zone={zone}"));
         }
         if !free_ports {

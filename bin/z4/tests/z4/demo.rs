@@ -90,12 +90,7 @@ async fn the_demo_that_stays_shows_a_shop_survives_a_killed_host_and_leaves_noth
 
     let reminders = stats("reminders").await;
     assert!(reminders.waiting > 40_000 && (100..5_000).contains(&reminders.due_in_60m), "{reminders:?}");
-    assert!(stats("exports").await.due > 0);
-    assert!(client.consumers(Some("exports")).await.expect("lists").consumers.is_empty());
-    assert_eq!(
-        client.queue_config("crm/sync").await.expect("is there").pause.expect("paused").author,
-        "maria"
-    );
+    assert_eq!(stats("crm/sync").await.cancelled_total, 8);
     assert_eq!(
         client.get_group("webhooks", "acme").await.expect("is there").settings.expect("set").weight,
         Some(5)

@@ -8,6 +8,7 @@ use std::time::Duration;
 use z4_client::{NewTask, QueuePatch, RetryPolicy};
 
 use super::dice::Dice;
+use super::troubles::{BAD_AMOUNT, DECLINED, GONE, GREYLISTED, TIMED_OUT, Trouble, UNAVAILABLE};
 use super::{DAY, HOUR, MINUTE, reminders, tasks};
 
 pub(super) const CHARGES: &str = "billing/charges";
@@ -36,7 +37,7 @@ pub(super) struct Queue {
     pub(super) consumers: &'static [&'static str],
     /// How many tasks each consumer runs at the same time.
     pub(super) concurrency: usize,
-    /// How long a task takes.
+    /// How long a task takes. Most are near the lower end.
     pub(super) work_ms: Range<u64>,
     /// The steps that a consumer reports as its progress. If there are none, it reports nothing.
     pub(super) steps: &'static [&'static str],
@@ -44,17 +45,6 @@ pub(super) struct Queue {
     pub(super) result: Option<fn(&mut Dice) -> String>,
     /// What can go wrong.
     pub(super) troubles: &'static [Trouble],
-}
-
-/// One way in which tasks fail.
-pub(super) struct Trouble {
-    pub(super) error: &'static str,
-    /// Which part of the tasks has this trouble.
-    pub(super) chance: f64,
-    /// How many deliveries of such a task fail. If the queue allows no more attempts than that, the task dies.
-    pub(super) failures: u32,
-    /// How many tasks have died of it before the demo starts.
-    pub(super) dead_at_start: u32,
 }
 
 /// A merchant who sells in the shop. Each is a group in the queue of webhooks.
@@ -65,11 +55,6 @@ pub(super) struct Tenant {
     /// The weight of its group.
     pub(super) weight: u32,
 }
-
-const NO_MAILBOX: &str = "550 5.1.1 mailbox does not exist";
-const GREYLISTED: &str = "451 4.7.1 greylisted, try again later";
-const GONE: &str = "HTTP 410 Gone: the endpoint was removed";
-const BAD_IMAGE: &str = "cannot decode image: unexpected end of file";
 
 /// What a row of [`QUEUES`] has unless it says otherwise.
 const USUAL: Queue = Queue {
@@ -93,10 +78,7 @@ pub(super) static QUEUES: [Queue; 11] = [
         task: tasks::welcome,
         per_second: 0.8,
         consumers: &["mailer-1"],
-        troubles: &[
-            Trouble { error: GREYLISTED, chance: 0.04, failures: 1, dead_at_start: 0 },
-            Trouble { error: NO_MAILBOX, chance: 0.003, failures: 1, dead_at_start: 7 },
-        ],
+        troubles: &[GREYLISTED],
         ..USUAL
     },
     // Priorities. It also has the last step of each sale.
@@ -105,53 +87,37 @@ pub(super) static QUEUES: [Queue; 11] = [
         task: tasks::receipt,
         per_second: 2.5,
         consumers: &["mailer-2", "mailer-3"],
-        troubles: &[Trouble { error: GREYLISTED, chance: 0.02, failures: 1, dead_at_start: 0 }],
+        troubles: &[GREYLISTED],
         ..USUAL
     },
-    // Tenants, of which one is noisy, and failures of all kinds.
+    // Tenants, of which one is noisy, and failures of all kinds. Only this queue needs attention.
     Queue {
         name: WEBHOOKS,
         settings: |bounds| {
             traced(bounds)
-                .retry(back_off(10))
+                .retry(back_off(3))
                 .max_attempts(5)
-                .non_retryable_reasons([GONE])
+                .non_retryable_reasons([GONE.error])
                 .time_limit(MINUTE)
         },
         task: tasks::webhook,
         per_second: 9.0,
         consumers: &["hooks-1", "hooks-2"],
         work_ms: 80..900,
-        troubles: &[
-            Trouble { error: "HTTP 503 Service Unavailable", chance: 0.02, failures: 2, dead_at_start: 0 },
-            Trouble {
-                error: "connection timed out after 10 s",
-                chance: 0.002,
-                failures: 5,
-                dead_at_start: 38,
-            },
-            Trouble {
-                error: "TLS handshake failed: certificate has expired",
-                chance: 0.001,
-                failures: 5,
-                dead_at_start: 17,
-            },
-            Trouble { error: GONE, chance: 0.0005, failures: 1, dead_at_start: 6 },
-        ],
+        troubles: &[BAD_AMOUNT, UNAVAILABLE, TIMED_OUT, GONE],
         ..USUAL
     },
     // Binary payloads.
     Queue {
         name: "thumbnails",
-        settings: |bounds| bounds.retention(HOUR, Some(500)).non_retryable_reasons([BAD_IMAGE]),
+        settings: |bounds| bounds.retention(HOUR, Some(500)),
         task: tasks::image,
         per_second: 3.5,
         consumers: &["images-1", "images-2"],
         work_ms: 300..1_500,
-        troubles: &[Trouble { error: BAD_IMAGE, chance: 0.0005, failures: 1, dead_at_start: 3 }],
         ..USUAL
     },
-    // Text payloads. The operators give it a rate limit, so it falls behind at the top of each wave.
+    // Text payloads. The operators give it a rate limit, which it reaches at the top of some waves.
     Queue { name: SEARCH, task: tasks::reindex, per_second: 6.0, consumers: &["indexer-1"], ..USUAL },
     // The first two steps of each sale. Invoices are blocked until the card was charged.
     Queue {
@@ -160,12 +126,7 @@ pub(super) static QUEUES: [Queue; 11] = [
         consumers: &["billing-1"],
         work_ms: 600..2_000,
         result: Some(tasks::charged),
-        troubles: &[Trouble {
-            error: "card declined: insufficient funds",
-            chance: 0.05,
-            failures: 2,
-            dead_at_start: 0,
-        }],
+        troubles: &[DECLINED],
         ..USUAL
     },
     Queue {
@@ -184,7 +145,7 @@ pub(super) static QUEUES: [Queue; 11] = [
         backlog: 3,
         consumers: &["reporter-1", "reporter-2"],
         concurrency: 4,
-        work_ms: 25_000..70_000,
+        work_ms: 14_000..45_000,
         steps: &["reading orders", "adding up", "drawing charts", "uploading"],
         result: Some(tasks::reported),
         ..USUAL
@@ -198,22 +159,23 @@ pub(super) static QUEUES: [Queue; 11] = [
         consumers: &["notifier-1"],
         ..USUAL
     },
-    // Somebody forgot to start its consumer.
+    // Few tasks, which take some seconds.
     Queue {
         name: "exports",
         settings: |bounds| traced(bounds).default_ttl(DAY),
         task: tasks::export,
-        per_second: 0.01,
-        backlog: 12,
+        per_second: 0.05,
+        backlog: 2,
+        consumers: &["exporter-1"],
+        work_ms: 2_000..9_000,
         ..USUAL
     },
-    // The operators pause it. Its consumer begins as soon as somebody resumes it.
+    // A time to live. The operators have paused it for a while.
     Queue {
         name: CRM,
         settings: |bounds| bounds.default_ttl(6 * HOUR),
         task: tasks::contact,
         per_second: 0.3,
-        backlog: 240,
         consumers: &["crm-bridge-1"],
         ..USUAL
     },
@@ -257,14 +219,23 @@ pub(super) const SCHEDULES: [(&str, &str, &str, &str, &str); 7] = [
     (SEARCH, "nightly-rebuild", "15 3 * * *", "Asia/Tokyo", "rebuild catalogue ja"),
 ];
 
+/// Returns the type of the tasks that the schedules of a queue create.
+pub(super) fn scheduled_type(queue: &str) -> &'static str {
+    match queue {
+        REPORTS => "build_report",
+        INVOICES => "write_invoice",
+        _ => "rebuild_index",
+    }
+}
+
 /// Returns the settings that keep each queue small, however long the demo runs.
 pub(super) fn bounds() -> QueuePatch {
-    QueuePatch::new().max_backlog(20_000).dead_retention(DAY)
+    QueuePatch::new().max_backlog(20_000).dead_retention(6 * HOUR)
 }
 
 /// Returns the settings that all queues for mail share.
 pub(super) fn mail_policy() -> QueuePatch {
-    traced(QueuePatch::new()).retry(back_off(30)).max_attempts(8).non_retryable_reasons([NO_MAILBOX])
+    traced(QueuePatch::new()).retry(back_off(30)).max_attempts(8)
 }
 
 /// Keeps finished tasks and events, so that tasks have a time line.

@@ -77,7 +77,7 @@ pub(super) fn new(dice: &mut Dice) -> NewTask {
 fn reminder(kind: &str, due: Millis, dice: &mut Dice) -> NewTask {
     let (customer, channel) = (Customer::new(dice), dice.pick(&["email", "email", "push"]));
     let payload = json!({"reminder": kind, "to": customer.email, "channel": channel});
-    customer.task(&payload).metadata("kind", kind).deliver_at(due)
+    customer.task("send_reminder", &payload).metadata("kind", kind).deliver_at(due)
 }
 
 /// Draws times until one is accepted. The more popular a time is, the more likely that is.

@@ -33,15 +33,17 @@ impl Customer {
     }
 
     /// Returns a task about this customer.
-    pub(super) fn task(&self, payload: &Value) -> NewTask {
-        NewTask::new(payload.to_string()).metadata("customer", &self.id)
+    pub(super) fn task(&self, task_type: &str, payload: &Value) -> NewTask {
+        NewTask::new(payload.to_string()).task_type(task_type).metadata("customer", &self.id)
     }
 }
 
 pub(super) fn welcome(dice: &mut Dice) -> NewTask {
     let customer = Customer::new(dice);
     let payload = json!({"to": customer.email, "name": customer.name, "language": dice.pick(&LANGUAGES)});
-    let task = customer.task(&payload).metadata("source", dice.pick(&["web", "web", "ios", "android"]));
+    let task = customer
+        .task("send_welcome", &payload)
+        .metadata("source", dice.pick(&["web", "web", "ios", "android"]));
     task.key(format!("welcome-{}", customer.id), KeyPolicy::Keep)
 }
 
@@ -63,39 +65,62 @@ pub(super) fn sale(dice: &mut Dice) -> [NewTask; 3] {
     let (shipping, priority) = dice.pick(&[("express", 32), ("standard", 128), ("standard", 128)]);
     let steps = [
         (
-            "charge",
+            "charge_card",
             json!({"order": order, "total": total, "card": format!("visa-{}", dice.number(1_000..10_000))}),
         ),
-        ("invoice", json!({"order": order, "total": total, "name": customer.name, "items": items})),
-        ("receipt", json!({"order": order, "total": total, "to": customer.email, "items": items})),
+        ("write_invoice", json!({"order": order, "total": total, "name": customer.name, "items": items})),
+        ("send_receipt", json!({"order": order, "total": total, "to": customer.email, "items": items})),
     ];
     steps.map(|(step, payload)| {
-        let task = customer.task(&payload).metadata("order", &order).metadata("shipping", shipping);
+        let task = customer.task(step, &payload).metadata("order", &order).metadata("shipping", shipping);
         task.priority(priority).key(format!("{step}-{order}"), KeyPolicy::Keep)
     })
 }
 
 pub(super) fn webhook(dice: &mut Dice) -> NewTask {
+    // One of the shop's apps writes amounts with a comma. See `BAD_AMOUNT`.
+    if dice.fraction() < 0.1 {
+        let point = dice.pick(&[',', '.', '.', '.']);
+        return refund(point, dice);
+    }
+    ordinary_webhook(dice)
+}
+
+pub(super) fn ordinary_webhook(dice: &mut Dice) -> NewTask {
+    let (task_type, event) = dice.pick(&[
+        ("notify_order", "order.created"),
+        ("notify_payment", "order.paid"),
+        ("notify_shipment", "order.shipped"),
+    ]);
+    notification(event, '.', dice).task_type(task_type)
+}
+
+pub(super) fn refund(point: char, dice: &mut Dice) -> NewTask {
+    notification("order.refunded", point, dice).task_type("notify_refund")
+}
+
+fn notification(event: &str, point: char, dice: &mut Dice) -> NewTask {
     let tenant = dice.pick_by(&TENANTS, |tenant| tenant.share).map_or(NOISY_TENANT, |tenant| tenant.name);
-    let event = dice.pick(&["order.created", "order.paid", "order.paid", "order.shipped", "order.refunded"]);
+    let order = order(dice);
     let payload = json!({
         "url": format!("https://{tenant}.example/hooks/shop"),
         "event": event,
-        "data": {"order": order(dice), "cents": dice.number(490..25_000), "gift": dice.fraction() < 0.1},
+        "data": {"order": order, "amount": format!("{}{point}90", dice.number(4..250))},
     });
-    NewTask::new(payload.to_string()).group(tenant).metadata("event", event)
+    NewTask::new(payload.to_string()).group(tenant).metadata("order", order)
 }
 
 pub(super) fn image(dice: &mut Dice) -> NewTask {
     let mut bytes = PNG_HEADER.to_vec();
     bytes.extend((0..dice.number(100..400)).map(|_| dice.number(0..256) as u8));
     let task = NewTask::new(bytes).metadata("content-type", "image/png").metadata("product", product(dice));
-    task.metadata("width", dice.pick(&["160", "320", "640"]))
+    task.task_type("resize_image").metadata("width", dice.pick(&["160", "320", "640"]))
 }
 
 pub(super) fn reindex(dice: &mut Dice) -> NewTask {
     let (product, field) = (product(dice), dice.pick(&["price", "stock", "stock", "title", "reviews"]));
     NewTask::new(format!("update {field} of product {product}"))
+        .task_type("index_product")
         .key(format!("{product}-{field}"), KeyPolicy::Coalesce)
 }
 
@@ -104,19 +129,24 @@ pub(super) fn report(dice: &mut Dice) -> NewTask {
         (dice.pick(&["sales", "returns", "taxes"]), dice.pick(&["last-week", "last-month"]));
     let tenant = dice.pick(&TENANTS.each_ref()).name;
     NewTask::new(json!({"report": report, "period": period, "tenant": tenant}).to_string())
+        .task_type("build_report")
         .metadata("tenant", tenant)
 }
 
 pub(super) fn export(dice: &mut Dice) -> NewTask {
     let customer = Customer::new(dice);
     let (what, format) = (dice.pick(&["orders", "invoices", "all-my-data"]), dice.pick(&["csv", "json"]));
-    let task = customer.task(&json!({"export": what, "format": format, "notify": customer.email}));
+    let task =
+        customer.task("export_data", &json!({"export": what, "format": format, "notify": customer.email}));
     task.key(format!("export-{}", customer.id), KeyPolicy::Keep)
 }
 
 pub(super) fn contact(dice: &mut Dice) -> NewTask {
     let customer = Customer::new(dice);
-    customer.task(&json!({"name": customer.name, "email": customer.email, "orders": dice.number(1..30)}))
+    customer.task(
+        "sync_contact",
+        &json!({"name": customer.name, "email": customer.email, "orders": dice.number(1..30)}),
+    )
 }
 
 pub(super) fn charged(dice: &mut Dice) -> String {

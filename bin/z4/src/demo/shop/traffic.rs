@@ -1,8 +1,7 @@
 //! The producers and consumers of the shop.
 //!
 //! Business comes in waves of some minutes, so that the charts soon have a shape. All producers push on a common beat,
-//! once a second, and short tasks end on that beat too. So many pushes and acks share one write to the disk, which
-//! saves CPU time.
+//! once a second. So many pushes share one write to the disk, which saves CPU time.
 
 use std::f64::consts::TAU;
 use std::time::{Duration, Instant};
@@ -13,7 +12,7 @@ use z4_env::{Clock as _, RealClock};
 
 use super::dice::Dice;
 use super::plan::{CHARGES, INVOICES, Queue, RECEIPTS};
-use super::{MINUTE, tasks};
+use super::{MINUTE, tasks, troubles};
 
 /// The period in minutes and the height of each wave. The periods have no common rhythm, so the sum does not repeat.
 const WAVES: [(f64, f64); 3] = [(3.1, 0.15), (11.0, 0.35), (47.0, 0.2)];
@@ -59,21 +58,36 @@ async fn sell_once(client: &Client, dice: &mut Dice) -> Result<(), Error> {
 pub(super) async fn work(queue: &Queue, task: Task) -> Result<Option<Vec<u8>>, HandlerError> {
     // The id decides, so a task has the same trouble in each attempt.
     let mut dice = Dice::new((task.id.0 >> 64) as u64 ^ task.id.0 as u64);
-    let time = Duration::from_millis(dice.number(queue.work_ms.clone()));
+    let trouble = queue.troubles.iter().find(|trouble| trouble.hits(&task.payload, dice.fraction()));
+    if let Some(line) = troubles::log(&task.payload) {
+        task.attempt.log(line);
+    }
+
+    let mut dice = Dice::new(dice.number(0..1 << 32) + u64::from(task.deliveries));
+    let time = run_time(queue, &mut dice);
     tokio::select! {
         () = spend(time, queue.steps, &task) => {}
         _ = task.attempt.stopped() => return Err(HandlerError::give_back()),
     }
-    match dice.pick_by(queue.troubles, |trouble| trouble.chance) {
-        Some(trouble) if task.deliveries <= trouble.failures => Err(HandlerError::new(trouble.error)),
+    match trouble {
+        Some(trouble) if task.deliveries <= trouble.failures => {
+            let (error, trace) = trouble.report(&task.payload);
+            Err(HandlerError::new(error).stack_trace(trace))
+        }
         _ => Ok(queue.result.map(|result| result(&mut dice).into_bytes())),
     }
+}
+
+/// Returns how long an attempt takes. As in real programs, most are quick and a few are slow.
+pub(super) fn run_time(queue: &Queue, dice: &mut Dice) -> Duration {
+    let spread = Duration::from_millis(queue.work_ms.end - queue.work_ms.start);
+    Duration::from_millis(queue.work_ms.start) + spread.mul_f64(dice.fraction() * dice.fraction().powi(2))
 }
 
 /// Lets `time` pass, and reports `steps` as the progress of `task`.
 async fn spend(time: Duration, steps: &[&str], task: &Task) {
     if steps.is_empty() {
-        return sleep(until_beat(time)).await;
+        return sleep(time).await;
     }
     let reports = time.div_duration_f64(PROGRESS_EVERY) as usize;
     for done in 0..reports {
