@@ -19,6 +19,17 @@ const PAGES: &[(&str, &str)] = &[
     ("search?q=mail", "reminder"),
     ("tasks?queue=shop/mail&state=dead", "mailbox is full"),
     ("task?id=ID", "bill for ann"),
+    ("types", "send_bill"),
+    ("type?queue=shop/mail&type=send_bill", "mailbox is full"),
+    ("events?pattern=shop/*", "mailbox is full"),
+    ("users", "key-reader"),
+    ("new-user", "key-reader"),
+    ("edit-queue?queue=shop/mail&rate=5/s", "z4t queue set shop/mail --rate 5/s<"),
+    ("edit-schedule?queue=shop/mail&name=weekly", "@every 7d"),
+    ("edit-task?id=ID", "bill for ann"),
+    ("copy-task?id=ID", "--type send_bill"),
+    ("retry-ticked?id=ID", "send_bill"),
+    ("pause-queues?pattern=shop/*", "Pause 1 queue"),
     ("schedules", "@every 7d"),
     ("schedule?queue=shop/mail&name=weekly", "@every 7d"),
     ("keys", "colour"),
@@ -87,7 +98,7 @@ async fn fill(client: &Client) -> TaskId {
     let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
     client.kv_txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("a key");
 
-    let dead = client.create(QUEUE, NewTask::new("bill for ann")).await.expect("a task");
+    let dead = client.create(QUEUE, NewTask::new("bill for ann").task_type("send_bill")).await.expect("a task");
     let leased = client.lease(Lease::one(QUEUE)).await.expect("it is due");
     let verdict = Verdict::NackDead { reason: "mailbox is full".into() };
     client.settle(&[leased[0].settle(verdict)]).await.expect("settles");

@@ -17,12 +17,16 @@ let timer;
 // Counts requests, so that the answer to an older one does not replace that to a newer one.
 let newest = 0;
 
+// The property `id` of a form can be one of its fields.
+const idOf = (node) => node.getAttribute?.("id");
+const hasTicks = () => page.querySelector(".tick :checked") !== null;
+
 // Makes the element `ours` equal to `theirs`.
 function morph(ours, theirs) {
   // What the visitor has done to these is not in the server's version.
   if (ours.matches("input:not([type=hidden]), textarea, select, output")) return;
-  // A row must not change while somebody is about to press Enter on it.
-  if (ours.matches("tbody") && ours.querySelector(":focus-visible")) return;
+  // A row must not change while somebody is about to press Enter on it, or to tick it.
+  if (ours.matches("tbody") && ours.querySelector(":focus-visible, .tick:hover")) return;
   for (const { name } of [...ours.attributes]) {
     if (!theirs.hasAttribute(name) && name !== "open") ours.removeAttribute(name);
   }
@@ -33,7 +37,7 @@ function morph(ours, theirs) {
   wanted.forEach((child, at) => {
     const old = ours.childNodes[at];
     if (!old) ours.append(child);
-    else if (old.nodeName !== child.nodeName || old.id !== child.id) old.replaceWith(child);
+    else if (old.nodeName !== child.nodeName || idOf(old) !== idOf(child)) old.replaceWith(child);
     else if (old.nodeType === Node.ELEMENT_NODE) morph(old, child);
     else if (old.data !== child.data) old.data = child.data;
   });
@@ -46,7 +50,7 @@ async function show(url, options, unwanted = []) {
   const number = ++newest;
   const response = await fetch(url, { ...options, signal: AbortSignal.timeout(ANSWER_MAX_MS) });
   const fetched = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (number !== newest) return;
+  if (number !== newest || hasTicks()) return;
   if (response.status === 401 || response.redirected) return location.replace(options ? "./" : location.href);
   if (!fetched.getElementById("page") || unwanted.includes(response.status)) throw new Error(`status ${response.status}`);
   morph(page, fetched.getElementById("page"));
@@ -63,11 +67,12 @@ function say(tone, text) {
 function plan() {
   clearTimeout(timer);
   const isLive = "live" in page.dataset;
-  if (isLive && !isPaused && !document.hidden) timer = setTimeout(refresh, REFRESH_MS);
+  const isStill = isPaused || hasTicks();
+  if (isLive && !isStill && !document.hidden) timer = setTimeout(refresh, REFRESH_MS);
   if (!live) return;
   live.hidden = !isLive;
-  live.textContent = isPaused ? "Paused" : "stale" in page.dataset ? "Offline" : "Live";
-  live.className = isPaused ? "quiet" : "stale" in page.dataset ? "bad" : "good";
+  live.textContent = isStill ? "Paused" : "stale" in page.dataset ? "Offline" : "Live";
+  live.className = isStill ? "quiet" : "stale" in page.dataset ? "bad" : "good";
   live.title = isPaused ? "Update this page again" : "Stop updating this page";
 }
 
@@ -122,7 +127,22 @@ let typing;
 page.addEventListener("input", ({ target: { form } }) => {
   if (form?.dataset.script !== "preview") return;
   clearTimeout(typing);
-  typing = setTimeout(() => show(urlOf(form)).catch(() => {}), 200);
+  const url = form.getAttribute("action").replace("./", "./preview-");
+  const body = new URLSearchParams(new FormData(form));
+  typing = setTimeout(() => show(url, { method: "POST", body }, [404, 429, 503]).catch(() => {}), 200);
+});
+
+// The page stands still while rows are ticked.
+page.addEventListener("change", ({ target }) => {
+  if (!target.closest(".tick")) return;
+  const [all, ...rows] = page.querySelectorAll(".tick input");
+  if (target === all) rows.forEach((row) => (row.checked = all.checked));
+  all.checked = rows.every((row) => row.checked);
+  plan();
+});
+page.addEventListener("reset", () => {
+  page.querySelectorAll(".tick input").forEach((box) => (box.checked = false));
+  plan();
 });
 
 document.addEventListener("click", async ({ target }) => {

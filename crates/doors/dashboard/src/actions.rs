@@ -4,9 +4,14 @@
 //! POST to the same URL does it. If that fails, the form is shown again with the reason and with all that was typed.
 
 mod bulk;
-mod new_schedule;
+mod pattern;
 mod removal;
+mod schedule;
+mod settings;
 mod single;
+mod task;
+mod ticked;
+mod users;
 
 use z4_types::{Failure, Kind};
 
@@ -16,8 +21,10 @@ use crate::parts::{Card, Facts, Field, Form, Html, Line, Span, command, paragrap
 use crate::visit::Visit;
 use crate::words::Command;
 use bulk::Bulk;
-pub(crate) use new_schedule::next_times;
+use pattern::ByPattern;
+pub(crate) use schedule::next_times;
 use single::Single;
+use users::UserChange;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
@@ -25,7 +32,17 @@ pub(crate) enum Action {
     Single(Single),
     /// Many tasks, with their number before and the progress after.
     Bulk(Bulk),
+    /// The tasks that were ticked in a list.
+    Ticked(Bulk),
+    /// All queues that match a pattern.
+    ByPattern(ByPattern),
+    User(UserChange),
+    /// A new task, which may be a copy of another.
+    NewTask,
+    EditTask,
+    EditQueue,
     NewSchedule,
+    EditSchedule,
 }
 
 /// Returns the action whose page has this name.
@@ -47,7 +64,23 @@ pub(crate) fn find(page: &str) -> Option<Action> {
         "run-tasks" => Action::Bulk(Bulk::Run),
         "cancel-tasks" => Action::Bulk(Bulk::Cancel),
         "purge-queue" => Action::Bulk(Bulk::Purge),
+        "retry-ticked" => Action::Ticked(Bulk::Retry),
+        "run-ticked" => Action::Ticked(Bulk::Run),
+        "cancel-ticked" => Action::Ticked(Bulk::Cancel),
+        "pause-queues" => Action::ByPattern(ByPattern::Pause),
+        "resume-queues" => Action::ByPattern(ByPattern::Resume),
+        "new-user" => Action::User(UserChange::Create),
+        "remove-user" => Action::User(UserChange::Remove),
+        "grant-role" => Action::User(UserChange::GrantRole),
+        "revoke-role" => Action::User(UserChange::RevokeRole),
+        "new-token" => Action::User(UserChange::NewToken),
+        "revoke-token" => Action::User(UserChange::RevokeToken),
+        "set-quota" => Action::User(UserChange::SetQuota),
+        "new-task" | "copy-task" => Action::NewTask,
+        "edit-task" => Action::EditTask,
+        "edit-queue" => Action::EditQueue,
         "new-schedule" => Action::NewSchedule,
+        "edit-schedule" => Action::EditSchedule,
         _ => return None,
     })
 }
@@ -63,30 +96,63 @@ impl Action {
         }
 
         let mut failure = None;
-        if is_post && !matches!(self, Self::Bulk(action) if action.must_ask_again(visit)) {
-            let done = match self {
-                Self::Single(action) => {
-                    action.run(visit).await.map(|()| Self::see(visit, action.subject(visit)))
-                }
-                Self::Bulk(action) => action.run(visit).await.map(Answer::from),
-                Self::NewSchedule => new_schedule::run(visit).await.map(|link| Self::see(visit, link)),
-            };
-            match done {
+        if is_post && !self.must_ask_again(visit) {
+            match Box::pin(self.run(visit)).await {
                 Err(refused) if refused.kind != Kind::Denied => failure = Some(refused),
                 done => return done,
             }
         }
-        let question = match self {
-            Self::Single(action) => action.question(visit).await?,
-            Self::Bulk(action) => action.question(visit, failure.is_some()).await?,
-            Self::NewSchedule => new_schedule::question(visit).await?,
-        };
-        Ok(question.page(failure).into())
+        Ok(Box::pin(self.question(visit, failure.is_some())).await?.page(failure).into())
     }
 
-    fn see(visit: &Visit, link: Link) -> Answer {
-        Answer::See(link.with("done", &visit.link.page))
+    /// Returns whether the form is about other things than those that its button has counted.
+    fn must_ask_again(self, visit: &Visit) -> bool {
+        match self {
+            Self::Bulk(action) => action.must_ask_again(visit),
+            Self::ByPattern(_) => visit.link.changed("shown", visit.get("pattern")).is_some(),
+            _ => false,
+        }
     }
+
+    async fn question(self, visit: &Visit, has_failed: bool) -> Result<Question, Failure> {
+        match self {
+            Self::Single(action) => action.question(visit).await,
+            Self::Bulk(action) => action.question(visit, has_failed).await,
+            Self::Ticked(action) => ticked::question(visit, action).await,
+            Self::ByPattern(action) => action.question(visit).await,
+            Self::User(action) => action.question(visit).await,
+            Self::NewTask => task::ask_to_create(visit).await,
+            Self::EditTask => task::ask_to_edit(visit).await,
+            Self::EditQueue => settings::question(visit).await,
+            Self::NewSchedule => schedule::ask_to_create(visit).await,
+            Self::EditSchedule => schedule::ask_to_edit(visit).await,
+        }
+    }
+
+    async fn run(self, visit: &Visit) -> Result<Answer, Failure> {
+        Ok(match self {
+            Self::Single(action) => action.run(visit).await.map(|()| see(visit, action.subject(visit)))?,
+            Self::Bulk(action) => action.run(visit).await?.into(),
+            Self::Ticked(action) => ticked::run(visit, action).await?.into(),
+            Self::ByPattern(action) => action.run(visit).await?.into(),
+            Self::User(action) => action.run(visit).await?,
+            Self::NewTask => see(visit, task::create(visit).await?),
+            Self::EditTask => see(visit, task::edit(visit).await?),
+            Self::EditQueue => see(visit, settings::run(visit).await?),
+            Self::NewSchedule => see(visit, schedule::create(visit).await?),
+            Self::EditSchedule => see(visit, schedule::edit(visit).await?),
+        })
+    }
+}
+
+/// Sends the visitor to a page, which says that the action is done.
+fn see(visit: &Visit, link: Link) -> Answer {
+    Answer::See(link.with("done", &visit.link.page))
+}
+
+/// Returns `value`, or the word that stands for it in a command while nothing is typed.
+fn or_word<'a>(value: &'a str, word: &'a str) -> &'a str {
+    if value.trim().is_empty() { word } else { value.trim() }
 }
 
 /// The page that asks whether to do something.
@@ -112,7 +178,9 @@ impl Question {
 /// Names the cluster that a dangerous action would change, as the previews of `z4t` do.
 fn cluster(visit: &Visit) -> Facts {
     let handle = visit.session.service().handle();
-    let name = |life| format!("life {life}, through host {}", handle.identity().host);
+    let name = |life| {
+        format!("{}, life {life}, through host {}", handle.identity().cluster_name, handle.identity().host)
+    };
     Facts::default().maybe("Cluster", handle.registry().life().map(name))
 }
 

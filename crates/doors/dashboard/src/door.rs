@@ -24,7 +24,7 @@ use crate::{actions, pages};
 
 /// How long a request may take to arrive, and how long it waits for its turn.
 const WAIT_MAX: Duration = Duration::from_secs(8);
-/// The largest form, bytes. The longest field is the payload of a schedule.
+/// The largest form, bytes. The longest field is a payload.
 const FORM_BYTES_MAX: usize = 256 << 10;
 
 /// Even if a text were not escaped, a browser would run no script in it, and load nothing from elsewhere.
@@ -109,7 +109,13 @@ impl Dashboard {
                 format!("the form has more than {FORM_BYTES_MAX} bytes, or has not arrived in time; use z4t");
             return respond(Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what)), None);
         };
-        let link = link.and_form(&form);
+        let mut link = link.and_form(&form);
+        // A preview is a POST only to keep payloads out of URLs, and so out of the logs of proxies. It has a name of
+        // its own, because an older host would do the action.
+        let previewed = link.page.strip_prefix("preview-").filter(|page| actions::find(page).is_some());
+        let is_post = is_post && previewed.is_none();
+        link.page = previewed.unwrap_or(&link.page).to_owned();
+
         let login = Login { service: &self.service, remote, head, link: &link };
         let session = match Box::pin(login.session()).await {
             Ok(session) => session,

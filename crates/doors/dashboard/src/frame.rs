@@ -22,16 +22,20 @@ struct Section {
 const QUEUES: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(Realm::Queues)));
 const KEYS: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(Realm::Keys)));
 const CLUSTER: Option<(Verb, Resource<'_>)> = Some((Verb::Monitor, Resource::Cluster));
+const USERS: Option<(Verb, Resource<'_>)> = Some((Verb::ManageUsers, Resource::Cluster));
 
 #[rustfmt::skip]
-const SECTIONS: [Section; 8] = [
+const SECTIONS: [Section; 11] = [
     Section { page: "", name: "Overview", icon: "M1.5 8.5h3l2-5.5 3 10 2-4.5h3", needs: None },
     Section { page: "queues", name: "Queues", icon: "M2.5 4h11M2.5 8h11M2.5 12h7", needs: QUEUES },
     Section { page: "tasks", name: "Tasks", icon: "M2.5 2.5h11v11h-11zM5.5 8l2 2 3-4", needs: QUEUES },
+    Section { page: "types", name: "Types", icon: "M2.5 2.5h5l6 6-5 5-6-6zM5.5 5.5h.1", needs: QUEUES },
+    Section { page: "events", name: "Events", icon: "M9 2L3.5 9H8l-1 5 5.5-7H8z", needs: QUEUES },
     Section { page: "schedules", name: "Schedules", icon: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 1.5", needs: QUEUES },
     Section { page: "keys", name: "Keys", icon: "M5 8a3 3 0 100 6 3 3 0 000-6zM7.2 8.8L13.5 2.5M11 5l2 2", needs: KEYS },
     Section { page: "sql", name: "SQL", icon: "M3 4l4 4-4 4M9 12h4", needs: None },
     Section { page: "cluster", name: "Cluster", icon: "M2.5 2.5h11v4h-11zM2.5 9.5h11v4h-11zM5 4.5h.1M5 11.5h.1", needs: CLUSTER },
+    Section { page: "users", name: "Users", icon: "M8 2.5a2.5 2.5 0 100 5 2.5 2.5 0 000-5zM3 13.5a5 4 0 0110 0", needs: USERS },
     Section { page: "audit", name: "Audit trail", icon: "M3.5 2h6l3 3v9h-9zM6 8h4M6 11h4", needs: CLUSTER },
 ];
 
@@ -77,6 +81,8 @@ struct Visitor<'a> {
     /// Each with whether it is the current one.
     sections: Vec<(&'static Section, bool)>,
     cluster: String,
+    /// Tells clusters apart that both have the default name.
+    cluster_id: String,
     host: String,
     zone: &'static str,
     /// None if no login is needed.
@@ -184,6 +190,7 @@ impl Page {
             Visitor {
                 sections: open.map(|section| (section, section.page == current)).collect(),
                 cluster: identity.cluster_name.to_string(),
+                cluster_id: identity.cluster.to_string(),
                 host: identity.host.to_string(),
                 zone: visit.clock.zone.name(),
                 user: Some(session.name()).filter(|name| *name != "<anonymous>"),
@@ -218,6 +225,15 @@ fn news(action: &str) -> Option<&'static str> {
         "reschedule-task" => "The task has its new time.",
         "retry-task" => "The task has all its attempts again.",
         "cancel-task" => "The task is cancelled.",
+        "new-task" | "copy-task" => "The task is created.",
+        "edit-task" => "The task is saved.",
+        "edit-queue" => "The settings are saved.",
+        "edit-schedule" => "The schedule is saved.",
+        "remove-user" => "The user is removed.",
+        "grant-role" => "The user has the role.",
+        "revoke-role" => "The user no longer has the role.",
+        "revoke-token" => "The token no longer works.",
+        "set-quota" => "The quota is saved.",
         "new-schedule" => "The schedule is created.",
         "pause-schedule" => "The schedule is paused.",
         "resume-schedule" => "The schedule creates tasks again.",

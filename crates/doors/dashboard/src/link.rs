@@ -33,6 +33,14 @@ impl Link {
         Self::to("schedule").with("queue", queue).with("name", name)
     }
 
+    pub(crate) fn task_type(queue: &str, name: &str) -> Self {
+        Self::to("type").with("queue", queue).with("type", name)
+    }
+
+    pub(crate) fn user(name: &str) -> Self {
+        Self::to("user").with("user", name)
+    }
+
     /// Reads a path with a query. Only the last part of the path counts, so the result cannot lead to another site.
     pub(crate) fn parse(text: &str) -> Self {
         let (path, query) = text.split_once('?').unwrap_or((text, ""));
@@ -43,6 +51,11 @@ impl Link {
     pub(crate) fn and_form(mut self, form: &[u8]) -> Self {
         self.values.splice(..0, form_urlencoded::parse(form).into_owned());
         self
+    }
+
+    /// Adds a value, unless there is one already. A field that somebody has emptied stays empty.
+    pub(crate) fn or(self, name: &str, value: impl ToString) -> Self {
+        if self.all(name).next().is_some() { self } else { self.with(name, value) }
     }
 
     /// Replaces a value. An empty one is left out.
@@ -57,6 +70,28 @@ impl Link {
         self.values.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 
+    /// Returns all values with this name.
+    pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.values.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns a value that can have several lines. Browsers send each line break as CR LF.
+    pub(crate) fn lines(&self, name: &str) -> String {
+        self.get(name).replace("\r\n", "\n")
+    }
+
+    /// Returns a value if the form has it, and if it differs from `old`.
+    pub(crate) fn changed(&self, name: &str, old: &str) -> Option<String> {
+        self.all(name).next().map(|_| self.lines(name)).filter(|new| new != old)
+    }
+
+    /// Returns a value that is a duration, if there is one.
+    pub(crate) fn duration(&self, name: &str) -> Result<Option<z4_proto::Duration>, Failure> {
+        let text = Some(self.get(name).trim()).filter(|text| !text.is_empty());
+        let parsed = text.map(|text| text.parse().map(z4_proto::convert::pb_duration)).transpose();
+        parsed.map_err(|why| Failure::invalid(name, reason::FIELD_INVALID, why))
+    }
+
     /// Returns a value that is a whole number, or 0 if there is none.
     pub(crate) fn number(&self, name: &str) -> Result<u64, Failure> {
         match self.get(name).trim() {
@@ -69,10 +104,15 @@ impl Link {
 
     /// Returns the values `state` and `filter` as one filter.
     pub(crate) fn filter(&self) -> String {
-        match (self.get("state"), self.get("filter").trim()) {
-            ("", filter) => filter.to_owned(),
-            (state, "") => format!("state = {state}"),
-            (state, filter) => format!("state = {state} AND ({filter})"),
+        let state = match self.get("state") {
+            "" => String::new(),
+            "retrying" => "(state = waiting OR state = leased) AND failures > 0".to_owned(),
+            state => format!("state = {state}"),
+        };
+        match self.get("filter").trim() {
+            "" => state,
+            filter if state.is_empty() => filter.to_owned(),
+            filter => format!("{state} AND ({filter})"),
         }
     }
 

@@ -1,7 +1,11 @@
 //! The pages, by name. They only read.
 
+mod attempts;
+mod attention;
 mod audit;
 mod cluster;
+mod events;
+mod failures;
 mod future;
 mod keys;
 mod overview;
@@ -16,11 +20,14 @@ mod sql;
 mod task;
 mod tasks;
 mod timeline;
+mod types;
+mod users;
 
 use z4_types::{Failure, Kind, reason};
 
 use crate::frame::Answer;
 use crate::visit::Visit;
+pub(crate) use tasks::badge as state_badge;
 
 /// Returns the page that `visit` asks for.
 pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
@@ -29,13 +36,18 @@ pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
         "" | "login" | "logout" => Box::pin(overview::page(visit)).await,
         "queues" => Box::pin(queues::page(visit)).await,
         "queue" => Box::pin(queue::page(visit)).await,
-        "failures" => Box::pin(queue_tabs::failures(visit)).await,
+        "failures" => Box::pin(failures::page(visit)).await,
         "groups" => Box::pin(queue_tabs::groups(visit)).await,
         "consumers" => Box::pin(queue_tabs::consumers(visit)).await,
         "settings" => Box::pin(settings::page(visit)).await,
         "search" => return Box::pin(search::answer(visit)).await,
-        "tasks" => Box::pin(tasks::page(visit)).await,
+        "tasks" => return Box::pin(tasks::answer(visit)).await,
         "task" => Box::pin(task::page(visit)).await,
+        "types" => Box::pin(types::list(visit)).await,
+        "type" => Box::pin(types::one(visit)).await,
+        "events" => Box::pin(events::page(visit)).await,
+        "users" => Box::pin(users::list(visit)).await,
+        "user" => Box::pin(users::one(visit)).await,
         "schedules" => Box::pin(schedules::list(visit)).await,
         "schedule" => Box::pin(schedules::one(visit)).await,
         "keys" => Box::pin(keys::list(visit)).await,

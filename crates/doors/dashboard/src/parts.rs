@@ -17,7 +17,7 @@ use crate::link::Link;
 use crate::words::{Command, sentence};
 pub(crate) use chart::{Chart, Colour, Column, Scale};
 pub(crate) use form::{Field, Form};
-pub(crate) use table::{Table, more, row};
+pub(crate) use table::{Direction, Table, Ticks, more, row};
 pub(crate) use text::{Line, Span, Tone};
 
 /// A finished piece of a page.
@@ -75,6 +75,8 @@ enum Small<'a> {
     Beside { parts: [Html; 2] },
     #[template(block = "stack")]
     Stack { parts: Vec<Html> },
+    #[template(block = "entry")]
+    Entry { parts: Vec<Html> },
     #[template(block = "folded")]
     Folded { summary: &'a str, part: Html },
     #[template(block = "progress")]
@@ -83,6 +85,11 @@ enum Small<'a> {
 
 pub(crate) fn paragraph(line: impl Into<Line>) -> Html {
     html(&Small::Paragraph { line: line.into() })
+}
+
+/// Returns a faint paragraph, such as one that says what a list leaves out.
+pub(crate) fn remark(text: impl Into<Span>) -> Html {
+    paragraph(text.into().faint())
 }
 
 /// Returns a command with a button that copies it.
@@ -103,6 +110,11 @@ pub(crate) fn beside(left: impl Into<Html>, right: impl Into<Html>) -> Html {
 /// Puts parts below each other.
 pub(crate) fn stack(parts: impl IntoIterator<Item = Html>) -> Html {
     html(&Small::Stack { parts: parts.into_iter().collect() })
+}
+
+/// Returns one of several things in a card, with a rule above it. This is for what is too large for a row of a table.
+pub(crate) fn entry(parts: impl IntoIterator<Item = Html>) -> Html {
+    html(&Small::Entry { parts: parts.into_iter().collect() })
 }
 
 /// Hides a part until somebody asks for it.

@@ -52,6 +52,11 @@ pub(crate) fn glimpse(bytes: &[u8]) -> Span {
     }
 }
 
+/// Returns `bytes` as text, if a form can show them and send them back unchanged. Browsers change carriage returns.
+pub(crate) fn editable(bytes: &[u8]) -> Option<&str> {
+    as_text(bytes).filter(|text| text.len() <= SHOWN_MAX && !text.contains('\r'))
+}
+
 /// Returns `bytes` as text, if they are UTF-8 and do not look like binary data.
 pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
     let is_readable =

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use tonic::{Response, Status};
 use z4_port::{Local, LocalChannel};
 use z4_proto::status::FailureExt as _;
+use z4_proto::v1;
+use z4_proto::v1::access_client::AccessClient;
 use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::v1::events_client::EventsClient;
@@ -48,6 +50,7 @@ macro_rules! clients {
 
 impl Visit {
     clients! {
+        access: AccessClient, CALL_MS;
         admin: AdminClient, CALL_MS;
         cluster: ClusterClient, CALL_MS;
         events: EventsClient, CALL_MS;
@@ -57,6 +60,39 @@ impl Visit {
         schedules: SchedulesClient, CALL_MS;
         sql: SqlClient, STATEMENT_MS;
         tasks: TasksClient, CALL_MS;
+    }
+
+    pub(crate) async fn task(&self, id: &str) -> Result<v1::Task, Failure> {
+        let request = v1::GetTaskRequest { id: id.to_owned(), ..Default::default() };
+        Ok(self.tasks().get_task(request).await.answer()?.task.unwrap_or_default())
+    }
+
+    /// Returns the user that the value `user` names.
+    pub(crate) async fn user(&self) -> Result<v1::User, Failure> {
+        let users = self.access().list_users(v1::ListUsersRequest {}).await.answer()?.users;
+        let found = users.into_iter().find(|user| user.name == self.get("user"));
+        found.ok_or_else(|| Failure::new(Kind::NotFound, reason::FIELD_INVALID, "there is no such user"))
+    }
+
+    /// Returns the names of up to `limit` queues from `token` on, and the token for more. The `pattern` is a name, or
+    /// the beginning of names followed by `*`.
+    pub(crate) async fn matching(
+        &self,
+        pattern: &str,
+        limit: u32,
+        token: &str,
+    ) -> Result<(Vec<String>, String), Failure> {
+        let Some(prefix) = pattern.strip_suffix('*') else {
+            return Ok((vec![pattern.to_owned()], String::new()));
+        };
+        let request = v1::ListQueuesRequest {
+            prefix: prefix.to_owned(),
+            page_size: limit,
+            page_token: token.to_owned(),
+            ..Default::default()
+        };
+        let page = self.tasks().list_queues(request).await.answer()?;
+        Ok((page.queues.into_iter().map(|queue| queue.name).collect(), page.next_page_token))
     }
 
     /// Returns a value of the request, or an empty text.

@@ -20,6 +20,19 @@ pub(crate) fn roughly(duration: Duration) -> String {
     duration.rounded().spaced()
 }
 
+/// Returns a measured time with two or three digits: `0.25 ms`, `1.2 s`, `4 min`.
+pub(crate) fn measured(seconds: f64) -> String {
+    match seconds {
+        ..0.9995 => format!("{} ms", about(seconds * 1e3)),
+        ..120.0 => format!("{} s", about(seconds)),
+        _ => roughly(Duration((seconds * 1e3) as u64)),
+    }
+}
+
+pub(crate) fn seconds(span: z4_proto::Duration) -> f64 {
+    span.seconds as f64 + f64::from(span.nanos) / 1e9
+}
+
 /// Returns a duration in the largest unit that divides it: `90 min`.
 pub(crate) fn exactly(duration: Duration) -> String {
     duration.in_one_unit().spaced()
@@ -70,9 +83,13 @@ impl Command {
         if value.is_empty() { self } else { self.then(&format!("--{name}{joint}{}", quoted(value))) }
     }
 
-    /// Gives the command `text` as its standard input.
-    pub(crate) fn input(self, text: &str) -> Self {
-        Self { line: format!("printf %s {} | {}", quoted(text), self.line), ..self }
+    /// Adds a payload as the next word.
+    pub(crate) fn payload(self, text: &str) -> Self {
+        // For z4t, these would name a file, its standard input or an option.
+        if !text.starts_with(['@', '-']) {
+            return self.then(&quoted(text));
+        }
+        Self { line: format!("printf %s {} | {} -", quoted(text), self.line), ..self }
     }
 
     /// Adds words that are not quoted.

@@ -39,7 +39,7 @@ pub(crate) enum Bulk {
 
 impl Bulk {
     /// Returns the verb, its past, and what will happen.
-    fn words(self) -> [&'static str; 3] {
+    pub(super) fn words(self) -> [&'static str; 3] {
         match self {
             Self::Retry => [
                 "Retry",
@@ -207,7 +207,7 @@ impl Bulk {
         Ok(found)
     }
 
-    async fn change(
+    pub(super) async fn change(
         self,
         visit: &Visit,
         selection: Option<v1::Selection>,

@@ -90,9 +90,9 @@ pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Off
     })
 }
 
-/// Warns of the tasks that are cancelled with a single one.
-pub(super) async fn followers_of_task(visit: &Visit, id: &str) -> Result<Html, Failure> {
-    match followers(visit, vec![id.to_owned()]).await {
+/// Warns of the tasks that are cancelled with these.
+pub(super) async fn followers_of_tasks(visit: &Visit, ids: Vec<String>) -> Result<Html, Failure> {
+    match followers(visit, ids).await {
         Err(failure) if failure.kind.is_temporary() => Err(failure),
         // The cluster is too old to tell, or the cancel itself will say what is wrong with the id.
         Err(_) => Ok(warning(&mut Followers::default(), false)),

@@ -145,7 +145,7 @@ impl Single {
             }
             Self::DrainHost => (Vec::new(), Some(after_drain(visit, name).await.into()), same),
             Self::CancelTask => {
-                let followers = removal::followers_of_task(visit, name).await?;
+                let followers = removal::followers_of_tasks(visit, vec![name.to_owned()]).await?;
                 (Vec::new(), Some(stack([cluster(visit).into(), followers])), same)
             }
             Self::DeleteSchedule => (Vec::new(), Some(cluster(visit).into()), same),
@@ -263,14 +263,14 @@ async fn after_drain(visit: &Visit, host: &str) -> Result<Notice, Failure> {
 }
 
 /// Returns the error of the only task of a call.
-fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
+pub(super) fn only(errors: Vec<v1::ItemError>) -> Result<(), Failure> {
     errors
         .into_iter()
         .find_map(|error| error.failure)
         .map_or(Ok(()), |failure| Err(Failure::from_pb(failure)))
 }
 
-fn new_time(visit: &Visit) -> Result<Millis, Failure> {
+pub(super) fn new_time(visit: &Visit) -> Result<Millis, Failure> {
     let what = "that is not a time; write it as 2030-01-31 09:30, or as a delay such as 90m";
     visit.clock.read(visit.get("time")).ok_or_else(|| Failure::invalid("time", reason::FIELD_INVALID, what))
 }

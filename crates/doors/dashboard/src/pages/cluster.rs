@@ -274,9 +274,13 @@ fn moves(cluster: &State) -> Option<Card> {
         });
         rows.extend(replicas.chain(buckets).map(|text| row![Span::from(shard.name.as_str()).strong(), text]));
     }
+    let is_cut = rows.len() > ROWS as usize;
+    let note =
+        if is_cut { format!("The first {ROWS} of {}", count(rows.len() as u64)) } else { String::new() };
     rows.truncate(ROWS as usize);
-    (!rows.is_empty())
-        .then(|| Card::new("Moves").add(Table::new("Moves").text("Shard").text("What happens").rows(rows)))
+    (!rows.is_empty()).then(|| {
+        Card::new("Moves").note(note).add(Table::new("Moves").text("Shard").text("What happens").rows(rows))
+    })
 }
 
 fn shards(shards: &[ShardPlacement]) -> Table {

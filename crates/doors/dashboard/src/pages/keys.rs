@@ -158,7 +158,11 @@ async fn changes(visit: &Visit, range: KeyRange, revision: Revision) -> Result<H
         .rows(events.iter().rev().take(CHANGES).map(row));
     let empty = Empty::new("No recent changes", "New ones show up here within seconds.");
     Ok(Card::new("Watch")
-        .note(format!("The latest changes. The store is at revision {}", count(revision.0)))
+        .note(format!(
+            "Up to {CHANGES} changes, from at most the last {} revisions. The store is at revision {}",
+            count(REVISIONS),
+            count(revision.0)
+        ))
         .add(table.or(empty))
         .into())
 }

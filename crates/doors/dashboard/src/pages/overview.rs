@@ -7,7 +7,7 @@ use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use super::cluster::State;
-use super::{past, queues};
+use super::{attention, past, queues};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Empty, Line, Notice, Span, Tile, Tiles, Tone, paragraph};
@@ -16,8 +16,8 @@ use crate::words::{about, count, roughly, sentence, things};
 
 /// How many queues the page lists.
 const QUEUES: u32 = 12;
-/// How many queues are named for each kind of trouble.
-const NAMED: usize = 3;
+/// How many queues the verdict names. If more need attention, it counts them.
+const NAMED: usize = 5;
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let sees_queues = visit.session.allows(Verb::Read, queue_or_any(""));
@@ -44,7 +44,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         );
     }
     let all = Span::link(&format!("All {}", things(overview.queue_count, "queue")), &Link::to("queues"));
-    let list = Card::new("Queues").note("Those that need attention come first").tools(paragraph(all));
+    let cut =
+        if overview.queue_count > QUEUES.into() { format!("The first {QUEUES}. ") } else { String::new() };
+    let list =
+        Card::new("Queues").note(format!("{cut}Those that need attention come first")).tools(paragraph(all));
     Ok(page.add(tiles(visit, &overview)).add(charts).add(list.add(queues::table(visit, overview.queues))))
 }
 
@@ -72,7 +75,7 @@ fn verdict(
     match overview {
         Some(Ok(overview)) => {
             problems.extend(of_queues(overview));
-            facts.push("No queue is late or paused, and no task is dead.".to_owned());
+            facts.push("No queue needs attention.".to_owned());
         }
         Some(Err(failure)) => problems.extend(unknown("the queues", failure)),
         None => {}
@@ -88,6 +91,9 @@ fn verdict(
         _ if matches!(cluster, Some(Ok(cluster)) if cluster.has_stopped()) => {
             "The cluster has stopped: it accepts and delivers no tasks".to_owned()
         }
+        _ if matches!(overview, Some(Ok(overview)) if has_unnamed(overview)) => {
+            "Many things need attention".to_owned()
+        }
         1 => "One thing needs attention".to_owned(),
         many => format!("{many} things need attention"),
     };
@@ -100,58 +106,46 @@ fn verdict(
 }
 
 fn of_queues(overview: &GetOverviewResponse) -> Vec<(Tone, Line)> {
-    let problem = |counted: &v1::AttentionCount| {
-        let attention = counted.attention();
-        let (one, many) = match attention {
-            Attention::NoConsumer => ("has due tasks and no consumer", "have due tasks and no consumer"),
-            Attention::Late => ("is more than a minute late", "are more than a minute late"),
-            Attention::Paused => ("is paused", "are paused"),
-            Attention::Dead | Attention::Unspecified => ("has dead tasks", "have dead tasks"),
-        };
-        let text =
-            format!("{} {}", things(counted.queues, "queue"), if counted.queues == 1 { one } else { many });
-        let (_, name) = queues::attention(attention);
-        let mut names: Vec<_> =
-            overview.queues.iter().filter(|it| it.attention().any(|it| it == attention)).collect();
-        names.sort_by_key(|queue| &queue.queue);
-        let page = if attention == Attention::Dead { "failures" } else { "queue" };
-        let (shown, mut line) = (names.len().min(NAMED), vec![]);
-        let rest = counted.queues.saturating_sub(shown as u64);
-        let all = Link::to("queues").with("attention", name);
-        line.push(if shown == 0 { Span::link(&text, &all) } else { format!("{text}:").into() });
-        for (at, queue) in names.iter().take(shown).enumerate() {
-            line.extend((at > 0).then(|| Span::from("·").faint()));
-            line.push(Span::link(&queue.queue, &Link::to(page).with("name", &queue.queue)).strong());
+    let troubled = overview.queues.iter().filter(|queue| !queue.attention.is_empty());
+    let mut lines = Vec::from_iter(troubled.take(NAMED).map(attention::line));
+    if has_unnamed(overview) {
+        let mut line = vec![Span::from("And more. In all")];
+        for counted in &overview.attention {
+            let name = attention::name(counted.attention());
+            let text = format!("{name}: {}", things(counted.queues, "queue"));
+            line.extend([
+                Span::from("·").faint(),
+                Span::link(&text, &Link::to("queues").with("attention", name)),
+            ]);
         }
-        line.extend((shown > 0 && rest > 0).then(|| Span::link(&format!("and {} more", count(rest)), &all)));
-        // Red is kept for the cluster, so that it is not there every day.
-        (Tone::Warn, Line(line))
-    };
+        lines.push(Line(line));
+    }
+
     let missing = queues::missing(&overview.shards_without_leader).map(|text| (Tone::Bad, text.into()));
-    // A queue without a consumer is soon late too, but that is the same problem.
-    let both = overview
-        .queues
-        .iter()
-        .filter(|it| it.attention().take(2).eq([Attention::NoConsumer, Attention::Late]));
-    let both = both.count() as u64;
-    let kinds = overview.attention.iter().filter(|it| it.attention() != Attention::Late || it.queues > both);
-    missing.into_iter().chain(kinds.map(problem)).collect()
+    // Red is kept for the cluster, so that it is not there every day.
+    missing.into_iter().chain(lines.into_iter().map(|line| (Tone::Warn, line))).collect()
+}
+
+fn has_unnamed(overview: &GetOverviewResponse) -> bool {
+    overview.queues.get(NAMED).is_some_and(|queue| !queue.attention.is_empty())
 }
 
 fn tiles(visit: &Visit, overview: &GetOverviewResponse) -> Tiles {
     let total = overview.total.clone().unwrap_or_default();
     let late = visit.clock.age(total.oldest_due_at);
+    let is_late = overview.attention.iter().any(|it| it.attention() == Attention::Late);
     let (scheduled, soon) = (total.waiting.saturating_sub(total.due), count(total.due_in_60m));
     Tiles(vec![
         Tile::new(
             "Done",
             format!("{}/s", about(total.acked_per_second)),
             format!("and {}/s failed", about(total.failed_per_second)),
-        ),
+        )
+        .link(Link::tasks("", "done")),
         Tile::new("Running", count(total.leased), things(total.consumers, "consumer"))
             .link(Link::tasks("", "leased")),
         Tile::new("Due", count(total.due), "wait to be delivered").link(Link::tasks("", "due")),
-        Tile::new("Lateness", roughly(late), "oldest due task").tone_if(late > queues::LATE, Tone::Warn),
+        Tile::new("Lateness", roughly(late), "oldest due task").tone_if(is_late, Tone::Warn),
         Tile::new("Scheduled", count(scheduled), format!("{soon} in the next hour"))
             .link(Link::tasks("", "scheduled")),
         Tile::new("Dead", count(total.dead), "are not tried again")

@@ -1,16 +1,19 @@
-//! The charts of the last hour or day.
+//! The charts of the last hour or day: of deliveries, and of the attempts that have ended.
 
-use z4_proto::v1::{self, GetHistoryResponse, HistoryStep};
+use z4_proto::Timestamp;
+use z4_proto::v1::{self, AttemptStats, GetTypeHistoryResponse, HistoryStep, Percentiles};
 use z4_types::{Duration, Failure, Millis};
 
 use crate::clock::{Clock, millis};
-use crate::parts::{Card, Chart, Colour, Column, Empty, Html, Scale, Tabs, beside};
+use crate::parts::{Card, Chart, Colour, Column, Empty, Html, Scale, Tabs, beside, remark, stack};
 use crate::visit::{Called as _, Visit};
-use crate::words::{exactly, span};
+use crate::words::{exactly, seconds, sentence, span};
 
 const RATES: &[(&str, Colour)] =
     &[("created", Colour::Created), ("done", Colour::Done), ("failed", Colour::Failed)];
 const LATENESS: &[(&str, Colour)] = &[("age of the oldest due task", Colour::Late)];
+const PERCENTILES: &[(&str, Colour)] =
+    &[("median", Colour::Created), ("95 %", Colour::Planned), ("99 %", Colour::Late)];
 
 /// The lengths that a chart can have, with the distance of the labels on its axis, in minutes. A young history gets a
 /// short chart, where it is more than a sliver.
@@ -19,31 +22,30 @@ const DAY: [(u64, u64); 4] = [(60, 15), (240, 60), (720, 180), (1_440, 360)];
 /// Steps are joined until there are at most this many.
 const COLUMNS_MAX: u64 = 120;
 
-/// Returns the charts of `queue`, or of all queues if that is empty.
+/// Returns how far back the visitor wants to look.
+pub(super) fn wanted(visit: &Visit) -> v1::Span {
+    if visit.get("past") == "day" { v1::Span::Day } else { v1::Span::Hour }
+}
+
+pub(super) fn switch(visit: &Visit, label: &'static str) -> Tabs {
+    let is_day = wanted(visit) == v1::Span::Day;
+    let hour = Tabs::switch(label).add("Hour", visit.here("past", ""), !is_day);
+    hour.add("Day", visit.here("past", "day"), is_day)
+}
+
+/// Returns the charts of throughput and lateness for `queue`, or for all queues if that is empty.
 pub(super) async fn charts(visit: &Visit, queue: &str) -> Result<Html, Failure> {
-    let is_day = visit.get("past") == "day";
-    let (wanted, lengths) = if is_day { (v1::Span::Day, DAY) } else { (v1::Span::Hour, HOUR) };
-    let request = v1::GetHistoryRequest { queue: queue.to_owned(), span: wanted.into() };
+    let request = v1::GetHistoryRequest { queue: queue.to_owned(), span: wanted(visit).into() };
     let history = visit.insights().get_history(request).await.answer()?;
-    let switch = |label| {
-        Tabs::switch(label).add("Hour", visit.here("past", ""), !is_day).add(
-            "Day",
-            visit.here("past", "day"),
-            is_day,
-        )
-    };
-    let (rates, lateness) = (
-        Card::new("Throughput").tools(switch("Span of throughput")),
-        Card::new("Lateness").tools(switch("Span of lateness")),
-    );
-    let Some(first) = history.steps.first() else {
+    let rates = Card::new("Throughput").tools(switch(visit, "Span of throughput"));
+    let lateness = Card::new("Lateness").tools(switch(visit, "Span of lateness"));
+    if history.steps.is_empty() {
         let empty = || Empty::new("No history yet", "The first numbers come within twenty seconds.");
         return Ok(beside(rates.add(empty()), lateness.add(empty())));
-    };
-    let known = visit.clock.age(first.at).0 / 60_000;
-    let (minutes, tick) = lengths.into_iter().find(|(minutes, _)| *minutes > known).unwrap_or(lengths[3]);
-    let columns = |values| columns(&visit.clock, &history, (minutes * 60_000, tick), values);
-    let rate = columns(|steps| {
+    }
+
+    let axis = Axis::new(visit, history.steps.iter().map(|it| it.at), span(history.step), history.until);
+    let rate = axis.columns(&history.steps, |steps| {
         let mean = |of: fn(&HistoryStep) -> f64| steps.iter().map(of).sum::<f64>() / steps.len() as f64;
         vec![
             mean(|it| it.created_per_second),
@@ -51,12 +53,12 @@ pub(super) async fn charts(visit: &Visit, queue: &str) -> Result<Html, Failure> 
             mean(|it| it.failed_per_second),
         ]
     });
-    let late =
-        columns(|steps| vec![steps.iter().map(|it| span(it.lateness).0).max().unwrap_or(0) as f64 / 1e3]);
-    let length = if minutes == 1_440 { "24 h".to_owned() } else { exactly(Duration(minutes * 60_000)) };
+    let late = axis.columns(&history.steps, |steps| {
+        vec![steps.iter().map(|it| span(it.lateness).0).max().unwrap_or(0) as f64 / 1e3]
+    });
     Ok(beside(
-        rates.note(format!("Tasks per second, last {length}")).add(Chart::lines(RATES, Scale::Rate, rate)),
-        lateness.note(format!("How long tasks had to wait, last {length}")).add(Chart::lines(
+        rates.note(axis.note("Tasks per second")).add(Chart::lines(RATES, Scale::Rate, rate)),
+        lateness.note(axis.note("How long tasks had to wait")).add(Chart::lines(
             LATENESS,
             Scale::Seconds,
             late,
@@ -64,32 +66,107 @@ pub(super) async fn charts(visit: &Visit, queue: &str) -> Result<Html, Failure> 
     ))
 }
 
-/// Divides the last `length` milliseconds into columns, with a label every `tick` minutes.
-fn columns(
-    clock: &Clock,
-    history: &GetHistoryResponse,
-    (length, tick): (u64, u64),
-    values: fn(&[HistoryStep]) -> Vec<f64>,
-) -> Vec<Column> {
-    let at = |step: &HistoryStep| millis(step.at).map_or(0, |at| at.0);
-    let step = span(history.step).0.max(1);
-    let width = step * (length / step).div_ceil(COLUMNS_MAX).max(1);
-    // The step that has not ended is left out unless it is known, or each line would end in a gap.
-    let until = millis(history.until).unwrap_or(clock.now).0;
-    let last = history.steps.last().map_or(0, at).max(until.saturating_sub(2 * step));
-    let end = (last / width + 1) * width;
-    let column = |from: u64| {
-        let [first, next] =
-            [from, from + width].map(|time| history.steps.partition_point(|step| at(step) < time));
-        let local = clock.local(Millis(from));
-        let second =
-            (i64::from(local.hour()) * 60 + i64::from(local.minute())) as u64 * 60 + local.second() as u64;
-        Column {
-            name: clock.format(Millis(from), if width < 60_000 { "%H:%M:%S" } else { "%a %H:%M" }),
-            tick: (second * 1_000 % (tick * 60_000) < width).then(|| clock.format(Millis(from), "%H:%M")),
-            values: if first < next { values(&history.steps[first..next]) } else { Vec::new() },
-            link: None,
+/// Returns the chart of the attempts that have succeeded and failed.
+pub(super) fn attempts(visit: &Visit, history: &GetTypeHistoryResponse) -> Card {
+    let values = |stats: AttemptStats| vec![stats.succeeded_per_second, stats.failed_per_second];
+    let card = Card::new("Attempts").tools(switch(visit, "Span of attempts"));
+    let (axis, columns) = of_attempts(visit, history, values);
+    card.note(axis.note("Per second")).add(Chart::lines(&RATES[1..], Scale::Rate, columns))
+}
+
+/// Returns the charts of run time and waiting time, and what their numbers leave out.
+pub(super) fn times(visit: &Visit, history: &GetTypeHistoryResponse) -> Html {
+    let card = |title, what, of: fn(AttemptStats) -> Option<Percentiles>| {
+        let values = |stats| {
+            of(stats)
+                .iter()
+                .flat_map(|it| [it.p50, it.p95, it.p99])
+                .map(|time| time.map_or(0.0, seconds))
+                .collect()
+        };
+        let (axis, columns) = of_attempts(visit, history, values);
+        if columns.iter().all(|column| column.values.is_empty()) {
+            return Card::new(title).add(remark(axis.note("No attempt has ended")));
         }
+        Card::new(title).note(axis.note(what)).add(Chart::lines(PERCENTILES, Scale::Measured, columns))
     };
-    (end.saturating_sub(length)..end).step_by(width as usize).map(column).collect()
+    let charts = beside(
+        card("Run time", "How long attempts took", |stats| stats.run_time),
+        card("Waiting time", "From due to delivered", |stats| stats.wait_time),
+    );
+    stack([charts].into_iter().chain(history.gaps.iter().map(|gap| remark(sentence(gap)))))
+}
+
+/// Percentiles cannot be joined. But this history has so few steps that each gets its own column.
+fn of_attempts<'a>(
+    visit: &'a Visit,
+    history: &GetTypeHistoryResponse,
+    values: impl Fn(AttemptStats) -> Vec<f64>,
+) -> (Axis<'a>, Vec<Column>) {
+    let axis = Axis::new(visit, history.steps.iter().map(|it| it.at), span(history.step), history.until);
+    let columns = axis.columns(&history.steps, |steps| values(steps[0].stats.unwrap_or_default()));
+    (axis, columns)
+}
+
+/// The time axis for the steps of a history.
+struct Axis<'a> {
+    clock: &'a Clock,
+    /// When each step began.
+    starts: Vec<u64>,
+    minutes: u64,
+    /// The distance of the labels.
+    tick_minutes: u64,
+    column_ms: u64,
+    end: u64,
+}
+
+impl<'a> Axis<'a> {
+    fn new(
+        visit: &'a Visit,
+        starts: impl Iterator<Item = Option<Timestamp>>,
+        step: Duration,
+        until: Option<Timestamp>,
+    ) -> Self {
+        let clock = &visit.clock;
+        let starts = Vec::from_iter(starts.map(|at| millis(at).map_or(0, |at| at.0)));
+        let known = starts.first().map_or(0, |first| clock.now.since(Millis(*first)).0 / 60_000);
+        let lengths = if wanted(visit) == v1::Span::Day { DAY } else { HOUR };
+        let (minutes, tick_minutes) =
+            lengths.into_iter().find(|(minutes, _)| *minutes > known).unwrap_or(lengths[3]);
+        let step = step.0.max(1);
+        let column_ms = step * (minutes * 60_000 / step).div_ceil(COLUMNS_MAX).max(1);
+
+        // The step that has not ended is left out unless it is known, or each line would end in a gap.
+        let until = millis(until).unwrap_or(clock.now).0;
+        let last = starts.last().copied().unwrap_or(0).max(until.saturating_sub(2 * step));
+        Self { clock, starts, minutes, tick_minutes, column_ms, end: (last / column_ms + 1) * column_ms }
+    }
+
+    /// Returns `what` with the length of the axis.
+    fn note(&self, what: &str) -> String {
+        let length =
+            if self.minutes == 1_440 { "24 h".to_owned() } else { exactly(Duration(self.minutes * 60_000)) };
+        format!("{what}, last {length}")
+    }
+
+    /// Divides the steps into columns. `values` gets at least one step.
+    fn columns<T>(&self, steps: &[T], values: impl Fn(&[T]) -> Vec<f64>) -> Vec<Column> {
+        let Self { clock, column_ms: width, .. } = *self;
+        let column = |from: u64| {
+            let [first, next] = [from, from + width].map(|time| self.starts.partition_point(|at| *at < time));
+            let local = clock.local(Millis(from));
+            let second = (local.hour() as u64 * 60 + local.minute() as u64) * 60 + local.second() as u64;
+            let has_tick = second * 1_000 % (self.tick_minutes * 60_000) < width;
+            Column {
+                name: clock.format(Millis(from), if width < 60_000 { "%H:%M:%S" } else { "%a %H:%M" }),
+                tick: has_tick.then(|| clock.format(Millis(from), "%H:%M")),
+                values: if first < next { values(&steps[first..next]) } else { Vec::new() },
+                link: None,
+            }
+        };
+        (self.end.saturating_sub(self.minutes * 60_000)..self.end)
+            .step_by(width as usize)
+            .map(column)
+            .collect()
+    }
 }

@@ -1,23 +1,24 @@
 //! The first page of a queue, and the heading that all its pages have.
 
-use z4_proto::v1::{self, Explanation, Obstacle, QueueConfig, QueueStats};
+use z4_proto::v1::{self, Explanation, Obstacle, QueueConfig, QueueStats, QueueSummary};
 use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
-use super::queues::LATE;
-use super::{future, past};
+use super::{attention, future, past, types};
 use crate::clock::{Clock, millis};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Notice, Span, Tabs, Tile, Tiles, Tone};
+use crate::parts::{Line, Notice, Span, Tabs, Tile, Tiles, Tone};
 use crate::visit::{Called as _, Visit};
 use crate::words::{about, count, roughly, sentence, shortened, things};
 
 /// The pages of a queue: the name, the page, and the value of its URL that names the queue.
-const TABS: [(&str, &str, &str); 7] = [
+const TABS: [(&str, &str, &str); 9] = [
     ("Summary", "queue", "name"),
     ("Tasks", "tasks", "queue"),
+    ("Types", "types", "queue"),
     ("Failures", "failures", "name"),
+    ("Events", "events", "queue"),
     ("Groups", "groups", "name"),
     ("Consumers", "consumers", "name"),
     ("Schedules", "schedules", "queue"),
@@ -50,6 +51,7 @@ impl Queue {
     pub(super) fn count(&self, state: &str) -> Option<u64> {
         let stats = &self.stats;
         match state {
+            "" => Some(stats.waiting + stats.blocked + stats.leased + stats.dead + stats.finished),
             "leased" => Some(stats.leased),
             "due" => Some(stats.due),
             "scheduled" => Some(stats.waiting.saturating_sub(stats.due)),
@@ -73,6 +75,8 @@ impl Queue {
         Page::new(name)
             .below("queues")
             .badge(is_paused.then(|| Span::badge(Tone::Quiet, "paused")))
+            .button(button(Verb::Push, "New task", "new-task"))
+            .button(button(Verb::Configure, "Edit settings", "edit-queue"))
             .button(if is_paused {
                 button(Verb::Configure, "Resume", "resume-queue").map(Span::primary)
             } else {
@@ -86,26 +90,54 @@ impl Queue {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());
-    let (queue, explained, future, past) = tokio::join!(
+    let (queue, explained, summary, future, past, times) = tokio::join!(
         Queue::read(visit, name),
         queues.explain_queue(v1::ExplainQueueRequest { queue: name.to_owned() }),
+        summary(visit, name),
         future::card(visit, name),
         past::charts(visit, name),
+        types::history(visit, name, None),
     );
     let (queue, explained) = (queue?, explained.answer()?);
-    let mut notice = state(visit, &queue.stats, &explained);
+    let summary = summary?;
+    let mut notice = concerns(visit, &summary, &explained).unwrap_or_else(|| state(visit, &explained));
     if queue.stats.dead > 0 {
         let failures = Span::link("See what they died of.", &Link::to("failures").with("name", name));
         notice = notice.line([format!("It has {}.", things(queue.stats.dead, "dead task")).into(), failures]);
     }
     let page = queue.page(visit).live().add(notice);
-    Ok(page.add(tiles(visit, &queue, explained.consumers)).add(future).add(past))
+    let tiles = tiles(visit, &queue, explained.consumers, attention::is_late(&summary));
+    Ok(page.add(tiles).add(future).add(past).add(times.map(|history| past::times(visit, &history))))
+}
+
+/// Returns what the overview knows of a queue. Queues that need attention come first there, so one page is enough.
+async fn summary(visit: &Visit, name: &str) -> Result<QueueSummary, Failure> {
+    let request =
+        v1::GetOverviewRequest { name_contains: name.to_owned(), page_size: 1_000, ..Default::default() };
+    let queues = visit.insights().get_overview(request).await.answer()?.queues;
+    Ok(queues.into_iter().find(|queue| queue.queue == name).unwrap_or_default())
+}
+
+/// Says why work is not getting done, if that is so. For pauses and dead tasks, the page has newer facts than these.
+fn concerns(visit: &Visit, summary: &QueueSummary, explained: &v1::ExplainQueueResponse) -> Option<Notice> {
+    let mut urgent = summary.concerns.iter().filter(|concern| concern.is_urgent).peekable();
+    urgent.peek()?;
+    let mut notice = Notice::new(Tone::Warn, "This queue needs attention.");
+    for concern in urgent {
+        let text = Span::link(&sentence(&concern.text), &attention::link(&summary.queue, concern));
+        notice = notice.line([text].into_iter().chain(attention::error(concern)).collect::<Line>());
+    }
+
+    let first = explained.obstacles.first();
+    Some(match first.filter(|first| !matches!(first.obstacle(), Obstacle::Empty | Obstacle::NotDue)) {
+        Some(obstacle) => with_remedy(notice.line(because(&visit.clock, obstacle)), obstacle),
+        None => notice,
+    })
 }
 
 /// Says what keeps the queue from delivering tasks. A healthy queue gets a notice too, so that the layout stays the
 /// same.
-fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse) -> Notice {
-    let is_late = visit.clock.age(stats.oldest_due_at) > LATE;
+fn state(visit: &Visit, explained: &v1::ExplainQueueResponse) -> Notice {
     let Some(first) = explained.obstacles.first() else {
         let consumers = things(explained.consumers, "consumer");
         return Notice::new(Tone::Good, "Tasks are being delivered.")
@@ -120,9 +152,9 @@ fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse
             (Tone::Quiet, Some("Nothing is due, and no consumer is connected."))
         }
         Obstacle::NoConsumer if explained.consumers == 0 => (Tone::Warn, None),
-        _ => (if is_late { Tone::Warn } else { Tone::Busy }, None),
+        _ => (Tone::Busy, None),
     };
-    match title {
+    let notice = match title {
         Some(title) => {
             let next = millis(first.until).map(|at| {
                 format!("The next task is due {}, {}.", visit.clock.distance(at), visit.clock.date(at))
@@ -130,12 +162,17 @@ fn state(visit: &Visit, stats: &QueueStats, explained: &v1::ExplainQueueResponse
             Notice::new(tone, title).line(next.unwrap_or_else(|| "No task is waiting.".to_owned()))
         }
         None => explanation(&visit.clock, tone, first),
-    }
+    };
+    let others = explained.obstacles.iter().skip(1).filter(|_| title.is_none());
+    others.fold(notice, |notice, other| notice.line(Span::from(because(&visit.clock, other)).faint()))
 }
 
 /// Returns the sentences of `explain`.
 pub(super) fn explanation(clock: &Clock, tone: Tone, said: &Explanation) -> Notice {
-    let notice = Notice::new(tone, because(clock, said));
+    with_remedy(Notice::new(tone, because(clock, said)), said)
+}
+
+fn with_remedy(notice: Notice, said: &Explanation) -> Notice {
     match said.remedy.as_str() {
         remedy if remedy.is_empty() || remedy.starts_with("nothing") => notice,
         // The button says "Retry".
@@ -154,7 +191,7 @@ fn because(clock: &Clock, said: &Explanation) -> String {
     }))
 }
 
-fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
+fn tiles(visit: &Visit, queue: &Queue, consumers: u64, is_late: bool) -> Tiles {
     let (stats, late) = (&queue.stats, visit.clock.age(queue.stats.oldest_due_at));
     let tasks = |name, number, note: String, state| {
         Tile::new(name, count(number), note).link(Link::tasks(&queue.config.queue, state))
@@ -169,9 +206,10 @@ fn tiles(visit: &Visit, queue: &Queue, consumers: u64) -> Tiles {
             "Done",
             format!("{}/s", about(stats.acked_per_second)),
             format!("{} in all", count(stats.acked_total)),
-        ),
+        )
+        .link(Link::tasks(&queue.config.queue, "done")),
         tasks("Running", stats.leased, things(consumers, "consumer"), "leased"),
-        tasks("Due", stats.due, oldest, "due").tone_if(late > LATE, Tone::Warn),
+        tasks("Due", stats.due, oldest, "due").tone_if(is_late, Tone::Warn),
         tasks(
             "Scheduled",
             stats.waiting.saturating_sub(stats.due),

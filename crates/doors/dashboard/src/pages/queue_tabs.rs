@@ -1,8 +1,7 @@
-//! The smaller pages of a queue: its failures, groups and consumers.
+//! The smaller pages of a queue: its groups and consumers.
 
 use z4_filter::quote;
 use z4_proto::v1::{self, GroupSettings};
-use z4_service::{Resource, Verb};
 use z4_types::Failure;
 
 use super::queue::Queue;
@@ -12,59 +11,7 @@ use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Empty, Line, Span, Table, Tone, more, row};
 use crate::visit::{Called as _, ROWS, Visit};
-use crate::words::{Command, count, shortened, things};
-
-pub(super) async fn failures(visit: &Visit) -> Result<Page, Failure> {
-    let (name, mut insights) = (visit.get("name"), visit.insights());
-    let (queue, listed) = tokio::join!(
-        Queue::read(visit, name),
-        insights.list_failures(v1::ListFailuresRequest { queue: name.to_owned() })
-    );
-    let (queue, listed) = (queue?, listed.answer()?);
-    let may_retry = visit.may(Verb::Change, Resource::Queue(name));
-    let row = |failure: &v1::FailureCount| {
-        let (filter, all) =
-            (format!("last_error = {}", quote(&failure.error)), failure.dead + failure.retrying);
-        let tasks = |number, state| match number {
-            0 => Span::count(0),
-            _ => Span::count(number).to(&Link::tasks(name, state).with("filter", &filter)),
-        };
-        let text = if failure.error.is_empty() {
-            Span::from("No text was given").faint()
-        } else {
-            Span::code(shortened(&failure.error, 300))
-        };
-        let retry =
-            Span::button("Retry dead", &Link::to("retry-tasks").with("queue", name).with("filter", &filter));
-        row![
-            text,
-            Span::meter(all, listed.counted, Tone::Bad, format!("{} %", all * 100 / listed.counted.max(1))),
-            tasks(failure.dead, "dead"),
-            tasks(failure.retrying, "waiting"),
-            Span::task(&failure.example_id),
-            if may_retry && failure.dead > 0 { retry } else { Span::default() },
-        ]
-    };
-    let table = Table::new("Failures")
-        .text("Last error")
-        .text("Share")
-        .spare()
-        .number("Dead")
-        .number("To be retried")
-        .spare();
-    let table = table.text("Example").spare().number("Action").rows(listed.failures.iter().map(row));
-    let note = match (things(listed.counted, "task"), listed.is_sample) {
-        (tasks, true) => format!("Of the first {tasks} that have failed. There are more"),
-        (tasks, false) => format!("Of {tasks} that are dead or wait for another try"),
-    };
-    let card = if listed.failures.is_empty() {
-        Card::plain()
-    } else {
-        Card::new("Failures by their text").note(note)
-    };
-    let empty = Empty::new("No failures", "No task of this queue is dead or waits for another try.");
-    Ok(queue.page(visit).live().add(card.add(table.or(empty))))
-}
+use crate::words::{Command, count};
 
 pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());
@@ -120,14 +67,17 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
         let held =
             Link::tasks(name, "leased").with("filter", format!("consumer = {}", quote(&consumer.name)));
         let stopping = consumer.draining.then(|| Span::badge(Tone::Quiet, "stopping"));
+        let polls = consumer.without_stream.then(|| {
+            Span::badge(Tone::Quiet, "polls").hint("It has no stream. It asks for tasks with single calls")
+        });
         let process =
             (consumer.process > 0).then(|| Span::whole(format!("process {}", consumer.process)).faint());
         row![
-            [or_nothing(&consumer.name).strong()].into_iter().chain(stopping).collect::<Line>(),
+            [or_nothing(&consumer.name).strong()].into_iter().chain(stopping).chain(polls).collect::<Line>(),
             Span::count(consumer.held.into()).to(&held),
-            Span::count(consumer.credit.into()),
+            if consumer.without_stream { Span::nothing() } else { Span::count(consumer.credit.into()) },
             [or_nothing(&consumer.machine)].into_iter().chain(process).collect::<Line>(),
-            Span::code(&consumer.address),
+            if consumer.address.is_empty() { Span::nothing() } else { Span::code(&consumer.address) },
             or_nothing(&consumer.user),
             visit.clock.relative(consumer.connected_at),
         ]

@@ -1,10 +1,12 @@
 //! The list of schedules, and one schedule with its next times and its history.
 
-use z4_proto::v1::{self, OverlapPolicy, ScheduleStatus, SlotFate, SlotRecord};
+use futures_util::future::join_all;
+use z4_proto::v1::{self, OverlapPolicy, ScheduleStatus, SlotFate, SlotRecord, Task};
 use z4_service::{Resource, Verb};
-use z4_types::Failure;
+use z4_types::{Failure, Kind};
 
 use super::queue::Queue;
+use super::tasks::badge;
 use crate::actions::next_times;
 use crate::clock::millis;
 use crate::frame::Page;
@@ -16,7 +18,7 @@ use crate::payload;
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
 use crate::words::{Command, count, exactly, span, things};
 
-/// How many records of the history are shown.
+/// How many records of the history are shown, unless the visitor asks for all.
 const HISTORY: u32 = 20;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
@@ -34,13 +36,17 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         "" => Page::new("Schedules").button(new.map(Span::primary)),
         _ => Queue::read(visit, queue).await?.page(visit).button(new),
     };
-    let row = |status: &ScheduleStatus| {
+    let row = async |status: &ScheduleStatus| {
         let (schedule, next) =
             (status.schedule.clone().unwrap_or_default(), status.next_slots.first().copied());
         let name = Span::link(&status.name, &Link::schedule(&status.queue, &status.name)).strong();
         let local = millis(next)
             .map(|next| visit.clock.in_zone(&schedule.time_zone).format(next, "%a %-d %b, %H:%M"));
         let is_paused = status.pause.is_some();
+        let last = match status.last_task_id.as_str() {
+            "" => Line::from(Span::nothing()),
+            id => [outcome(&visit.task(id).await), visit.clock.relative(status.last_slot).faint()].into(),
+        };
         row![
             [name].into_iter().chain(paused(status)).collect::<Line>(),
             Span::queue(&status.queue),
@@ -48,18 +54,23 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
             schedule.time_zone,
             local.filter(|_| !is_paused).map_or_else(Span::nothing, Span::whole),
             visit.clock.relative(next.filter(|_| !is_paused)),
-            visit.clock.relative(status.last_slot),
+            last,
         ]
     };
-    let table =
-        Table::new("Schedules").text("Schedule").text("Queue").text("Times").spare().text("Zone").spare();
+    let table = Table::new("Schedules")
+        .text("Schedule")
+        .text("Queue")
+        .spare()
+        .text("Times")
+        .spare()
+        .text("Zone")
+        .spare();
     let table = table
         .text("Next, in its zone")
         .spare()
         .text("Next")
-        .text("Last")
-        .spare()
-        .rows(listed.schedules.iter().map(row));
+        .text("Last run")
+        .rows(join_all(listed.schedules.iter().map(|status| row(status))).await);
     let example = Command::z4t("schedule create")
         .value(if queue.is_empty() { "reports" } else { queue })
         .value("daily")
@@ -72,28 +83,44 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.live().add(Card::plain().add(table.or(empty))).add(more(&visit.link, &listed.next_page_token)))
 }
 
+/// Says what has become of a task that a schedule has created.
+fn outcome(task: &Result<Task, Failure>) -> Span {
+    match task {
+        Ok(task) if task.failures > 0 && task.next_try.is_some() => {
+            Span::badge(Tone::Warn, "retrying").hint(&task.last_error).to(&Link::task(&task.id))
+        }
+        Ok(task) => badge(task.state()).hint(&task.last_error).to(&Link::task(&task.id)),
+        Err(failure) if failure.kind == Kind::NotFound => Span::badge(Tone::Quiet, "no longer kept")
+            .hint("The task has ended. To see how, give its queue a longer retention"),
+        Err(failure) => Span::badge(Tone::Quiet, "not known").hint(&failure.message),
+    }
+}
+
 fn paused(status: &ScheduleStatus) -> Option<Span> {
     status.pause.as_ref().map(|_| Span::badge(Tone::Quiet, "paused"))
 }
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
     let (queue, name) = (visit.get("queue"), visit.get("name"));
+    let shows_all = visit.get("history") == "all";
     let (mut first, mut second) = (visit.schedules(), visit.schedules());
     let (status, history) = tokio::join!(
         first.get_schedule(v1::GetScheduleRequest { queue: queue.to_owned(), name: name.to_owned() }),
         second.list_schedule_history(v1::ListScheduleHistoryRequest {
             queue: queue.to_owned(),
             name: name.to_owned(),
-            limit: HISTORY
+            limit: if shows_all { 0 } else { HISTORY }
         }),
     );
     let (status, history) = (status.answer()?.schedule.unwrap_or_default(), history.answer()?.slots);
     let schedule = status.schedule.clone().unwrap_or_default();
 
-    let mut page = Page::new(name).below("schedules").live().badge(paused(&status));
+    let mut page = Page::new(name).below("schedules").live_if(!shows_all).badge(paused(&status));
     let pause =
         if status.pause.is_some() { ("Resume", "resume-schedule") } else { ("Pause", "pause-schedule") };
-    for (text, action) in [("Run now", "run-schedule"), pause, ("Delete", "delete-schedule")] {
+    for (text, action) in
+        [("Run now", "run-schedule"), ("Edit", "edit-schedule"), pause, ("Delete", "delete-schedule")]
+    {
         let button = Span::button(text, &Link::to(action).with("queue", queue).with("name", name));
         page = page.button(visit.may(Verb::Configure, Resource::Queue(queue)).then_some(button));
     }
@@ -111,10 +138,19 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Failure> {
     let table = Table::new("History")
         .text("Time")
         .text("Result")
+        .number("Run time")
+        .spare()
         .text("Task")
         .spare()
-        .rows(history.iter().map(|it| record(visit, it)));
-    let history = Card::new("History").add(table.or(Empty::new(
+        .rows(join_all(history.iter().map(|it| record(visit, it))).await);
+    let mut card = Card::new("History");
+    let records = history.first().map_or(0, |newest| newest.number + 1);
+    if records > history.len() as u64 {
+        let all =
+            (!shows_all).then(|| paragraph(Span::link("All that are kept", &visit.here("history", "all"))));
+        card = card.note(format!("The last {} of {}", history.len(), count(records))).tools(all);
+    }
+    let history = card.add(table.or(Empty::new(
         "It has not run yet",
         "Each of its times is listed here, with the task that it has created.",
     )));
@@ -129,10 +165,12 @@ fn details(visit: &Visit, status: &ScheduleStatus, schedule: &v1::Schedule) -> F
         OverlapPolicy::CancelPrevious => "cancel it",
         OverlapPolicy::Skip | OverlapPolicy::Unspecified => "skip the next one",
     };
+    let task_type = schedule.task.as_ref().map(|task| &task.r#type).filter(|name| !name.is_empty());
     let counts = status.counts.unwrap_or_default();
     let skipped = count(counts.overlapped + counts.late + counts.refused + counts.dropped);
     Facts::default()
         .add("Queue", Span::queue(&status.queue))
+        .maybe("Type", task_type.map(|name| Span::link(name, &Link::task_type(&status.queue, name))))
         .add("Times", [Span::code(&schedule.cron), Span::from(schedule.time_zone.as_str()).faint()])
         .maybe("Starts", millis(schedule.start_at).map(|at| visit.clock.both(at)))
         .maybe("Ends", millis(schedule.end_at).map(|at| visit.clock.both(at)))
@@ -142,9 +180,17 @@ fn details(visit: &Visit, status: &ScheduleStatus, schedule: &v1::Schedule) -> F
         .add("So far", format!("{} created, {skipped} skipped", things(counts.fired, "task")))
 }
 
-fn record(visit: &Visit, record: &SlotRecord) -> [Line; 3] {
+async fn record(visit: &Visit, record: &SlotRecord) -> [Line; 4] {
+    let time = millis(record.slot).map(|at| visit.clock.both(at)).unwrap_or_default();
     let (tone, fate, why) = match record.fate() {
-        SlotFate::Fired | SlotFate::Unspecified => (Tone::Good, "created", String::new()),
+        SlotFate::Fired | SlotFate::Unspecified => {
+            let task = visit.task(&record.task_id).await;
+            let outcome = outcome(&task);
+            let task = task.unwrap_or_default();
+            let error = (!task.last_error.is_empty()).then(|| Span::error(&task.last_error));
+            let result: Line = [outcome].into_iter().chain(error).collect();
+            return row![time, result, Span::measured(task.run_time), Span::task(&record.task_id)];
+        }
         SlotFate::Overlapped => (Tone::Warn, "skipped", "the last task was still open".to_owned()),
         SlotFate::Buffered => (Tone::Info, "put off", "until the last task has ended".to_owned()),
         SlotFate::Late => {
@@ -154,9 +200,5 @@ fn record(visit: &Visit, record: &SlotRecord) -> [Line; 3] {
         SlotFate::Dropped => (Tone::Quiet, "given up", "the schedule was paused".to_owned()),
     };
     let task = if record.task_id.is_empty() { Span::nothing() } else { Span::task(&record.task_id) };
-    row![
-        millis(record.slot).map(|at| visit.clock.both(at)).unwrap_or_default(),
-        [Span::badge(tone, fate), Span::from(why).faint()],
-        task
-    ]
+    row![time, [Span::badge(tone, fate), Span::from(why).faint()], Span::nothing(), task]
 }

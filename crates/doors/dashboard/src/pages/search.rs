@@ -1,4 +1,6 @@
 //! The search box: finds out whether a text is an id, a filter, a queue or a key, and goes there if that is clear.
+//!
+//! Any other text is looked for in the types, groups, labels and payloads of tasks. That is slow, so it comes last.
 
 use z4_filter::{Filter, quote};
 use z4_proto::v1;
@@ -26,11 +28,25 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
     };
     let request =
         v1::GetOverviewRequest { name_contains: text.to_owned(), page_size: QUEUES, ..Default::default() };
-    let (filter, mut insights) = (format!("key = {}", quote(text)), visit.insights());
-    let (overview, found) = tokio::join!(insights.get_overview(request), tasks::find(visit, "", &filter, ""));
-    let (overview, (tasks, next)) = (overview.answer()?, found?);
-    let (small, is_none) =
-        (text.to_lowercase(), overview.queues.is_empty() && tasks.is_empty() && next.is_empty());
+    let mut insights = visit.insights();
+    let mut filter = format!("key = {}", quote(text));
+    let (overview, found) = tokio::join!(insights.get_overview(request), tasks::search(visit, &filter));
+    let overview = overview.answer()?;
+    let mut found = found?;
+    let has_key = !found.tasks.is_empty();
+    if !has_key
+        && let [queue] = &overview.queues[..]
+        && queue.queue == text
+    {
+        return Ok(Answer::See(Link::queue(text)));
+    }
+    if !has_key {
+        filter = tasks::anywhere(visit, bare);
+        found = tasks::search(visit, &filter).await?;
+    }
+
+    let tasks::Found { tasks, next, .. } = found;
+    let (small, is_none) = (text.to_lowercase(), overview.queues.is_empty() && tasks.is_empty());
     if is_none && small != text {
         let request =
             v1::GetOverviewRequest { name_contains: small.clone(), page_size: 1, ..Default::default() };
@@ -41,26 +57,24 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
     match (&overview.queues[..], &tasks[..]) {
         ([queue], []) if next.is_empty() => return Ok(Answer::See(Link::queue(&queue.queue))),
         ([], [task]) if next.is_empty() => return Ok(Answer::See(Link::task(&task.id))),
-        ([], []) if !next.is_empty() => {
+        ([], []) if !next.is_empty() && !tasks::is_meant_as_filter(text) => {
             return Ok(Answer::See(Link::to("tasks").with("filter", filter).with("page", next)));
         }
         _ => {}
     }
     let mut page = Page::new(format!("Search for “{}”", shortened(text, 80)));
-    if overview.queues.is_empty() && tasks.is_empty() {
-        let is_meant_as_filter = text.contains(['=', '<', '>', ':']);
-        let notice =
-            Notice::new(Tone::Warn, "This is not a valid filter.").line(sentence(&mistake.to_string()));
-        let empty = Empty::new(
-            "Nothing found",
-            "No queue has this in its name, and no task has it as its id or key.",
-        );
-        let page = page.add(is_meant_as_filter.then_some(notice)).add(Card::plain().add(empty));
-        return Ok(page.add(elsewhere(text)).add(tasks::examples("")).into());
+    if is_none && tasks::is_meant_as_filter(text) {
+        page = page
+            .add(Notice::new(Tone::Warn, "This is not a valid filter.").line(sentence(&mistake.to_string())));
     }
-    if !tasks.is_empty() || !next.is_empty() {
-        let all = paragraph(Span::link("Open as a filter", &Link::to("tasks").with("filter", filter)));
-        page = page.add(Card::new("Tasks with this key").tools(all).add(tasks::table(visit, &tasks)));
+    if is_none && next.is_empty() {
+        let searched = if tasks::reads_payloads(visit) {
+            "No queue has this in its name. No task has it as its key, type, group or label, or in its payload."
+        } else {
+            "No queue has this in its name. No task has it as its key, type, group or label. You may not search payloads."
+        };
+        let page = page.add(Card::plain().add(Empty::new("Nothing found", searched)));
+        return Ok(page.add(elsewhere(text)).add(tasks::examples(visit)).into());
     }
     if !overview.queues.is_empty() {
         let all = Span::link(
@@ -73,6 +87,17 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
                 .add(queues::table(visit, overview.queues)),
         );
     }
+    if !tasks.is_empty() || !next.is_empty() {
+        let (note, link) = match things(tasks.len() as u64, "task") {
+            found if next.is_empty() => (found, "Open as a filter"),
+            found => (format!("{found} so far. The search is not finished"), "Search on"),
+        };
+        let all = paragraph(Span::link(link, &Link::to("tasks").with("filter", filter)));
+        let card = Card::new(if has_key { "Tasks with this key" } else { "Tasks that mention this" });
+        page = page.add(
+            card.note(note).tools(all).add((!tasks.is_empty()).then(|| tasks::table(visit, &tasks, None))),
+        );
+    }
     Ok(page.into())
 }
 
@@ -80,18 +105,10 @@ pub(super) async fn answer(visit: &Visit) -> Result<Answer, Failure> {
 fn elsewhere(text: &str) -> Card {
     let text_in_sql = text.replace('\\', r"\\").replace('\'', "''");
     let sql = |statement: String| Link::to("sql").with("statement", statement);
-    let payloads = format!(
-        "SELECT id, queue, state, payload FROM all_tasks WHERE INSTR(payload, '{text_in_sql}') LIMIT 50"
-    );
     let schedules =
         format!("SELECT queue, name, cron FROM schedules WHERE INSTR(name, '{text_in_sql}') LIMIT 50");
-    let facts = Facts::default()
-        .add(
-            "Payloads",
-            [Span::link("Search with SQL", &sql(payloads)), Span::from("This reads all tasks.").faint()],
-        )
-        .add("Schedules", Span::link("Search their names with SQL", &sql(schedules)))
-        .add(
+    let facts =
+        Facts::default().add("Schedules", Span::link("Search their names with SQL", &sql(schedules))).add(
             "Key-value store",
             Span::link("Browse the keys that begin like this", &Link::to("keys").with("prefix", text)),
         );

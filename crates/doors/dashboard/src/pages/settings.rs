@@ -3,14 +3,14 @@
 use z4_proto::settings::Value;
 use z4_proto::v1::{Breaker, QueueConfig, Rate, Retention, RetryPolicy};
 use z4_types::Failure;
-use z4_types::queue_settings::{SETTINGS, Section, Shown};
+use z4_types::queue_settings::{Kind, SETTINGS, Section, Shown};
 use z4_types::values::rate_in_words;
 
 use super::queue::Queue;
 use crate::frame::Page;
-use crate::parts::{Card, Facts, Line, Span, Tone, beside, command, stack};
+use crate::parts::{Card, Facts, Line, Span, Tone, beside, remark, stack};
 use crate::visit::Visit;
-use crate::words::{Command, count, exactly, span, things};
+use crate::words::{count, exactly, span, things};
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let queue = Queue::read(visit, visit.get("name")).await?;
@@ -18,11 +18,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let left = stack([card("Delivery", Section::Delivery), card("Each group", Section::EachGroup)]);
     let right = stack([card("What is kept", Section::Keeping), card("Failures", Section::Failures)]);
 
-    let example =
-        Command::z4t("queue set").value(&queue.config.queue).then("--max-attempts 5 --retry 5s:10m");
-    let change =
-        Card::new("To change them").note("Settings without a mark are defaults").add(command(&example));
-    Ok(queue.page(visit).live().add(beside(left, right)).add(change))
+    Ok(queue.page(visit).live().add(beside(left, right)).add(remark("Settings without a mark are defaults.")))
 }
 
 /// Returns the settings of one section. Those that are not defaults have a mark.
@@ -34,7 +30,12 @@ fn facts(config: &QueueConfig, section: Section) -> Facts {
             "queue" => Span::badge(Tone::Info, "set here"),
             pattern => Span::badge(Tone::Quiet, format!("policy {pattern}")),
         });
-        let line: Line = [Span::from(phrase(&setting.shown, value))].into_iter().chain(mark).collect();
+        let phrase = match setting.kind {
+            // Here the default is not the same as "off" (ADR-0052).
+            Kind::Retention { .. } if mark.is_none() => "the latest ones, for up to a day".to_owned(),
+            _ => phrase(&setting.shown, value),
+        };
+        let line: Line = [Span::from(phrase)].into_iter().chain(mark).collect();
         facts = facts.add(setting.shown.label, line);
     }
     facts

@@ -7,8 +7,8 @@ use z4_types::{Failure, Kind};
 
 use super::queue::explanation;
 use super::settings::retry;
-use super::tasks::{badge, tone};
-use super::timeline;
+use super::tasks::{KEPT, badge, tone};
+use super::{attempts, audit, timeline};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Empty, Facts, Html, Span, Table, Tone, beside, code, paragraph, row, stack};
@@ -22,15 +22,15 @@ const AFTER_MAX: usize = 10;
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (id, mut client) = (visit.get("id"), visit.tasks());
     let (task, said) = tokio::join!(
-        get(visit, id),
+        visit.task(id),
         client.explain_task(v1::ExplainTaskRequest { id: id.to_owned(), ..Default::default() })
     );
     let (task, said) = match task.and_then(|task| Ok((task, said.answer()?.explanation.unwrap_or_default())))
     {
         Err(failure) if failure.kind == Kind::NotFound => {
-            let text = "It has ended, or it never existed. Finished tasks are kept only if their queue has a retention.";
             let page = Page::new(id).below("tasks").status(axum::http::StatusCode::NOT_FOUND);
-            return Ok(page.add(Card::plain().add(Empty::new("There is no such task", text))));
+            let empty = Empty::new("This task is no longer kept, or never existed", KEPT);
+            return Ok(page.add(Card::plain().add(empty)));
         }
         both => both?,
     };
@@ -45,40 +45,50 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         payload::card(visit, "Payload", "payload", &task.payload)
     };
     let result = (!task.result.is_empty()).then(|| payload::card(visit, "Result", "result", &task.result));
-    // The time line has room for a short error.
-    let is_long = task.last_error.len() > 120 || task.last_error.contains('\n') || task.failures == 0;
-    let error = text("Last error", if is_long { &task.last_error } else { "" });
-    let left = [text("Progress", &task.progress), life.into(), after, error, labels(&task).into()];
-    let right = [payload.into(), result.into(), details(&task).into()];
+    let is_shown = task.attempts.iter().any(|attempt| attempt.error == task.last_error);
+    let error = text("Last error", if is_shown { "" } else { &task.last_error });
+    let attempts = attempts::card(&visit.clock, &task);
+    let left = [text("Progress", &task.progress), attempts.into(), error, life.into(), after];
+    let right = [payload.into(), result.into(), labels(&task).into(), details(&task).into()];
 
     let mut why = explanation(&visit.clock, tone, &said);
     if task.state() == TaskState::Dead && task.failures < task.max_attempts {
         let text = "A task dies with attempts left if its consumer gives it up, or if its queue does not retry this error.";
         why = why.line(Span::from(text).faint());
     }
-    let mut page = Page::new(&task.id).below("queues").crumb(&task.queue, &Link::queue(&task.queue));
+    if task.state() == TaskState::Cancelled {
+        why = why.line(audit::who_cancelled(visit, &task).await);
+    }
+
+    let has_type = !task.r#type.is_empty();
+    let mut page = Page::new(if has_type { &task.r#type } else { &task.id })
+        .below("queues")
+        .crumb(&task.queue, &Link::queue(&task.queue))
+        .badge(badge(task.state()))
+        .badge(has_type.then(|| Span::code(&task.id).faint()));
     for (text, action) in
         offers(task.state()).iter().filter(|_| visit.may(Verb::Change, Resource::Queue(&task.queue)))
     {
         page = page.button(Span::button(text, &Link::to(action).with("id", &task.id)));
     }
-    Ok(page.live().badge(badge(task.state())).add(why).add(beside(stack(left), stack(right))))
-}
-
-async fn get(visit: &Visit, id: &str) -> Result<Task, Failure> {
-    let request = v1::GetTaskRequest { id: id.to_owned(), ..Default::default() };
-    Ok(visit.tasks().get_task(request).await.answer()?.task.unwrap_or_default())
+    if !task.payload_hidden && visit.may(Verb::Push, Resource::Queue(&task.queue)) {
+        let text = if task.ended_at.is_some() { "Run again" } else { "Copy" };
+        page = page.button(Span::button(text, &Link::to("copy-task").with("id", &task.id)));
+    }
+    Ok(page.live().add(why).add(beside(stack(left), stack(right))))
 }
 
 /// Returns the text and the action of each button for a task in this state.
 fn offers(state: TaskState) -> &'static [(&'static str, &'static str)] {
     const RESCHEDULE: (&str, &str) = ("Reschedule", "reschedule-task");
     const CANCEL: (&str, &str) = ("Cancel task", "cancel-task");
+    const EDIT: (&str, &str) = ("Edit", "edit-task");
     match state {
-        TaskState::Scheduled => &[("Run now", "run-task"), RESCHEDULE, CANCEL],
-        TaskState::Due => &[RESCHEDULE, CANCEL],
-        TaskState::Leased | TaskState::Blocked => &[CANCEL],
-        TaskState::Dead => &[("Retry", "retry-task"), CANCEL],
+        TaskState::Scheduled => &[("Run now", "run-task"), RESCHEDULE, EDIT, CANCEL],
+        TaskState::Due => &[RESCHEDULE, EDIT, CANCEL],
+        TaskState::Blocked => &[EDIT, CANCEL],
+        TaskState::Leased => &[CANCEL],
+        TaskState::Dead => &[("Retry", "retry-task"), ("Edit and retry", "edit-task"), CANCEL],
         _ => &[],
     }
 }
@@ -87,7 +97,7 @@ fn offers(state: TaskState) -> &'static [(&'static str, &'static str)] {
 async fn after(visit: &Visit, task: &Task, blockers: &[String]) -> Html {
     let mut rows = Vec::new();
     for id in blockers.iter().chain(task.after.iter().filter(|id| !blockers.contains(id))).take(AFTER_MAX) {
-        rows.push(match get(visit, id).await {
+        rows.push(match visit.task(id).await {
             Ok(other) => row![Span::task(id), badge(other.state()), Span::queue(&other.queue)],
             Err(failure) => {
                 let state = if failure.kind == Kind::NotFound { "ended" } else { "not known" };
@@ -100,8 +110,10 @@ async fn after(visit: &Visit, task: &Task, blockers: &[String]) -> Html {
     } else {
         "It is cancelled if one fails"
     };
+    let cut =
+        if task.after.len() > AFTER_MAX { format!(", and {AFTER_MAX} are shown") } else { String::new() };
     let note = format!(
-        "{} of {} still to end. {then}",
+        "{} of {} still to end{cut}. {then}",
         count(task.blockers.into()),
         things(task.after.len() as u64, "task")
     );
@@ -115,6 +127,7 @@ fn details(task: &Task) -> Card {
     let failures = format!("{} of {} allowed", count(task.failures.into()), count(task.max_attempts.into()));
     let facts = Facts::default()
         .add("Queue", Span::queue(&task.queue))
+        .maybe("Type", text(&task.r#type).map(|name| name.to(&Link::task_type(&task.queue, &task.r#type))))
         .maybe("Key", text(&task.key))
         .maybe("Group", text(&task.group).map(|name| name.to(&group)))
         .add("Priority", task.priority.to_string())
@@ -133,5 +146,5 @@ fn labels(task: &Task) -> Option<Card> {
         let alike = Link::to("tasks").with("filter", format!("metadata[{}] = {}", quote(name), quote(value)));
         facts.add(name, if value.is_empty() { Span::nothing() } else { Span::link(value, &alike) })
     });
-    (!task.metadata.is_empty()).then(|| Card::new("Metadata").add(facts))
+    (!task.metadata.is_empty()).then(|| Card::new("Labels").add(facts))
 }

@@ -5,9 +5,9 @@ use z4_proto::v1::{self, Event, EventType, Task, TaskState};
 use z4_types::Failure;
 
 use crate::clock::{Clock, millis};
-use crate::parts::{Card, Line, Moment, Span, Timeline, Tone, command, folded, paragraph};
+use crate::parts::{Card, Line, Moment, Timeline, Tone, remark};
 use crate::visit::{Called as _, Visit};
-use crate::words::{Command, shortened, things};
+use crate::words::{shortened, things};
 
 /// How many calls may be made for the events of a task. Each looks at a thousand events of the queue, from the task's
 /// creation on.
@@ -38,15 +38,9 @@ pub(super) async fn card(visit: &Visit, task: &Task) -> Card {
         }
     };
     let card = card.add(Timeline(steps.into_iter().enumerate().map(moment).collect()));
-    match events {
-        Ok(Some(events)) if !events.is_empty() => card,
-        Ok(None) if task.deliveries > 0 => card.add(paragraph(Span::from("Single attempts are not shown: too much has happened in the queue since this task was created.").faint())),
-        Ok(None) => card,
-        _ => {
-            let keep = Command::z4t("queue set").value(&task.queue).then("--events-kept 10000 --retention 1d");
-            card.add(folded("To see each attempt, let the queue keep events", command(&keep)))
-        }
-    }
+    let too_many =
+        "Its events are not shown: too much has happened in the queue since this task was created.";
+    card.add(matches!(events, Ok(None)).then(|| remark(too_many)))
 }
 
 /// Returns all events of a task that are kept, or `None` if it takes too long to find them.
@@ -119,7 +113,7 @@ fn of_fields(task: &Task) -> Vec<Step> {
         (failures, _) => Some((format!("Failed {}", things(failures.into(), "time")), error)),
     };
     let now = match state {
-        TaskState::Leased => Some(("Delivered", to(&task.consumer), None, Tone::Busy)),
+        TaskState::Leased => Some(("Delivered", to(&task.consumer), task.started_at, Tone::Busy)),
         TaskState::Dead => Some(("Dead", String::new(), task.dead_since, Tone::Bad)),
         TaskState::Done => Some(("Done", String::new(), task.ended_at, Tone::Good)),
         TaskState::Cancelled => Some(("Cancelled", String::new(), task.ended_at, Tone::Quiet)),

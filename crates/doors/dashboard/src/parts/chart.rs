@@ -9,7 +9,7 @@ use askama::Template;
 use z4_types::Duration;
 
 use crate::link::Link;
-use crate::words::{about, count, exactly, roughly};
+use crate::words::{about, count, exactly, measured, roughly};
 
 /// The colour of a series, by what it counts.
 #[derive(Clone, Copy)]
@@ -27,6 +27,8 @@ pub(crate) enum Scale {
     Count,
     Rate,
     Seconds,
+    /// Seconds too, but they can be tiny.
+    Measured,
 }
 
 /// One period of a chart.
@@ -71,6 +73,7 @@ impl Scale {
         match self {
             Self::Count => count(value as u64),
             Self::Rate => format!("{}/s", about(value)),
+            Self::Measured => measured(value),
             Self::Seconds => roughly(Duration((value * 1e3) as u64)),
         }
     }
@@ -81,7 +84,9 @@ impl Scale {
         let (least, unit) = match self {
             Self::Count => (2.0, 1.0),
             Self::Rate => (0.1, 1.0),
-            Self::Seconds => match times.map(f64::from).into_iter().find(|top| *top >= peak) {
+            Self::Measured if peak <= 1.0 => (2.0, 0.001),
+            Self::Seconds | Self::Measured => match times.map(f64::from).into_iter().find(|top| *top >= peak)
+            {
                 Some(top) => return top,
                 None => (2.0, 86_400.0),
             },
@@ -121,6 +126,7 @@ impl Chart {
     fn levels(&self) -> [String; 3] {
         [self.top, self.top / 2.0, 0.0].map(|value| match self.scale {
             Scale::Seconds if value > 0.0 => exactly(Duration((value * 1e3) as u64)),
+            Scale::Measured if value > 0.0 => measured(value),
             _ => about(value),
         })
     }

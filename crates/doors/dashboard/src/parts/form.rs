@@ -32,6 +32,8 @@ pub(crate) struct Field {
     example: String,
     kind: Kind,
     is_required: bool,
+    /// The heading of the fields from this one on. Most have none.
+    heading: &'static str,
 }
 
 enum Kind {
@@ -39,7 +41,7 @@ enum Kind {
     Secret,
     Area,
     /// The value and the text of each choice.
-    Choice(&'static [(&'static str, &'static str)]),
+    Choice(Vec<(String, String)>),
 }
 
 impl Form {
@@ -122,6 +124,7 @@ impl Field {
             example: String::new(),
             kind: Kind::Text,
             is_required: false,
+            heading: "",
         }
     }
 
@@ -134,8 +137,13 @@ impl Field {
         Self { kind: Kind::Area, ..Self::text(name, label) }
     }
 
-    pub(crate) fn choice(name: &'static str, label: &'static str, choices: &'static [(&str, &str)]) -> Self {
+    pub(crate) fn choice(name: &'static str, label: &'static str, choices: &[(&str, &str)]) -> Self {
+        let choices = choices.iter().map(|&(value, text)| (value.to_owned(), text.to_owned())).collect();
         Self { kind: Kind::Choice(choices), ..Self::text(name, label) }
+    }
+
+    pub(crate) fn heading(self, heading: &'static str) -> Self {
+        Self { heading, ..self }
     }
 
     pub(crate) fn required(self) -> Self {

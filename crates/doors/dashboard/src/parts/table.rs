@@ -11,14 +11,48 @@ use crate::link::Link;
 pub(crate) struct Table {
     /// For screen readers. It must be unique on its page.
     label: &'static str,
-    /// The heading and the classes of each column.
-    columns: Vec<(String, &'static str)>,
+    columns: Vec<Column>,
     rows: Vec<Vec<Line>>,
+    ticks: Option<Ticks>,
+}
+
+struct Column {
+    heading: String,
+    class: &'static str,
+    /// The page that sorts by this column.
+    link: Option<Link>,
+    /// Set if the rows are sorted by this column.
+    order: Option<Direction>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Ascending,
+    Descending,
+}
+
+/// A checkbox in each row, and the buttons that appear when one is ticked. Only one table of a page can have them.
+pub(crate) struct Ticks {
+    /// The id of each row.
+    pub(crate) ids: Vec<String>,
+    /// The text and the action of each button.
+    pub(crate) buttons: Vec<(&'static str, &'static str)>,
+    /// The page to return to.
+    pub(crate) back: Link,
+}
+
+impl Direction {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Ascending => "ascending",
+            Self::Descending => "descending",
+        }
+    }
 }
 
 impl Table {
     pub(crate) fn new(label: &'static str) -> Self {
-        Self { label, columns: Vec::new(), rows: Vec::new() }
+        Self { label, columns: Vec::new(), rows: Vec::new(), ticks: None }
     }
 
     pub(crate) fn text(self, heading: &str) -> Self {
@@ -32,7 +66,7 @@ impl Table {
 
     /// Leaves the last column out on a telephone.
     pub(crate) fn spare(mut self) -> Self {
-        if let Some((_, class)) = self.columns.last_mut() {
+        if let Some(Column { class, .. }) = self.columns.last_mut() {
             *class = if class.is_empty() { "spare" } else { "number spare" };
         }
         self
@@ -40,14 +74,28 @@ impl Table {
 
     /// Shows the last column, which has numbers, only on a wide screen.
     pub(crate) fn rare(mut self) -> Self {
-        if let Some((_, class)) = self.columns.last_mut() {
+        if let Some(Column { class, .. }) = self.columns.last_mut() {
             *class = "number rare";
         }
         self
     }
 
+    /// Makes the heading of the last column a link that sorts by it. `order` is set if the rows are sorted by it now.
+    pub(crate) fn sorts(mut self, link: Link, order: Option<Direction>) -> Self {
+        if let Some(column) = self.columns.last_mut() {
+            column.link = Some(link);
+            column.order = order;
+        }
+        self
+    }
+
+    /// Lets the visitor tick rows, if there is anything to do with them.
+    pub(crate) fn ticks(self, ticks: Ticks) -> Self {
+        Self { ticks: Some(ticks).filter(|ticks| !ticks.buttons.is_empty()), ..self }
+    }
+
     fn column(mut self, heading: &str, class: &'static str) -> Self {
-        self.columns.push((heading.to_owned(), class));
+        self.columns.push(Column { heading: heading.to_owned(), class, link: None, order: None });
         self
     }
 

@@ -3,7 +3,7 @@
 use askama::Template;
 
 use crate::link::Link;
-use crate::words::count;
+use crate::words::{count, measured, seconds, shortened};
 
 /// What a colour means. It means the same on every page, and never stands without a word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +84,17 @@ impl Span {
         Self::link(name, &Link::queue(name))
     }
 
+    /// Returns a measured time, or a dash.
+    pub(crate) fn measured(time: Option<z4_proto::Duration>) -> Self {
+        time.map_or_else(Self::nothing, |time| Self::whole(measured(seconds(time))))
+    }
+
+    /// Returns the beginning of an error, on a line of its own.
+    pub(crate) fn error(text: &str) -> Self {
+        let text = shortened(text, 300);
+        Self::code(&text).tone(Tone::Bad).clipped().hint(text)
+    }
+
     /// Returns a number for a table. Zero is faint, so that the others stand out.
     pub(crate) fn count(number: u64) -> Self {
         if number == 0 { Self::from("0").faint() } else { count(number).into() }
@@ -124,6 +135,11 @@ impl Span {
     /// Puts the text on a line of its own, and cuts it at the end of that line.
     pub(crate) fn clipped(self) -> Self {
         self.class("clipped")
+    }
+
+    /// Makes the text small and faint, and puts it below the one before.
+    pub(crate) fn below(self) -> Self {
+        self.class("below")
     }
 
     /// Shows the text only on a telephone, where its own column is left out.

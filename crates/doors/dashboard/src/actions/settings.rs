@@ -1,0 +1,151 @@
+//! The form for the settings of a queue. It has a field for each option of `z4t queue set`, with the same name.
+//!
+//! Only what was changed is sent, and only if nobody else has changed the settings since the form was shown.
+
+use z4_proto::FieldMask;
+use z4_proto::settings::Value;
+use z4_proto::v1::{self, QueueConfig, QueueSettings};
+use z4_service::{Resource, Verb};
+use z4_types::queue_settings::{Kind, SETTINGS, Section, Setting};
+use z4_types::{Failure, reason};
+
+use super::{Question, form};
+use crate::link::Link;
+use crate::parts::{Field, paragraph, stack};
+use crate::visit::{Called as _, Visit};
+use crate::words::{Command, sentence};
+
+const SECTIONS: [(Section, &str); 4] = [
+    (Section::Delivery, "Delivery"),
+    (Section::Failures, "Failures"),
+    (Section::Keeping, "What is kept"),
+    (Section::EachGroup, "Each group"),
+];
+const SWITCH: &[(&str, &str)] = &[("", "Not set"), ("true", "On"), ("false", "Off")];
+
+pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
+    let config = read(visit).await?;
+    let mut link = visit.link.clone().or("etag", &config.etag);
+    let mut fields = Vec::new();
+    for (section, mut heading) in SECTIONS {
+        for setting in SETTINGS.iter().filter(|setting| setting.shown.section == section) {
+            let [text, second] = texts(config.settings.as_ref(), setting);
+            link = link.or(setting.flag, text);
+            fields.push(field(&config, setting).heading(std::mem::take(&mut heading)));
+            if let Some((flag, field)) = second_field(setting) {
+                link = link.or(flag, second);
+                fields.push(field);
+            }
+        }
+    }
+
+    let form =
+        form(link, "Save the settings", fields, None, &command(visit, &config)).or("Back", &back(visit));
+    let what = "Changes apply at once. Grey values come from a policy, or are defaults.";
+    let body = stack([paragraph(what), form.into()]);
+    Ok(Question { title: format!("Settings of {}", config.queue), section: "queues", body })
+}
+
+/// Saves the settings, and returns their page.
+pub(super) async fn run(visit: &Visit) -> Result<Link, Failure> {
+    let config = read(visit).await?;
+    let mut settings = QueueSettings::default();
+    let mut paths = Vec::new();
+    for (setting, [text, second]) in changes(visit, &config) {
+        let invalid = |why: String| Failure::invalid(setting.flag, reason::FIELD_INVALID, why);
+        paths.push(setting.path.to_owned());
+        if !text.is_empty() {
+            settings.set(setting, Value::parse(setting.kind, &text, &second).map_err(invalid)?);
+        } else if !second.is_empty() && second != texts(config.settings.as_ref(), setting)[1] {
+            return Err(invalid("is empty, but the field after it needs it".to_owned()));
+        }
+    }
+
+    if !paths.is_empty() {
+        let request = v1::UpdateQueueRequest {
+            queue: config.queue,
+            settings: Some(settings),
+            update_mask: Some(FieldMask { paths }),
+            etag: visit.get("etag").to_owned(),
+            allow_missing: false,
+        };
+        visit.queues().update_queue(request).await.answer()?;
+    }
+    Ok(back(visit))
+}
+
+async fn read(visit: &Visit) -> Result<QueueConfig, Failure> {
+    let queue = visit.get("queue");
+    visit.session.authorize(Verb::Configure, Resource::Queue(queue))?;
+    let request = v1::GetQueueSettingsRequest { queue: queue.to_owned() };
+    Ok(visit.queues().get_queue_settings(request).await.answer()?.config.unwrap_or_default())
+}
+
+fn back(visit: &Visit) -> Link {
+    Link::to("settings").with("name", visit.get("queue"))
+}
+
+fn texts(settings: Option<&QueueSettings>, setting: &Setting) -> [String; 2] {
+    settings.and_then(|settings| settings.get(setting)).map(|value| value.texts()).unwrap_or_default()
+}
+
+/// Returns the settings that the form changes, with their new texts.
+fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static Setting, [String; 2])> {
+    let change = |setting: &'static Setting| {
+        let [old, old_second] = texts(config.settings.as_ref(), setting);
+        let new = visit.link.changed(setting.flag, &old);
+        let second = second_field(setting).and_then(|(flag, _)| visit.link.changed(flag, &old_second));
+        let is_changed = new.is_some() || second.is_some();
+        let texts = [new.unwrap_or(old), second.unwrap_or(old_second)].map(|text| text.trim().to_owned());
+        is_changed.then_some((setting, texts))
+    };
+    SETTINGS.iter().filter_map(change).collect()
+}
+
+fn field(config: &QueueConfig, setting: &Setting) -> Field {
+    let field = match setting.kind {
+        Kind::Switch => Field::choice(setting.flag, setting.shown.label, SWITCH),
+        Kind::Reasons => Field::area(setting.flag, setting.shown.label),
+        _ => Field::text(setting.flag, setting.shown.label),
+    };
+    let [effective, _] = texts(config.effective.as_ref(), setting);
+    let otherwise = match config.sources.get(setting.path) {
+        // The queue's own value hides what would apply without it.
+        Some(source) if source == "queue" => "not set",
+        _ if effective.is_empty() && matches!(setting.kind, Kind::Retention { .. }) => "the latest ones",
+        _ if effective.is_empty() => setting.shown.off.unwrap_or_default(),
+        _ => &effective,
+    };
+    field
+        .example(otherwise)
+        .help(sentence(&setting.help.replace("may be given several times", "one on each line")))
+}
+
+/// Returns the name and the field of the second text that some kinds have.
+fn second_field(setting: &Setting) -> Option<(&'static str, Field)> {
+    let (flag, label, help) = match setting.kind {
+        Kind::Rate { burst_flag } => {
+            (burst_flag, "Burst", "How many tasks may start at once after a quiet time.")
+        }
+        Kind::Retention { count_flag } => {
+            (count_flag, "How many of them", "Keep at most this many finished tasks.")
+        }
+        _ => return None,
+    };
+    Some((flag, Field::text(flag, label).help(help)))
+}
+
+fn command(visit: &Visit, config: &QueueConfig) -> Command {
+    let mut same = Command::z4t("queue set").value(&config.queue);
+    for (setting, [text, second]) in changes(visit, config) {
+        same = match setting.kind {
+            _ if text.is_empty() => same.option("unset", setting.flag),
+            Kind::Switch => same.then(&format!("--{}={}", setting.flag, text == "true")),
+            Kind::Rate { burst_flag: flag } | Kind::Retention { count_flag: flag } => {
+                same.option(setting.flag, &text).option(flag, &second)
+            }
+            _ => text.lines().fold(same, |same, line| same.option(setting.flag, line)),
+        };
+    }
+    same
+}

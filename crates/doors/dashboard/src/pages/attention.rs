@@ -1,0 +1,73 @@
+//! Shows why queues need attention. The server has the rule and its sentences, so there is no threshold here.
+
+use z4_proto::v1::{Attention, Concern, QueueSummary};
+
+use crate::link::Link;
+use crate::parts::{Line, Span, Tone};
+use crate::words::shortened;
+
+/// Returns the name of a kind of attention.
+pub(super) fn name(attention: Attention) -> &'static str {
+    match attention {
+        Attention::NoConsumer => "no consumer",
+        Attention::Late => "late",
+        Attention::Paused => "paused",
+        Attention::Dead => "dead tasks",
+        Attention::Failing => "failing",
+        Attention::Interrupted => "interrupted",
+        Attention::Expiring => "expiring",
+        Attention::Stuck => "stuck",
+        Attention::ScheduleSkips => "schedule skips",
+        Attention::Full => "full",
+        Attention::Unspecified => "needs attention",
+    }
+}
+
+/// Returns the kind with this name, or `Unspecified`.
+pub(super) fn named(text: &str) -> Attention {
+    (1..)
+        .map_while(|number| Attention::try_from(number).ok())
+        .find(|it| name(*it) == text)
+        .unwrap_or_default()
+}
+
+pub(super) fn is_late(queue: &QueueSummary) -> bool {
+    queue.attention().any(|it| it == Attention::Late)
+}
+
+pub(super) fn badge(concern: &Concern) -> Span {
+    let tone = if concern.is_urgent { Tone::Bad } else { Tone::Warn };
+    Span::badge(tone, name(concern.attention())).hint(&concern.text)
+}
+
+/// Returns the page that tells more about a concern.
+pub(super) fn link(queue: &str, concern: &Concern) -> Link {
+    match concern.attention() {
+        Attention::Failing if !concern.r#type.is_empty() => Link::task_type(queue, &concern.r#type),
+        Attention::Failing | Attention::Dead => Link::to("failures").with("name", queue),
+        Attention::NoConsumer | Attention::Interrupted => Link::to("consumers").with("name", queue),
+        Attention::Late => Link::tasks(queue, "due"),
+        Attention::Expiring => Link::tasks(queue, "expired"),
+        Attention::Stuck if !concern.task_id.is_empty() => Link::task(&concern.task_id),
+        Attention::ScheduleSkips if !concern.schedule.is_empty() => Link::schedule(queue, &concern.schedule),
+        Attention::Full => Link::to("settings").with("name", queue),
+        _ => Link::queue(queue),
+    }
+}
+
+/// Returns the commonest error of a concern, if it has one.
+pub(super) fn error(concern: &Concern) -> Option<Span> {
+    let text = shortened(&concern.error, 300);
+    (!text.is_empty()).then(|| Span::code(&text).clipped().hint(format!("The commonest error: {text}")))
+}
+
+/// Returns the name of a queue, and all that is wrong with it.
+pub(super) fn line(queue: &QueueSummary) -> Line {
+    let mut line = vec![Span::queue(&queue.queue).strong()];
+    for concern in &queue.concerns {
+        line.push(Span::from("·").faint());
+        line.push(Span::link(&concern.text, &link(&queue.queue, concern)));
+    }
+    line.extend(queue.concerns.iter().filter_map(error));
+    Line(line)
+}
