@@ -185,7 +185,7 @@ pub fn request_id(text: &str, queue: &QueueName, field: &str) -> Result<Option<R
 #[must_use]
 pub fn task_bytes(task: &v1::NewTask) -> usize {
     let metadata: usize = task.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-    TASK_OVERHEAD_BYTES + task.payload.len() + metadata + task.group.len()
+    TASK_OVERHEAD_BYTES + task.payload.len() + metadata + task.group.len() + task.r#type.len()
 }
 
 #[cfg(test)]

@@ -61,6 +61,18 @@ pub const SLOW_GROUP_MS_MAX: u64 = 24 * 3_600 * 1_000;
 pub const CONSUMER_NAME_BYTES_MAX: usize = 255;
 /// The longest error message that is kept with a failed task, in bytes. Longer ones are cut between two characters.
 pub const REASON_BYTES_MAX: usize = 1_024;
+/// The longest stack trace that is kept with an attempt, in bytes. Longer ones lose their middle.
+pub const STACK_TRACE_BYTES_MAX: usize = 8 << 10;
+/// The longest log that is kept with an attempt, in bytes. Longer ones lose their middle.
+pub const ATTEMPT_LOG_BYTES_MAX: usize = 4 << 10;
+/// The longest type of a task, in bytes. Longer ones are refused as `Invalid`.
+pub const TYPE_BYTES_MAX: usize = 255;
+/// How many finished tasks a queue without a retention keeps at most.
+pub const RECENT_TASKS_MAX: u64 = 10_000;
+/// How long it keeps them at most, in milliseconds.
+pub const RECENT_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// How many bytes such tasks have in all shards together, and so on any host.
+pub const RECENT_BYTES_MAX: u64 = 64 << 20;
 /// The longest request id that a client can use, in bytes. Longer ones are refused as `Invalid`.
 pub const REQUEST_ID_BYTES_MAX: usize = 128;
 /// The largest message between a client and a host, or between two hosts, in bytes.
@@ -129,3 +141,5 @@ pub const CATCH_UP_MS_MAX: u64 = 31 * 24 * 3_600 * 1_000;
 /// The largest random delay that a schedule can add to its tasks, in milliseconds. Larger ones are refused as
 /// `Invalid`.
 pub const JITTER_MS_MAX: u64 = 24 * 3_600 * 1_000;
+/// A queue is late if one of its tasks has been due for longer than this (ADR-0053).
+pub const LATE_AFTER: crate::Duration = crate::Duration::from_secs(60);

@@ -1,5 +1,7 @@
 //! Small functions on texts that several crates need.
 
+use std::borrow::Cow;
+
 /// Returns the first `max` bytes of a text, or fewer if that would cut a character in half.
 #[inline]
 #[must_use]
@@ -9,6 +11,26 @@ pub fn cut(text: &str, max: usize) -> &str {
         end -= 1;
     }
     &text[..end]
+}
+
+/// Shortens a text to `max` bytes by leaving out its middle, and says so there. Some languages put what matters at the
+/// beginning of a stack trace, and others at its end.
+///
+/// ```
+/// let long = format!("first{}last", "é".repeat(100));
+/// assert_eq!(z4_types::cut_middle(&long, 40), "firsté\n[… 196 bytes left out]\nélast");
+/// ```
+#[must_use]
+pub fn cut_middle(text: &str, max: usize) -> Cow<'_, str> {
+    if text.len() <= max {
+        return text.into();
+    }
+
+    let mark = |bytes: usize| format!("\n[… {bytes} bytes left out]\n");
+    let Some(room) = max.checked_sub(mark(text.len()).len()) else { return cut(text, max).into() };
+    let head = cut(text, room / 2);
+    let tail = (text.len() - (room - head.len())..).find_map(|at| text.get(at..)).unwrap_or_default();
+    format!("{head}{}{tail}", mark(text.len() - head.len() - tail.len())).into()
 }
 
 /// Returns how many letters must be added, removed or changed to turn `a` into `b` (Levenshtein distance).
