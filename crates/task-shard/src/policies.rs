@@ -11,6 +11,8 @@
 use z4_registry::Registry;
 use z4_tasks::command::Command;
 use z4_tasks::{Policies, Settings};
+use z4_types::ClusterVersion;
+use z4_types::limits::RECENT_BYTES_MAX;
 
 /// Returns the command that copies the policies from the registry to a shard.
 ///
@@ -18,10 +20,20 @@ use z4_tasks::{Policies, Settings};
 /// The pattern whose settings this version cannot read.
 pub fn command(registry: &Registry) -> Result<Command, String> {
     let z4_registry::Policies { version, floor, is_held, .. } = registry.policies;
-    let mut policies = Policies { version, floor, is_held, ..Policies::default() };
+    let mut policies =
+        Policies { version, floor, is_held, recent_bytes: recent_bytes(registry), ..Policies::default() };
     for (pattern, settings) in &registry.policies.list {
         let settings = Settings::decode(settings).ok_or_else(|| pattern.clone())?;
         policies.list.insert(pattern.clone(), settings);
     }
     Ok(Command::SetPolicies(policies))
+}
+
+/// Returns how many bytes of recent tasks each shard may keep. A host may have a replica of all of them.
+#[must_use]
+pub fn recent_bytes(registry: &Registry) -> u64 {
+    if !registry.has_version(ClusterVersion::SECOND) {
+        return 0;
+    }
+    RECENT_BYTES_MAX / registry.task_shards().count().max(1) as u64
 }

@@ -107,8 +107,7 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
         assert_eq!(leased.picks.len(), BATCH as usize, "all were due");
         timed(&mut spent.hydrate, || black_box(hydrate(&store, &leased.picks)).expect("reads"));
         let acks = leased.picks.iter();
-        let acks =
-            acks.map(|pick| Settlement { id: pick.id, token: pick.token, verdict: Verdict::Ack }).collect();
+        let acks = acks.map(|pick| Settlement::new(pick.id, pick.token, Verdict::Ack)).collect();
         let acks = entry(now, &Command::Settle(acks));
         timed(&mut spent.ack, || machine.apply(&mut store, &acks).expect("applies"));
     }

@@ -70,6 +70,7 @@ impl Machine {
     /// # Errors
     /// If the bytes are not an entry, or if storage fails. Do not use the machine after that.
     pub fn apply(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
+        self.ended_attempts.clear();
         if entry.is_empty() {
             return Ok(Vec::new());
         }
@@ -91,6 +92,7 @@ impl Machine {
                 command => outcomes.push(self.apply_one(store, command)?),
             }
         }
+        self.trim_recent(store)?;
         self.finish(store, 0)?;
         for (at, step) in steps {
             outcomes.insert(at, Outcome::MoveState(Box::new(self.take_step(store, *step)?)));
@@ -303,10 +305,10 @@ impl Machine {
         Ok(Outcome::Advanced { more, dead })
     }
 
-    /// Replaces the policies, if the new list has a higher version. The registry sends every list to every shard,
+    /// Replaces the policies, unless they are newer. The registry sends every list to every shard,
     /// and a list can arrive late, twice or out of order.
     fn set_policies(&mut self, store: &mut dyn Store, policies: Policies) -> Result<Outcome, Fault> {
-        if policies.version > self.policies.version {
+        if policies.replace(&self.policies) {
             self.replace_policies(store, policies)?;
         }
         Ok(Outcome::PoliciesSet(self.policies.version))

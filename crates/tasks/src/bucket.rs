@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
-use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
+use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
 use crate::absence::Absence;
 use crate::chunks::Chunks;
@@ -34,7 +34,7 @@ use crate::rows::{Meta, QueueRecord, key};
 use crate::settings::{Effective, Policies};
 use crate::slots::Slots;
 use crate::tally::Tally;
-use crate::{Fault, Read, Store};
+use crate::{EndedAttempt, Fault, Read, Store};
 
 /// How much later than possible an idle shard may delete old data. Nobody waits for that, and each log entry costs a
 /// sync.
@@ -47,6 +47,8 @@ pub(crate) struct Counts {
     /// Groups that have tasks, or that had some until a short time ago.
     pub(crate) groups: usize,
     pub(crate) schedules: u64,
+    /// The size of the recent tasks.
+    pub(crate) recent_bytes: u64,
 }
 
 impl Counts {
@@ -55,6 +57,7 @@ impl Counts {
             queues: self.queues + other.queues,
             groups: self.groups + other.groups,
             schedules: self.schedules + other.schedules,
+            recent_bytes: self.recent_bytes + other.recent_bytes,
         }
     }
 
@@ -63,6 +66,7 @@ impl Counts {
             queues: self.queues - other.queues,
             groups: self.groups - other.groups,
             schedules: self.schedules - other.schedules,
+            recent_bytes: self.recent_bytes - other.recent_bytes,
         }
     }
 }
@@ -123,6 +127,12 @@ pub(crate) struct Bucket {
     /// How many finished tasks were kept since the current log entry began. For each of them, the entry deletes a few
     /// old ones.
     pub(crate) ended: u32,
+    /// The size of the recent tasks. Invariant: the sum over all queues.
+    pub(crate) recent_bytes: u64,
+    /// The attempts that the current log entry has ended. The shard takes them at its end.
+    pub(crate) ended_attempts: Vec<EndedAttempt>,
+    /// The formats that the shard writes. Set while a log entry is applied.
+    pub(crate) version: ClusterVersion,
     /// The queues that have groups. Invariant: exactly those whose `groups` is not `None`.
     pub(crate) grouped: BTreeSet<u32>,
     /// Queues in which tasks wait for a failed task although their group is not serial any more. See
@@ -203,6 +213,9 @@ impl Bucket {
             standard: Arc::clone(standard),
             evictions: RefCell::default(),
             ended: 0,
+            recent_bytes: 0,
+            ended_attempts: Vec::new(),
+            version: ClusterVersion::FIRST,
             grouped: BTreeSet::new(),
             needless_holds: BTreeSet::new(),
             groups_open: 0,
@@ -253,6 +266,7 @@ impl Bucket {
                 return Err(Fault::corrupt(format!("queue {number} has a number that was never assigned")));
             }
             self.names.insert(record.name.as_str().into(), number);
+            self.recent_bytes += record.recent.bytes;
             let kept = record.stats.finished > 0;
             let queue = Queue::from_record(record, Arc::clone(&self.standard), self.meta.latest);
             if kept {
@@ -279,7 +293,12 @@ impl Bucket {
 
     /// Returns the counts that are limited for the whole shard.
     pub(crate) fn counts(&self) -> Counts {
-        Counts { queues: self.names.len(), groups: self.groups_open, schedules: self.meta.schedules }
+        Counts {
+            queues: self.names.len(),
+            groups: self.groups_open,
+            schedules: self.meta.schedules,
+            recent_bytes: self.recent_bytes,
+        }
     }
 
     /// Begins to apply a log entry. `buffer` is used for building rows, and [`Bucket::finish`] returns it.
@@ -532,6 +551,7 @@ impl Bucket {
             }
             queue.steps.write(store, number, now)?;
             queue.prompt.write(store, number)?;
+            queue.write_recent(store, number);
             self.write_groups(store, number)?;
             self.write_stream(store, number);
             let Some(queue) = &mut self.queues[number] else { continue };

@@ -15,6 +15,7 @@ macro_rules! ensure {
 mod after;
 mod events;
 mod groups;
+mod recent;
 mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use crate::bucket::{Bucket, Counts};
-use crate::head::{First, Head, Point};
+use crate::head::{First, Head, Point, sooner};
 use crate::keys::{Holder, read_end};
 use crate::machine::Machine;
 use crate::queue::Queue;
@@ -138,6 +139,8 @@ impl Bucket {
             }
         }
         ensure!(dates.is_empty(), "{} rows by date without a task", dates.len());
+        self.check_recent(store, &state_rows)?;
+        self.check_attempts(store, &state_rows)?;
         let mut counted = vec![QueueStats::default(); self.queues.given_out() as usize];
         let mut lines: BTreeMap<(u32, u8), u64> = BTreeMap::new();
         let mut due: BTreeMap<u32, BTreeMap<u64, u64>> = BTreeMap::new();
@@ -261,6 +264,7 @@ impl Bucket {
                 TaskState::Dead => {
                     stats.dead += 1;
                 }
+                _ if state.history.recent_row.is_some() => stats.finished += 1,
                 TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
                     stats.finished += 1;
                     let row = finished.remove(key::finished(queue, state.retained_from(), id).as_slice());
@@ -365,6 +369,7 @@ impl Bucket {
             let expected =
                 lines.range((number, 0)..=(number, u8::MAX)).map(|((_, priority), n)| (*priority, *n));
             let expected: Vec<(u8, u64)> = expected.collect();
+            ensure!(record.recent == queue.recent, "queue {name} has other recent tasks on disk");
             ensure!(record.name == *name, "queue {number} is {} on disk, {name} in memory", record.name);
             ensure!(
                 record.stats == queue.stats,
@@ -487,7 +492,8 @@ impl Bucket {
                 let over = queue.effective.retention.count.is_some_and(|count| queue.stats.finished > count);
                 let exact = first.map(|key| key::read_finished(&key).map(|(at, _)| at));
                 let exact = exact.transpose().map_err(|malformed| Fault::from(malformed).what)?;
-                let exact = exact.map_or(Millis(0), |first| first + queue.effective.retention.age);
+                let exact = exact.map(|first| first + queue.effective.retention.age);
+                let exact = sooner(exact, queue.evicts_recent_at()).unwrap_or(Millis(0));
                 ensure!(
                     at <= if over { Millis(0) } else { exact },
                     "queue {} deletes its next finished task at {at}, which is too late",

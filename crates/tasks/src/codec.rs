@@ -28,12 +28,12 @@ use z4_types::{ClusterVersion, Millis, QueueName, RequestId, Time};
 pub(crate) use item::{
     Item, RawKey, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
 };
-pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawSettlement, RawVerdict};
+pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawReport, RawSettlement, RawVerdict};
 pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_time};
 pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 
 use crate::Fault;
-use crate::command::{Command, NewTask, Verdict};
+use crate::command::{Command, NewTask, Report, Verdict};
 use crate::link::Standings;
 
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of
@@ -274,6 +274,7 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             for settlement in settlements {
                 put_u128(out, settlement.id.0);
                 put_u64(out, settlement.token.0);
+                put_report(out, &settlement.report);
                 put_verdict(out, &settlement.verdict);
             }
         }
@@ -343,6 +344,19 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             put_create(out, queue, *request, tasks);
         }
     });
+}
+
+fn put_report(out: &mut Vec<u8>, report: &Report) {
+    if report.run_micros > 0 {
+        out.push(raw::RUN_TIME);
+        put_u64(out, report.run_micros);
+    }
+    if let Some(output) = &report.output {
+        out.push(raw::OUTPUT);
+        put_u64(out, output.cause.map_or(0, |cause| cause.0));
+        put_long_text(out, &output.stack_trace);
+        put_long_text(out, &output.log);
+    }
 }
 
 fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {

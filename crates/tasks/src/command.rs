@@ -199,6 +199,36 @@ pub struct Settlement {
     pub token: Token,
     /// What became of the task.
     pub verdict: Verdict,
+    /// What else the consumer says about the attempt. Needs cluster version 2, unless it is empty.
+    pub report: Report,
+}
+
+impl Settlement {
+    /// Creates a settlement with an empty report.
+    #[must_use]
+    pub fn new(id: TaskId, token: Token, verdict: Verdict) -> Self {
+        Self { id, token, verdict, report: Report::default() }
+    }
+}
+
+/// What a consumer says about an attempt when it acknowledges or fails the task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// How long the handler ran, in microseconds. 0: the time since the delivery.
+    pub run_micros: u64,
+    /// What the handler has left behind. Most attempts have nothing.
+    pub output: Option<Box<Output>>,
+}
+
+/// The texts of an attempt.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Output {
+    /// The cause of the failure. `None`: it follows from the error alone.
+    pub cause: Option<crate::Cause>,
+    /// The stack trace, at most `STACK_TRACE_BYTES_MAX`.
+    pub stack_trace: String,
+    /// The lines that the handler has logged, at most `ATTEMPT_LOG_BYTES_MAX`.
+    pub log: String,
 }
 
 /// Creates tasks with their ids and their past. A task that is there already stays as it is, so this can be repeated.

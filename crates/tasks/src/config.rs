@@ -87,7 +87,8 @@ impl Bucket {
         let own = queue.config.as_ref().map(|config| &config.settings);
         let effective = self.resolve(queue.name.as_str(), own);
         let Some(queue) = &mut self.queues[number] else { return false };
-        let changed = queue.effective.retention != effective.retention;
+        let changed = queue.effective.retention != effective.retention
+            || queue.effective.keeps_recent != effective.keeps_recent;
         let limits = (queue.limits, queue.effective.group_limits(), queue.effective.ageing);
         queue.effective = effective;
         let now_limits = (queue.effective.limits(), queue.effective.group_limits(), queue.effective.ageing);

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 
 use z4_types::{Millis, TaskId, TaskState, Token};
 
+use crate::attempts::delete_attempts;
 use crate::bucket::Bucket;
 use crate::chunks::{self, GroupLine};
 use crate::prompt::is_prompt;
@@ -68,7 +69,15 @@ pub(crate) fn put_state(
     if before.key(id) != key {
         store.delete(&before.key(id));
     }
-    store.put(&key, value);
+
+    // A task that ends in its first lease has never had this key, so nothing need remain of the row.
+    let is_first_lease = before.phase == TaskState::Leased && before.revision == 1;
+    if is_first_lease && state.history.recent_row.is_some() {
+        store.insert(&key, value);
+    } else {
+        store.put(&key, value);
+    }
+
     let old_date = before.by_date(id);
     if old_date == date {
         return;
@@ -150,6 +159,7 @@ impl Bucket {
         }
         if *has_state {
             delete_state(store, id, state);
+            delete_attempts(store, id, state.history.places_used());
         }
         if state.result_bytes.is_some() {
             store.delete(&key::result(id));
@@ -170,9 +180,10 @@ impl Bucket {
             TaskState::Leased => self.end_lease(store, state)?,
             TaskState::Dead => decrease(&mut self.queue_mut(state.queue)?.stats.dead, "dead")?,
             TaskState::Blocked => self.unblock(store, id, state)?,
-            TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
-                self.forget_finished(store, state.queue, state.retained_from(), id)?;
-            }
+            TaskState::Done | TaskState::Cancelled | TaskState::Expired => match state.history.recent_row {
+                Some(row) => self.forget_recent(store, id, row)?,
+                None => self.forget_finished(store, state.queue, state.retained_from(), id)?,
+            },
         }
         self.remove_ttl(store, id, state.ttl_at);
         self.release_slot(store, id)

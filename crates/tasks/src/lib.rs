@@ -85,6 +85,7 @@
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
 //! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.
+//! - What is remembered of each attempt: `attempts.rs`. Which finished tasks stay: `recent.rs`, `retention.rs`.
 //! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
@@ -98,9 +99,11 @@
 mod absence;
 mod after;
 mod apply;
+mod attempts;
 mod breaker;
 mod bucket;
 mod cached_map;
+mod cause;
 mod check;
 mod chunks;
 mod clock_change;
@@ -117,6 +120,7 @@ mod fair;
 mod gone;
 mod groups;
 mod head;
+mod health;
 mod index;
 mod keys;
 mod link;
@@ -131,6 +135,7 @@ mod prompt;
 mod queue;
 mod queues;
 mod reads;
+mod recent;
 mod regroup;
 mod retention;
 mod retry;
@@ -151,6 +156,8 @@ mod tests;
 mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
+pub use attempts::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt, attempts};
+pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,
     with_standings,
@@ -159,19 +166,21 @@ pub use command::Invalid;
 pub use config::QueueConfig;
 pub use copy::Chunk;
 pub use event::{Event, EventKind};
+pub use health::{CommonError, Failing, Outcomes, Share, Skip, Troubles};
 pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
 pub use news::{News, Revocation, TaskEnd};
 pub use owner::Owner;
 pub use paused::Paused;
 pub use reads::{
-    AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, Failures,
-    Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease, LeaseInfo,
-    ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan, ScanPosition,
-    ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due, buckets_with_followers,
-    by_key, coming_due, events, explain, explain_queue, export, export_by_id, failures, followers, footprint,
-    get, hydrate, is_exported_row, leases, leases_in, list, open_with_key, queue, queue_numbers, queues,
-    queues_from, queues_in, result, schedule, schedule_count, schedule_history, schedules, schedules_in,
+    AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, FailureDetails,
+    Failures, Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease,
+    LeaseInfo, ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan,
+    ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due,
+    buckets_with_followers, by_key, coming_due, events, explain, explain_queue, export, export_by_id,
+    failures, followers, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
+    list, list_newest, open_with_key, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes,
+    result, schedule, schedule_count, schedule_history, schedules, schedules_in,
 };
 pub use regroup::{Outline, Regrouping};
 pub use salvage::{Surroundings, lost_tasks, salvage};

@@ -30,7 +30,7 @@ use crate::settings::{Effective, Policies, Settings};
 use crate::stats::{DueCounts, QueueStats};
 use crate::tally::Tally;
 use crate::transfer::MoveState;
-use crate::{Fault, GroupCursor, GroupInfo, GroupPage, Read, Store};
+use crate::{EndedAttempt, Fault, GroupCursor, GroupInfo, GroupPage, Read, Store};
 
 /// At the end of a log entry, each bucket for which the entry had a command deletes some of its old data. Other
 /// buckets that the entry has used do the same, but only this many, because an `Advance` command can use all
@@ -77,6 +77,8 @@ pub struct Machine {
     pub(crate) copier: Option<Box<Copier>>,
     /// What the last log entry has done to queues before it froze their buckets.
     pub(crate) released_tallies: Vec<(QueueName, Tally)>,
+    /// The attempts that the last log entry has ended.
+    pub(crate) ended_attempts: Vec<EndedAttempt>,
 }
 
 impl Machine {
@@ -116,6 +118,7 @@ impl Machine {
             transfer: move_state(store)?,
             copier: None,
             released_tallies: Vec::new(),
+            ended_attempts: Vec::new(),
         };
         let wanted = wanted.without(&machine.transfer.closed);
         for id in known(store)?.into_iter().filter(|id| wanted.contains(*id)) {
@@ -350,6 +353,9 @@ impl Machine {
     /// # Errors
     /// If storage fails.
     pub fn next_deadline(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+        if self.has_too_many_recent() {
+            return Ok(Some(self.time.wall));
+        }
         Ok(self.pending.borrow_mut().look(self, store)?.next_deadline())
     }
 
@@ -442,11 +448,13 @@ impl Machine {
 
     fn begin(&mut self, store: &mut dyn Store, id: BucketId) -> Result<(), Fault> {
         let (time, buffer) = (self.time, std::mem::take(&mut self.buffer));
+        let version = self.version;
         let bucket = match &mut self.buckets[usize::from(id.number())] {
             Some(bucket) => bucket,
             None => self.open_bucket(store, id)?,
         };
         bucket.begin(time, buffer);
+        bucket.version = version;
         self.active.push(id);
         Ok(())
     }
@@ -478,6 +486,7 @@ impl Machine {
             self.pending.get_mut().changed(id);
             let place = &mut self.buckets[usize::from(id.number())];
             let bucket = place.as_deref_mut().expect("it has begun");
+            self.ended_attempts.extend(std::mem::take(&mut bucket.ended_attempts));
             self.has_new_notices |= std::mem::take(&mut bucket.has_new_notices);
             if !bucket.touched.is_empty() {
                 self.touched.push(id);
@@ -564,7 +573,7 @@ mod tests {
             let Outcome::Leased(leased) = run(machine, store, lease.clone()) else { unreachable!("a lease") };
             let Pick { id, token, .. } = leased.picks[0];
             let verdict = Verdict::Nack { delay: Some(Duration(60_000)), slow_group, reason: String::new() };
-            run(machine, store, Command::Settle(vec![Settlement { id, token, verdict }]));
+            run(machine, store, Command::Settle(vec![Settlement::new(id, token, verdict)]));
             let _ = machine.take_touched();
             id
         };

@@ -14,9 +14,11 @@ use crate::Fault;
 use crate::events::Stream;
 use crate::fair::{GroupLimits, Groups, Limits};
 use crate::head::Head;
+use crate::health::Health;
 use crate::paused::Paused;
 use crate::prompt::Prompt;
-use crate::rows::{Config, QueueRecord, Served};
+use crate::recent::Unwritten;
+use crate::rows::{Config, QueueRecord, RecentIndex, Served};
 use crate::settings::{Effective, GroupSettings};
 use crate::stats::QueueStats;
 use crate::steps::Steps;
@@ -45,6 +47,8 @@ pub(crate) struct Queue {
     /// The queue's counters at the end of the last log entry that changed it. Metrics compare them with the new
     /// ones to see what an entry has done.
     pub(crate) told: Tally,
+    /// What this replica has noticed about the work of the queue. It is not part of the replicated state.
+    pub(crate) health: Health,
     /// The waiting tasks without a group, by priority. Some of the priorities may have no waiting tasks left.
     pub(crate) lines: Vec<Line>,
     /// How many tasks of the queue are waiting, counted by due time.
@@ -82,6 +86,10 @@ pub(crate) struct Queue {
     pub(crate) stream: Option<Box<Stream>>,
     /// What is known about the first of the finished tasks that are kept.
     pub(crate) finished: Cell<Head>,
+    /// Where the index of the recent tasks is, and how large they are.
+    pub(crate) recent: RecentIndex,
+    /// Invariant: `None` between log entries.
+    pub(crate) unwritten_recent: Option<Box<Unwritten>>,
     /// When the oldest finished task may have to be deleted.
     /// [`Bucket::evictions`](crate::bucket::Bucket::evictions) has the same time. `None`: no finished task is kept.
     pub(crate) evict_at: Cell<Option<Millis>>,
@@ -100,6 +108,7 @@ impl Queue {
             stats: QueueStats::default(),
             deaths: 0,
             told: Tally::default(),
+            health: Health::default(),
             lines: Vec::new(),
             steps: Steps::default(),
             config: None,
@@ -115,6 +124,8 @@ impl Queue {
             effective,
             stream: None,
             finished: Cell::new(Head::EMPTY),
+            recent: RecentIndex::default(),
+            unwritten_recent: None,
             evict_at: Cell::new(None),
             dirty: false,
             touched: false,
@@ -136,6 +147,7 @@ impl Queue {
             timed: Cell::new(if record.grouped.is_empty() { Head::EMPTY } else { Head::UNKNOWN }),
             grouped: record.grouped,
             served: record.served,
+            recent: record.recent,
             finished: Cell::new(if kept { Head::UNKNOWN } else { Head::EMPTY }),
             ..Self::new(record.name, effective)
         };
@@ -148,6 +160,7 @@ impl Queue {
         let lines = self.lines.iter().map(|line| (line.priority, line.waiting));
         let grouped = self.grouped.iter().copied();
         QueueRecord::write(&self.name, &self.stats, self.steps.counted, lines, grouped, &self.served, out);
+        self.recent.write(out);
     }
 
     /// Returns what is kept in memory about the waiting tasks of a priority, for changing it. Adds an empty element

@@ -30,18 +30,18 @@ pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, e
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
 pub use export::{TaskLine, export, export_by_id, is_exported_row};
-pub use failures::{FailureCount, Failures, failures};
+pub use failures::{FailureCount, FailureDetails, Failures, failures};
 pub use followers::{Follower, buckets_with_followers, followers};
-pub use footprint::{footprint, queue_numbers};
+pub use footprint::{footprint, queue_numbers, recent_bytes};
 pub use forecast::{ComingDue, Periods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
-pub use leases::{Lease, leases, leases_in};
+pub use leases::{Lease, holder_of, leases, leases_in};
 pub(crate) use list::in_line;
-pub use list::{ListFilter, Page, PageToken, list};
+pub use list::{ListFilter, Page, PageToken, list, list_newest};
 pub use scan::{Details, Scan, ScanPosition, ScannedTask};
 pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in};
 pub use setup::{Setup, SetupLine};
-pub use survey::QueueReading;
+pub use survey::{QueueReading, is_open};
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ use crate::outcome::Pick;
 use crate::retention::read_result;
 use crate::rows::{self, Meta, QueueRecord, State, Texts, key, read_body};
 use crate::stats::QueueStats;
-use crate::{Fault, Read};
+use crate::{Cause, Fault, LatestAttempt, Read};
 
 /// What a consumer gets with a leased task, in addition to the fields of [`Pick`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +77,9 @@ pub struct Body {
     pub key: Option<String>,
     /// How a managed consumer must begin the task.
     pub care: Care,
+    /// Whether the task is dead if this attempt fails.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub is_last_attempt: bool,
 }
 
 /// How a managed consumer must begin a task, so that we can tell which task has crashed it (ADR-0032).
@@ -92,12 +95,11 @@ pub enum Care {
 }
 
 impl Care {
-    /// Returns the care for a delivery. `max_attempts` is from the body of the task.
-    fn of(pick: &Pick, max_attempts: Option<u32>) -> Self {
-        let attempts = pick.max_attempts.or(max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+    /// Returns the care for a delivery.
+    fn of(pick: &Pick, is_last_attempt: bool) -> Self {
         match pick.interruptions {
             INTERRUPTIONS_TO_ISOLATE.. => Self::Isolate,
-            0 if pick.failures.saturating_add(1) < attempts => Self::Ordinary,
+            0 if !is_last_attempt => Self::Ordinary,
             _ => Self::Confirm,
         }
     }
@@ -176,9 +178,18 @@ pub struct TaskInfo {
     pub metadata: Vec<(String, String)>,
     /// The data that the creator of the task has attached.
     pub payload: Bytes,
+    /// When the latest attempt began, and how long it took.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub latest: LatestAttempt,
 }
 
 impl TaskInfo {
+    /// Returns the cause of the last failure, if there was one.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        self.latest.cause(self.failures, self.last_error.as_deref())
+    }
+
     /// Returns when a waiting task is tried next. If this time has come, the task is due.
     #[must_use]
     pub fn next_try(&self) -> Option<Millis> {
@@ -216,13 +227,16 @@ pub fn hydrate(store: &dyn Read, picks: &[Pick]) -> Result<Vec<Option<Body>>, Fa
         match read_body(value) {
             Ok(item) => {
                 let created_at = picks[pick].id.created_at();
+                let attempts = picks[pick].max_attempts.or(item.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+                let is_last_attempt = picks[pick].failures.saturating_add(1) >= attempts;
                 bodies[pick] = Some(Body {
                     payload: Bytes::copy_from_slice(item.payload),
                     metadata: item.metadata(),
                     priority: item.priority.unwrap_or_default(),
                     created_at,
                     group: item.group.map(SmolStr::new),
-                    care: Care::of(&picks[pick], item.max_attempts),
+                    care: Care::of(&picks[pick], is_last_attempt),
+                    is_last_attempt,
                     key: item.key.map(|key| key.name.to_owned()),
                 });
             }
@@ -471,6 +485,7 @@ fn describe(
         on_failure: item.after.map_or_else(OnFailure::default, |after| after.on_failure),
         metadata: item.metadata(),
         payload: Bytes::copy_from_slice(item.payload),
+        latest: LatestAttempt::of(&state),
     })
 }
 

@@ -1,7 +1,7 @@
 //! The end of a task, and how long finished tasks are kept.
 //!
-//! By default a task is deleted when it ends. But a queue can keep finished tasks for some time, up to a certain
-//! number. Then they must be deleted later, and there can be many queues that do this. Which of them is next?
+//! By default a queue keeps its latest finished tasks (`recent.rs`). With a retention, it keeps all of them for some
+//! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this. Which of them is next?
 //!
 //! Each of these queues is in an index in memory, with a time at which it must next delete a task. This time may
 //! be too early, but never too late. Whoever looks at the first queue in the index reads its oldest row, corrects
@@ -21,6 +21,7 @@ use std::fmt::Display;
 use z4_types::{Millis, TaskId, TaskState};
 
 use crate::after::Ending;
+use crate::attempts::delete_attempts;
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
 use crate::head::{First, Head, locate};
@@ -35,23 +36,32 @@ use crate::{Fault, Read, Store};
 const EVICTIONS_PER_ENTRY: u32 = 64;
 
 const HAS_RESULT: u8 = 1;
+/// The other bits of the flags count the rows of attempts.
+const ATTEMPTS_SHIFT: u8 = 1;
 
 /// The value of a row in the index of finished tasks that are kept. The key of the row says when the task ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Finished {
     pub(crate) phase: TaskState,
     pub(crate) has_result: bool,
+    pub(crate) attempt_rows: u8,
     pub(crate) deliver_at: Millis,
 }
 
 impl Finished {
     pub(crate) fn of(state: &State) -> Self {
-        Self { phase: state.phase, has_result: state.result_bytes.is_some(), deliver_at: state.deliver_at }
+        Self {
+            phase: state.phase,
+            has_result: state.result_bytes.is_some(),
+            attempt_rows: state.history.places_used(),
+            deliver_at: state.deliver_at,
+        }
     }
 
     pub(crate) fn write(self) -> [u8; 10] {
         let mut value = [0; 10];
-        value[..2].copy_from_slice(&[self.phase as u8, if self.has_result { HAS_RESULT } else { 0 }]);
+        let flags = self.attempt_rows << ATTEMPTS_SHIFT | if self.has_result { HAS_RESULT } else { 0 };
+        value[..2].copy_from_slice(&[self.phase as u8, flags]);
         value[2..].copy_from_slice(&self.deliver_at.0.to_le_bytes());
         value
     }
@@ -59,17 +69,40 @@ impl Finished {
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(value);
         let phase = TaskState::from_number(reader.u8("finished state")?);
+        let flags = reader.u8("finished flags")?;
         Ok(Self {
             phase: phase.ok_or(Malformed("unknown finished state"))?,
-            has_result: reader.u8("finished flags")? & HAS_RESULT != 0,
+            has_result: flags & HAS_RESULT != 0,
+            attempt_rows: flags >> ATTEMPTS_SHIFT,
             deliver_at: Millis(reader.u64("finished deliver_at")?),
         })
     }
 }
 
+impl State {
+    /// Returns the state of this task after it has ended at the wall time `at`.
+    fn ended(&self, phase: TaskState, at: Millis, result: Option<&[u8]>) -> Self {
+        let mut history = self.history;
+        let is_cut_short = history.is_unrecorded && phase != TaskState::Done;
+        if is_cut_short {
+            history.run_micros = history.micros_until(at);
+        }
+        let result_bytes = result.map(|result| result.len() as u32);
+        Self {
+            phase,
+            at,
+            ttl_at: Millis::NEVER,
+            result_bytes,
+            blockers: 0,
+            retry_at: Millis(0),
+            history,
+            ..*self
+        }
+    }
+}
+
 impl Bucket {
-    /// Ends a task. If it or its queue asks for that, it is kept with the state `phase` and the result.
-    /// Otherwise the task is deleted.
+    /// Ends a task. It is kept with the state `phase` and the result, unless its queue keeps no finished tasks.
     pub(crate) fn end(
         &mut self,
         store: &mut dyn Store,
@@ -106,48 +139,62 @@ impl Bucket {
             self.record_end(store, id, state.queue, ending)?;
         }
         self.free_key(store, id, state, true)?;
-        if state.keep.0 == 0 && self.queue(state.queue)?.effective.retention.age.0 == 0 {
+
+        let effective = &self.queue(state.queue)?.effective;
+        let is_retained = state.keep.0 > 0 || effective.retention.age.0 > 0;
+        let is_recent = !is_retained && effective.keeps_recent && self.policies.recent_bytes > 0;
+        if !is_retained && !is_recent {
             return self.remove(store, id, found);
         }
+
         let mut texts = if *has_state { self.texts(store, id)? } else { Default::default() };
         if let Some(reason) = reason {
             texts.last_error = reason.to_string();
         }
         self.remove_from_indexes(store, id, state)?;
-        let at = self.time().wall;
-        let result_bytes = result.map(|result| result.len() as u32);
-        let mut ended = State {
-            phase,
-            at,
-            ttl_at: Millis::NEVER,
-            result_bytes,
-            blockers: 0,
-            retry_at: Millis(0),
-            ..*state
-        };
-        if state.keep.0 > 0 {
-            self.set_ttl(store, id, &mut ended, (at + state.keep).min(Millis::MAX_NAMEABLE));
+        self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
+        self.ended += 1;
+
+        let mut ended = state.ended(phase, self.time().wall, result);
+        if is_recent {
+            self.add_recent(store, id, &mut ended, texts.bytes())?;
+        } else if state.keep.0 > 0 {
+            let until = (ended.at + state.keep).min(Millis::MAX_NAMEABLE);
+            self.set_ttl(store, id, &mut ended, until);
         }
         self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
-        let at = ended.retained_from();
-        store.insert(&key::finished(state.queue, at, id), &Finished::of(&ended).write());
+        if is_retained {
+            self.add_retained(store, id, &ended)?;
+        }
+
         if let Some(result) = result {
             self.buffer.clear();
             self.buffer.push(RESULT_VERSION);
             self.buffer.extend_from_slice(result);
             store.insert(&key::result(id), &self.buffer);
         }
-        let queue = self.queue_mut(state.queue)?;
+        Ok(())
+    }
+
+    /// Adds a task to the index of finished tasks.
+    fn add_retained(&mut self, store: &mut dyn Store, id: TaskId, ended: &State) -> Result<(), Fault> {
+        let at = ended.retained_from();
+        store.insert(&key::finished(ended.queue, at, id), &Finished::of(ended).write());
+
+        let queue = self.queue_mut(ended.queue)?;
         queue.stats.finished += 1;
-        queue.stats.forget_payload(state.payload_bytes);
         queue.finished.get_mut().inserted((at.0, id.0));
+
         let retention = queue.effective.retention;
-        if retention.count.is_some_and(|count| queue.stats.finished > count) {
-            self.evict_by(state.queue, Some(Millis(0)));
-        } else if queue.evict_at.get().is_none_or(|known| known > at + retention.age) {
-            self.evict_by(state.queue, Some(at + retention.age));
+        let has_too_many = retention.count.is_some_and(|count| queue.stats.finished > count);
+        self.evict_no_later(ended.queue, if has_too_many { Millis(0) } else { at + retention.age })
+    }
+
+    /// Makes sure that a queue is looked at by the time `at`.
+    pub(crate) fn evict_no_later(&self, number: u32, at: Millis) -> Result<(), Fault> {
+        if self.queue(number)?.evict_at.get().is_none_or(|known| known > at) {
+            self.evict_by(number, Some(at));
         }
-        self.ended += 1;
         Ok(())
     }
 
@@ -206,6 +253,12 @@ impl Bucket {
         if retention.count.is_some_and(|count| queue.stats.finished > count) {
             return Ok(Millis(0));
         }
+
+        let of_recent = queue.evicts_recent_at().unwrap_or(Millis::NEVER);
+        if queue.stats.finished == queue.stats.recent {
+            return Ok(of_recent);
+        }
+
         let first = locate(
             store,
             &queue.finished,
@@ -216,7 +269,7 @@ impl Bucket {
         let first = first.ok_or_else(|| {
             Fault::corrupt(format!("queue {} counts finished tasks, but has none", queue.name))
         })?;
-        Ok(first + retention.age)
+        Ok(of_recent.min(first + retention.age))
     }
 
     /// Deletes some old finished tasks, at the end of a log entry.
@@ -234,6 +287,11 @@ impl Bucket {
             else {
                 break;
             };
+            if self.queue(number)?.evicts_recent_at().is_some_and(|at| at <= self.time().wall) {
+                left = left.saturating_sub(self.evict_recent(store, number, true)?.max(1));
+                continue;
+            }
+
             let evicted = self.collect_finished(store, number, left)?;
             if evicted.is_empty() {
                 return Err(Fault::corrupt(format!(
@@ -250,6 +308,7 @@ impl Bucket {
                 store.delete(&key::body(id));
                 store.delete(&key::state(id));
                 store.delete(&key::by_date(number, row.phase, row.deliver_at, id));
+                delete_attempts(store, id, row.attempt_rows);
                 if row.has_result {
                     store.delete(&key::result(id));
                 }

@@ -33,7 +33,7 @@ use traces::Traces;
 pub use traces::lost_tasks;
 
 /// The kinds of rows that can be computed from other rows, by the letter in their keys (FORMATS.md).
-const DERIVED: &[u8] = b"EFGHLSUWXdiru";
+const DERIVED: &[u8] = b"EFGHLSUWXdfiru";
 
 /// What the registry knows about a shard. It stands in for rows that are lost.
 #[derive(Debug, Clone)]

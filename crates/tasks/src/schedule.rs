@@ -17,7 +17,7 @@
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{Duration, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
 use crate::command::NewTask;
 use crate::paused::Paused;
@@ -223,11 +223,13 @@ pub enum TemplateField {
     TimeLimit,
     /// How long the task is kept after its end.
     Keep,
+    /// The type of the task.
+    Type,
 }
 
 impl TemplateField {
     /// All fields of a schedule's task that can be set.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Payload,
         Self::Metadata,
         Self::Priority,
@@ -237,6 +239,7 @@ impl TemplateField {
         Self::Group,
         Self::TimeLimit,
         Self::Keep,
+        Self::Type,
     ];
 }
 
@@ -296,7 +299,19 @@ impl SchedulePatch {
             for field in &self.template_fields {
                 match field {
                     TemplateField::Payload => to.payload = from.payload.clone(),
-                    TemplateField::Metadata => to.metadata = from.metadata.clone(),
+                    TemplateField::Metadata => {
+                        let kept_type = take_task_type(&mut to.metadata);
+                        to.metadata.clone_from(&from.metadata);
+                        take_task_type(&mut to.metadata);
+                        set_task_type(&mut to.metadata, kept_type);
+                    }
+                    TemplateField::Type => {
+                        take_task_type(&mut to.metadata);
+                        set_task_type(
+                            &mut to.metadata,
+                            task_type(&from.metadata).unwrap_or_default().to_owned(),
+                        );
+                    }
                     TemplateField::Priority => to.priority = from.priority,
                     TemplateField::MaxAttempts => to.max_attempts = from.max_attempts,
                     TemplateField::Retry => to.retry = from.retry,

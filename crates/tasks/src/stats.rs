@@ -41,11 +41,16 @@ pub struct QueueStats {
     pub awaited: u64,
     /// The bytes of the payloads of all tasks that are now waiting, blocked, leased or dead.
     pub bytes: u64,
+    /// How many of the `finished` tasks are kept only by default, without a retention.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub recent: u64,
 }
 
 impl QueueStats {
     /// How many counters a queue has.
-    pub(crate) const COUNTERS: usize = 15;
+    pub(crate) const COUNTERS: usize = 16;
+    /// How many of them cluster version 1 knows.
+    pub(crate) const FIRST_COUNTERS: usize = 15;
 
     /// Returns the counters in the order in which they are stored.
     pub(crate) fn counters(&self) -> [u64; Self::COUNTERS] {
@@ -65,6 +70,7 @@ impl QueueStats {
             blocked,
             awaited,
             bytes,
+            recent,
         } = *self;
         [
             waiting,
@@ -82,6 +88,7 @@ impl QueueStats {
             blocked,
             awaited,
             bytes,
+            recent,
         ]
     }
 
@@ -102,6 +109,7 @@ impl QueueStats {
             blocked,
             awaited,
             bytes,
+            recent,
         ] = counters;
         Self {
             waiting,
@@ -119,6 +127,7 @@ impl QueueStats {
             blocked,
             awaited,
             bytes,
+            recent,
         }
     }
 

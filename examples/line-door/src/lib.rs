@@ -69,7 +69,7 @@ async fn answer(session: &Session, line: &str) -> Result<String, Failure> {
             }))
         }
         ["ack", id, token] => {
-            let ack = Settlement { id: parse(id)?, token: Token(parse(token)?), verdict: Verdict::Ack };
+            let ack = Settlement::new(parse(id)?, Token(parse(token)?), Verdict::Ack);
             session.call().tasks().settle(vec![ack]).await?.remove(0).map_err(|refusal| refused(&refusal))?;
             Ok("ok".to_owned())
         }

@@ -352,7 +352,7 @@ impl Clients {
         for held in leases {
             let verdict = draw_verdict(&mut self.rng, &self.work);
             if let Some(verdict) = verdict {
-                settlements.push(Settlement { id: held.id, token: held.token, verdict });
+                settlements.push(Settlement::new(held.id, held.token, verdict));
             }
             self.remember(held);
         }
@@ -371,7 +371,7 @@ impl Clients {
     /// Acknowledges all leases that clients have.
     pub fn ack_all(&mut self, shell: &mut Shell) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement { id: held.id, token: held.token, verdict: Verdict::Ack };
+        let ack = |held: &Held| Settlement::new(held.id, held.token, Verdict::Ack);
         self.send_settle(shell, held.iter().map(ack).collect());
     }
 

@@ -122,7 +122,7 @@ impl TaskShard {
             return Ok(());
         }
         let overdue = self.machine.overdue_leases(rows, now, ADVANCE_LIMIT as usize)?;
-        let word = |lease: &Lease, verdict| Settlement { id: lease.id, token: lease.token, verdict };
+        let word = |lease: &Lease, verdict| Settlement::new(lease.id, lease.token, verdict);
         let mut spared = Vec::new();
         for lease in &overdue {
             spared.extend(

@@ -275,7 +275,7 @@ impl Owners {
         let after = z4_tasks::leases(rows, pass.after, LOOK_MAX, |lease| {
             pass.looked_at += 1;
             if let Some(verdict) = pass.judge(&lease) {
-                words.push(Settlement { id: lease.id, token: lease.token, verdict });
+                words.push(Settlement::new(lease.id, lease.token, verdict));
             }
         })?;
         if after.is_some() {

@@ -2,7 +2,7 @@
 //!
 //! Acks empty a full disk, so they are accepted as long as possible. But the result of an ack, or the reason of a
 //! failure, is stored with its task, and a million of them take a gigabyte. So when half of the reserve is used, acks
-//! with a result are refused, and consumers can ack without one. Reasons and progress texts are cut. This does not
+//! with a result are refused, and consumers can ack without one. Reasons and progress texts are cut, and stack traces and logs are dropped. This does not
 //! affect other acks.
 //!
 //! # Caveats
@@ -40,6 +40,10 @@ pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
                 text.truncate(end.unwrap_or(0));
             }
             _ => {}
+        }
+        if let Some(output) = &mut settlement.report.output {
+            output.stack_trace.clear();
+            output.log.clear();
         }
         taken.push(settlement);
     }

@@ -90,11 +90,7 @@ impl Rig {
     }
 
     fn settle(&mut self, tasks: &[Delivery], verdict: &Verdict) {
-        let word = |task: &Delivery| Settlement {
-            id: task.pick.id,
-            token: task.pick.token,
-            verdict: verdict.clone(),
-        };
+        let word = |task: &Delivery| Settlement::new(task.pick.id, task.pick.token, verdict.clone());
         let permit = self.requests.take_always(0);
         let reply = Box::new(|answer: Result<Outcome, _>| assert!(answer.is_ok()));
         let command = Command::Settle(tasks.iter().map(word).collect());

@@ -1,4 +1,4 @@
-//! Ack: a consumer reports that a task is done. The task is deleted, unless it or its queue asks to keep it.
+//! Ack: a consumer reports that a task is done. Whether it is then kept: `retention.rs`.
 
 use z4_types::{TaskId, TaskState};
 

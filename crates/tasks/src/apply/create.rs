@@ -253,6 +253,7 @@ impl Bucket {
         self.buffer.clear();
         write_body(&defaults, &item, &mut self.buffer);
         store.insert(&key::body(id), &self.buffer);
+        self.note_body(queue, &item)?;
         defaults.fill(&mut item);
         let mut state = State::pristine(id, &item);
         self.add_ttl(store, id, state.ttl_at);

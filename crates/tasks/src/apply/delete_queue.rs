@@ -17,7 +17,7 @@ impl Bucket {
         let Some((number, record)) = self.named(name) else {
             return Ok(Err(Refusal::QueueNotFound(queue)));
         };
-        let (tasks, awaited) = (record.tasks(), record.stats.awaited);
+        let (tasks, awaited) = (record.tasks() - record.stats.recent, record.stats.awaited);
         let revision = record.config.as_deref().map_or(0, |config| config.revision);
         if let Some(refusal) = self.changed(&queue, etag) {
             return Ok(Err(refusal));
@@ -35,6 +35,12 @@ impl Bucket {
         if !self.forget_keys(store, number)? {
             return Ok(Err(Refusal::KeysNotEmpty(queue)));
         }
+
+        // Nobody has asked for the recent tasks, so they go with their queue.
+        while self.queue(number)?.stats.recent > 0 {
+            self.evict_recent(store, number, false)?;
+        }
+
         // Some rows are usually written at the end of the entry, with the queue's record. That will not happen for
         // a deleted queue, so write (and thereby delete) them now.
         let now = self.time().wall;

@@ -76,6 +76,7 @@ impl Bucket {
         self.buffer.clear();
         write_body(&Defaults::default(), &item, &mut self.buffer);
         store.put(&key::body(id), &self.buffer);
+        self.note_body(queue, &item)?;
         // One for each second is above the etags that the task has had before.
         let revision = (Renewal::floor_at(self.time().wall, 0) / 1_000_000) as u32;
         let mut state = State {

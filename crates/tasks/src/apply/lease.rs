@@ -25,10 +25,11 @@ use crate::event::{EventKind, Facts};
 use crate::fair::{Choice, Groups, Number, ReadAhead};
 use crate::groups::heads;
 use crate::head::{First, Head, Point};
+use crate::health::Setback;
 use crate::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
-use crate::rows::{Member, Run, Scheduled, State, Texts, key};
+use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
 use crate::{Fault, Read, Store};
 
 /// A waiting task that is due and could be leased, as its row describes it.
@@ -234,6 +235,7 @@ impl Bucket {
             time_limit: Duration(0),
             deadline: Millis::NEVER,
             keep: Duration(0),
+            history: self.begin_attempt(History::default()),
         };
         self.unschedule(store, id, &state)?;
         if row.has_state {
@@ -245,6 +247,7 @@ impl Bucket {
             state.deliveries = before.deliveries.saturating_add(1);
             state.failures = before.failures;
             state.policy = before.policy;
+            state.history = self.begin_attempt(before.history);
             (state.interruptions, state.time_limit, state.keep) =
                 (before.interruptions, before.time_limit, before.keep);
             // A task that must run alone may wait long for that. Its time begins when its consumer says so.
@@ -314,7 +317,10 @@ impl Bucket {
             found.state.member = Member::Leased(number);
         }
         self.end(store, id, &found, TaskState::Expired, None)?;
-        self.queue_mut(found.state.queue)?.stats.expired += 1;
+        let now = self.time().wall;
+        let queue = self.queue_mut(found.state.queue)?;
+        queue.stats.expired += 1;
+        queue.health.outcomes.set_back(Setback::Expired, id, now);
         Ok(())
     }
 }

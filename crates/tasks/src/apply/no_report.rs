@@ -22,11 +22,12 @@ use z4_types::{Duration, PlantedBug, TaskId};
 
 use super::fail::NextTry;
 use crate::bucket::Bucket;
+use crate::codec::RawReport;
 use crate::news::Revocation;
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
 use crate::stored_texts::StoredText;
-use crate::{Fault, Store};
+use crate::{AttemptOutcome, Fault, Store};
 
 /// Why a lease ends without a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,8 +97,11 @@ impl Bucket {
         let before = self.texts(store, id)?;
         let last_error = why(&before.consumer).to_string();
         self.delivery_ended(store, state, Some(&last_error))?;
+
+        let mut state = *state;
+        self.end_attempt(store, id, &mut state, AttemptOutcome::Failed, &last_error, &RawReport::default())?;
         let settled =
-            self.fail(store, id, state, next_try, Texts { last_error: &last_error, ..before.as_texts() })?;
+            self.fail(store, id, &state, next_try, Texts { last_error: &last_error, ..before.as_texts() })?;
         self.queue_mut(state.queue)?.stats.lease_expired += 1;
         Ok(settled)
     }

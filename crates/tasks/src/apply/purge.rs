@@ -29,6 +29,7 @@ use crate::index::FoundTask;
 use crate::keys::Holder;
 use crate::news::Revocation;
 use crate::outcome::{Purged, Refusal};
+use crate::recent::recent_tasks;
 use crate::rows::key;
 use crate::{Fault, Read, Store};
 
@@ -56,6 +57,9 @@ impl Bucket {
             return Ok(Err(Refusal::QueueNotFound(purge.queue.clone())));
         };
         self.write_lines(store);
+        if let Some(queue) = self.queues.get_mut(number) {
+            queue.write_recent(store, number);
+        }
         let (batch, next) = self.next_batch(store, number, purge)?;
         let all = self.find_many(store, &batch.found)?;
         let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
@@ -156,6 +160,19 @@ impl Batch {
         place: u8,
         from: &[u8],
     ) -> Result<Option<Vec<u8>>, Fault> {
+        // Recent tasks come first. They need no cursor, because those of earlier batches are gone.
+        if let Some(state) = TaskState::from_number(place).filter(|state| state.is_finished()) {
+            for task in recent_tasks(store, self.queue)? {
+                if task.phase != state || task.id.counter() >= self.before.counter() {
+                    continue;
+                }
+                if !self.spend() {
+                    return Ok(Some(from.to_vec()));
+                }
+                self.found.push(task.id);
+            }
+        }
+
         let [prefix, to] = match TaskState::from_number(place) {
             Some(state) => key::span_by_date(self.queue, state),
             None => [self.queue, self.queue + 1].map(|queue| [&[place], &queue.to_be_bytes()[..]].concat()),

@@ -9,10 +9,11 @@
 use z4_types::{Duration, Millis, TaskId};
 
 use crate::bucket::Bucket;
+use crate::codec::RawReport;
 use crate::event::{EventKind, Facts};
 use crate::outcome::Settled;
 use crate::rows::State;
-use crate::{Fault, Store};
+use crate::{AttemptOutcome, Fault, Store};
 
 impl Bucket {
     /// Puts a leased task back into its queue. This counts as a delivery but not as a failure. The caller has
@@ -24,7 +25,15 @@ impl Bucket {
         state: &State,
         delay: Duration,
     ) -> Result<Settled, Fault> {
-        self.give_back(store, id, state, delay)
+        // With a delay, the consumer has put the task off on purpose.
+        let now = self.time().wall;
+        if let Some(queue) = self.queues.get_mut(state.queue).filter(|_| delay.0 == 0) {
+            queue.health.returned(id, state, now);
+        }
+
+        let mut state = *state;
+        self.end_attempt(store, id, &mut state, AttemptOutcome::Interrupted, "", &RawReport::default())?;
+        self.give_back(store, id, &state, delay)
     }
 
     /// Takes back a lease that never reached its consumer. It does not count as a delivery of the task, only in the
@@ -36,7 +45,8 @@ impl Bucket {
         state: &State,
     ) -> Result<Settled, Fault> {
         self.refund(state)?;
-        let state = State { deliveries: state.deliveries.saturating_sub(1), ..*state };
+        let mut state = State { deliveries: state.deliveries.saturating_sub(1), ..*state };
+        state.history.undo_attempt(store, id)?;
         self.give_back(store, id, &state, Duration(0))
     }
 

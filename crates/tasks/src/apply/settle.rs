@@ -4,7 +4,8 @@
 //! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An
 //! ack can count even later (`no_report.rs`).
 
-use z4_types::TaskState;
+use z4_types::limits::REASON_BYTES_MAX;
+use z4_types::{TaskState, cut};
 
 use super::fail::NextTry;
 use super::no_report::Unreported;
@@ -13,7 +14,7 @@ use crate::codec::{RawSettlement, RawVerdict};
 use crate::index::state_row;
 use crate::outcome::{Refusal, Settled};
 use crate::rows::{State, key};
-use crate::{Fault, Store};
+use crate::{AttemptOutcome, Fault, Store};
 
 impl Bucket {
     pub(super) fn settle(
@@ -21,11 +22,23 @@ impl Bucket {
         store: &mut dyn Store,
         settlement: RawSettlement<'_>,
     ) -> Result<Result<Settled, Refusal>, Fault> {
-        let RawSettlement { id, verdict, .. } = settlement;
-        let state = match self.held(store, &settlement)? {
+        let RawSettlement { id, verdict, report, .. } = settlement;
+        let mut state = match self.held(store, &settlement)? {
             Err(refusal) => return Ok(Err(refusal)),
             Ok(state) => state,
         };
+
+        let reported = match verdict {
+            RawVerdict::Ack { .. } => Some((AttemptOutcome::Succeeded, "")),
+            RawVerdict::Nack { reason, .. } | RawVerdict::NackDead { reason } => {
+                Some((AttemptOutcome::Failed, cut(reason, REASON_BYTES_MAX)))
+            }
+            _ => None,
+        };
+        if let Some((outcome, error)) = reported {
+            self.end_attempt(store, id, &mut state, outcome, error, &report)?;
+        }
+
         let settled = match verdict {
             RawVerdict::Ack { result } => self.ack(store, id, &state, result),
             RawVerdict::Nack { delay, slow_group, reason } => {
@@ -53,7 +66,7 @@ impl Bucket {
         store: &dyn Store,
         settlement: &RawSettlement<'_>,
     ) -> Result<Result<State, Refusal>, Fault> {
-        let RawSettlement { id, token, verdict } = *settlement;
+        let RawSettlement { id, token, verdict, .. } = *settlement;
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
             let is_valid = match (state.phase, verdict) {

@@ -1,12 +1,12 @@
 //! UpdateTask and RunNow: changes a task that is waiting.
 //!
-//! Leased tasks cannot be changed, because a consumer already has their content. Dead ones must be redriven first.
+//! Leased tasks cannot be changed, because a consumer already has their content. Dead ones have no due time.
 //! A waiting task is in the rows of its queue, sorted by due time and priority, so a change takes it out and puts
 //! it in again. Priority, payload and metadata are in its body row, everything else is in its state row. The
 //! revision there counts the changes.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{Duration, Millis, TaskId, TaskState, TaskStates};
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, set_task_type, task_type};
 
 use crate::after::first_blockers;
 use crate::bucket::Bucket;
@@ -36,7 +36,33 @@ impl Bucket {
         store: &mut dyn Store,
         update: &UpdateTask,
     ) -> Result<Result<Updated, Refusal>, Fault> {
-        self.change(store, update, None)
+        let may_correct = self.version >= ClusterVersion::SECOND && update.due.is_none();
+        match self.change(store, update, None)? {
+            Err(Refusal::TaskDead(id)) if may_correct => self.correct_dead(store, id, update).map(Ok),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Changes the content of a dead task, so that it can succeed after a redrive.
+    fn correct_dead(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        update: &UpdateTask,
+    ) -> Result<Updated, Fault> {
+        let dead = self.find(store, id)?.expect("the task was just found to be dead").state;
+        let texts = self.texts(store, id)?;
+
+        let mut state = State { takes_late_ack: false, ..dead };
+        self.rewrite_body(store, id, update, true, &mut state)?;
+        self.write_state(store, id, Some(&dead), &state, texts.as_texts());
+
+        self.emit(store, state.queue, id, EventKind::Updated, || Facts {
+            next_try: None,
+            ..Facts::placed(&state, None)
+        })?;
+        let etag = self.meta.floor + u64::from(state.revision.saturating_add(1));
+        Ok(Updated { id, etag, next_try: state.next_try })
     }
 
     /// Changes a task that is waiting. `debounced` is set if the reason is a create request with the same key, and
@@ -62,7 +88,9 @@ impl Bucket {
             self.unschedule(store, id, &state)?;
         }
         if update.priority.is_some() || update.payload.is_some() || update.metadata.is_some() {
-            self.rewrite_body(store, id, update, &mut state)?;
+            // A new task with the same key brings its own type, or none.
+            let keeps_type = debounced.is_none() && self.version >= ClusterVersion::SECOND;
+            self.rewrite_body(store, id, update, keeps_type, &mut state)?;
             // A consumer that is still at work has not seen this.
             state.takes_late_ack = false;
         }
@@ -212,6 +240,7 @@ impl Bucket {
         store: &mut dyn Store,
         id: TaskId,
         update: &UpdateTask,
+        keeps_type: bool,
         state: &mut State,
     ) -> Result<(), Fault> {
         let value = store
@@ -231,11 +260,15 @@ impl Bucket {
         }
         if let Some(metadata) = &update.metadata {
             task.metadata.clone_from(metadata);
+            if keeps_type && task_type(metadata).is_none() {
+                set_task_type(&mut task.metadata, item.task_type().unwrap_or_default().to_owned());
+            }
         }
         drop(value);
         let mut raw = Vec::new();
         put_item(&mut raw, &task);
         let item = Item::read(&mut Reader::new(&raw))?;
+        self.note_body(state.queue, &item)?;
         let stats = &mut self.queue_mut(state.queue)?.stats;
         stats.forget_payload(state.payload_bytes);
         stats.bytes += u64::from(item.payload_bytes());

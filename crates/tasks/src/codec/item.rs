@@ -160,6 +160,11 @@ impl<'a> Item<'a> {
         (0..self.pairs).map(move |_| (text(), text()))
     }
 
+    /// Returns the type of the task, if it has one.
+    pub(crate) fn task_type(&self) -> Option<&'a str> {
+        self.pairs().find(|(name, _)| *name == z4_types::TYPE_LABEL).map(|(_, value)| value)
+    }
+
     /// Returns whether the metadata has this pair. It compares bytes, so it is faster than [`Self::pairs`].
     pub(crate) fn has_pair(&self, name: &str, value: &str) -> bool {
         self.raw_pairs().any(|pair| pair == (name.as_bytes(), value.as_bytes()))

@@ -6,9 +6,10 @@ use super::item::{ITEM_BYTES_MIN, Item, read_key};
 use bytes::Bytes;
 
 use super::{link, queue, schedule, update};
+use crate::Cause;
 use crate::command::{
-    Command, Fire, NewTask, Pause, PauseSchedule, Purge, RunSchedule, SetGroup, SetQueue, SetSchedule,
-    Settlement, Target, UpdateTask, Verdict,
+    Command, Fire, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule, SetGroup, SetQueue,
+    SetSchedule, Settlement, Target, UpdateTask, Verdict,
 };
 use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
@@ -58,6 +59,9 @@ pub(super) const SPARE: u8 = 13;
 pub(super) const ALONE: u8 = 14;
 pub(super) const RENEW: u8 = 15;
 pub(super) const SILENT: u8 = 16;
+// The parts of a report. They come before the verdict, in this order.
+pub(super) const RUN_TIME: u8 = 17;
+pub(super) const OUTPUT: u8 = 18;
 
 /// The smallest size of a [`Settlement`] in bytes: task id, lease token and verdict.
 const SETTLEMENT_BYTES_MIN: usize = 25;
@@ -122,6 +126,16 @@ pub(crate) struct RawSettlement<'a> {
     pub(crate) id: TaskId,
     pub(crate) token: Token,
     pub(crate) verdict: RawVerdict<'a>,
+    pub(crate) report: RawReport<'a>,
+}
+
+/// A [`Report`] whose texts are slices of the log entry.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct RawReport<'a> {
+    pub(crate) run_micros: u64,
+    pub(crate) cause: Option<Cause>,
+    pub(crate) stack_trace: &'a str,
+    pub(crate) log: &'a str,
 }
 
 /// A [`Verdict`] whose texts are slices of the log entry.
@@ -221,7 +235,21 @@ impl<'a> RawSettlement<'a> {
     fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let id = TaskId(reader.u128("task id")?);
         let token = Token(reader.u64("token")?);
-        let verdict = match reader.u8("verdict")? {
+
+        let mut report = RawReport::default();
+        let mut kind = reader.u8("verdict")?;
+        if kind == RUN_TIME {
+            report.run_micros = reader.u64("run time")?;
+            kind = reader.u8("verdict")?;
+        }
+        if kind == OUTPUT {
+            report.cause = Some(Cause(reader.u64("cause")?)).filter(|cause| cause.0 != 0);
+            report.stack_trace = reader.long_text("stack trace")?;
+            report.log = reader.long_text("log")?;
+            kind = reader.u8("verdict")?;
+        }
+
+        let verdict = match kind {
             ACK => RawVerdict::Ack { result: None },
             ACK_WITH => {
                 let len = reader.u32("result length")? as usize;
@@ -261,7 +289,7 @@ impl<'a> RawSettlement<'a> {
             NACK_DEAD => RawVerdict::NackDead { reason: reader.long_text("reason")? },
             _ => return Err(Malformed("unknown verdict")),
         };
-        Ok(Self { id, token, verdict })
+        Ok(Self { id, token, verdict, report })
     }
 
     fn to_settlement(self) -> Settlement {
@@ -287,7 +315,11 @@ impl<'a> RawSettlement<'a> {
                 Verdict::ExtendWith { ttl, progress: progress.to_owned() }
             }
         };
-        Settlement { id: self.id, token: self.token, verdict }
+
+        let RawReport { run_micros, cause, stack_trace, log } = self.report;
+        let output = Output { cause, stack_trace: stack_trace.to_owned(), log: log.to_owned() };
+        let output = (output != Output::default()).then(|| Box::new(output));
+        Settlement { id: self.id, token: self.token, verdict, report: Report { run_micros, output } }
     }
 }
 

@@ -78,10 +78,12 @@ mod tests {
 
     #[test]
     fn results_and_modes_are_checked() {
-        let result = |len| Settlement {
-            id: z4_types::TaskId(1),
-            token: z4_types::Token(1),
-            verdict: Verdict::AckWith { result: vec![0; len].into() },
+        let result = |len| {
+            Settlement::new(
+                z4_types::TaskId(1),
+                z4_types::Token(1),
+                Verdict::AckWith { result: vec![0; len].into() },
+            )
         };
         assert_eq!(result(RESULT_BYTES_MAX).check(), Ok(()));
         assert_eq!(result(RESULT_BYTES_MAX + 1).check().expect_err("too long").field, "ack.result");

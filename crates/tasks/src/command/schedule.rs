@@ -206,7 +206,8 @@ impl Schedule {
     /// Checks that there is room for the metadata that z4 adds to each task of a schedule.
     fn check_metadata(&self) -> Result<(), Invalid> {
         let metadata = &self.template.metadata;
-        if let Some((key, _)) = metadata.iter().find(|(key, _)| key.starts_with(OWN_PREFIX)) {
+        let is_reserved = |key: &str| key.starts_with(OWN_PREFIX) && key != z4_types::TYPE_LABEL;
+        if let Some((key, _)) = metadata.iter().find(|(key, _)| is_reserved(key)) {
             return invalid(
                 "task.metadata",
                 format!(

@@ -6,7 +6,7 @@ use crate::rows::{QueueRecord, StreamRow, key};
 use crate::{Fault, Read, move_state};
 
 /// The kinds of rows whose keys begin with the number of their queue.
-const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWdhirsu";
+const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbdfhirsu";
 
 /// Returns the name and the number of each queue that the shard serves, sorted by name.
 ///
@@ -42,6 +42,15 @@ pub fn footprint(store: &dyn Read, queue: u32) -> Result<Vec<[Vec<u8>; 2]>, Faul
         );
     }
     Ok(ranges)
+}
+
+/// Returns how many bytes of a queue's footprint are recent tasks, or a little more. No quota pays for these.
+///
+/// # Errors
+/// If the rows cannot be read.
+pub fn recent_bytes(store: &dyn Read, queue: u32) -> Result<u64, Fault> {
+    let record = store.get(&key::queue(queue))?.map(|value| QueueRecord::read(&value)).transpose()?;
+    Ok(record.map_or(0, |record| record.recent.bytes))
 }
 
 #[cfg(test)]

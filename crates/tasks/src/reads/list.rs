@@ -3,6 +3,7 @@
 //! The tasks of a queue are in several indexes, and each index is in this order:
 //! - New waiting tasks are in the schedule, with one index for each priority.
 //! - Leased tasks that were due when they were created are sorted by creation time.
+//! - Recent tasks are sorted in memory.
 //! - All other tasks that have a state row are in an index by date, one for each state.
 //! - New waiting tasks with a group have indexes of their own: see `prompt`.
 //!
@@ -16,6 +17,7 @@
 //! - To list only due tasks, or only those that are not due yet, all waiting tasks that have been tried before must
 //!   be read.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -23,10 +25,11 @@ use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates, Time};
 
 use super::prompt::{self, made_between};
-use super::{TaskInfo, describe, queue_number};
+use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
-use crate::rows::{Dated, QueueRecord, Scheduled, State, key};
+use crate::recent::recent_tasks;
+use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
 use crate::signature::Signature;
 use crate::{Fault, Read};
 
@@ -231,8 +234,79 @@ pub fn list(
     if start.0 < end {
         let time = super::time(store, z4_types::BucketId::of(queue))?;
         gather(store, number, &filter, start, end, time, &mut top)?;
+        Recent::default().gather(store, number, filter.states, start, end, &mut top)?;
     }
-    fill(store, queue, top, limit)
+    fill(store, queue, &Vec::from_iter(top.kept), limit)
+}
+
+/// Lists tasks like [`list`], but in the opposite order. With bounds for the next try, a page can be short or empty
+/// although more follow.
+///
+/// # Errors
+/// If storage fails.
+pub fn list_newest(
+    store: &dyn Read,
+    queue: &QueueName,
+    filter: ListFilter,
+    after: Option<&PageToken>,
+    limit: u32,
+) -> Result<Page, Fault> {
+    let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
+    let Some(scan) = Scan::of(store, queue)? else { return Ok(Page { tasks: Vec::new(), next: None }) };
+    let scan = scan.only(filter.states).new_ones_between(filter.tried_from, filter.tried_to);
+
+    let start = ScanPosition::at(filter.from.unwrap_or(Millis(0)));
+    let mut end = ScanPosition::at(filter.to.unwrap_or(Millis::NEVER));
+    if let Some(token) = after {
+        end = end.min(ScanPosition::before(token.deliver_at, token.id));
+    }
+    let last = scan.last(start..end, limit + 1)?;
+    let found = Vec::from_iter(last.iter().map(|task| ((task.deliver_at, task.id), task.payload_bytes)));
+
+    // The scan applies these bounds only to new tasks.
+    let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
+    let mut page = fill(store, queue, &found, limit)?;
+    page.tasks.retain(|task| task.next_try().is_none_or(|at| tried.contains(&at)));
+    Ok(page)
+}
+
+/// The recent tasks of a queue in the order of lists. Their index has another order, so it is read once and sorted.
+#[derive(Default)]
+pub(super) struct Recent(OnceCell<Vec<RecentTask>>);
+
+impl Recent {
+    /// Collects those that can be on the page, from `start` to `end`.
+    pub(super) fn gather(
+        &self,
+        store: &dyn Read,
+        queue: u32,
+        states: TaskStates,
+        start: (Millis, TaskId),
+        end: Millis,
+        top: &mut impl Collector,
+    ) -> Result<(), Fault> {
+        if states.and(TaskStates::FINISHED).is_empty() {
+            return Ok(());
+        }
+        let place = |task: &RecentTask| (task.deliver_at, task.id);
+        let tasks = match self.0.get() {
+            Some(tasks) => tasks,
+            None => {
+                let mut tasks = recent_tasks(store, queue)?;
+                tasks.sort_by_key(place);
+                self.0.get_or_init(|| tasks)
+            }
+        };
+
+        for task in &tasks[tasks.partition_point(|task| place(task) < start)..] {
+            let row =
+                Row { is_wanted: states.contains(task.phase), ..Row::new(place(task), task.phase, None) };
+            if task.deliver_at >= end || !top.offer_row(Ok(row)) {
+                break;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Returns the first `limit` waiting tasks of a queue in the order of `next_try`, between the position `after` and
@@ -342,8 +416,12 @@ fn gather_lines(
 }
 
 /// Creates a page from the collected tasks: reads them from storage until the page has enough bytes.
-fn fill(store: &dyn Read, queue: &QueueName, top: Top, limit: usize) -> Result<Page, Fault> {
-    let all: Vec<((Millis, TaskId), Option<u32>)> = top.kept.into_iter().collect();
+fn fill(
+    store: &dyn Read,
+    queue: &QueueName,
+    all: &[((Millis, TaskId), Option<u32>)],
+    limit: usize,
+) -> Result<Page, Fault> {
     let shown = &all[..all.len().min(limit)];
     let has_state = |entry: &&((Millis, TaskId), Option<u32>)| entry.1.is_none();
     let states = read_states(store, shown.iter().filter(has_state).map(|((_, id), _)| *id))?;

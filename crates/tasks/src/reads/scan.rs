@@ -15,12 +15,12 @@ use std::ops::Range;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
 
-use super::list::{Collector, ListFilter, Row, gather, read_states};
+use super::list::{Collector, ListFilter, Recent, Row, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::codec::{Item, Malformed};
 use crate::rows::{State, Texts, key, read_body};
 use crate::signature::Signature;
-use crate::{Fault, Read};
+use crate::{Fault, LatestAttempt, Read};
 
 /// A call of [`Scan::read`] ends once the payloads and results have this many bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -82,7 +82,7 @@ pub struct ScannedTask {
     pub state: TaskState,
     next_try: Millis,
     /// The length of the payload, if the task is known to have no state row.
-    payload_bytes: Option<u32>,
+    pub(super) payload_bytes: Option<u32>,
     signature: Signature,
 }
 
@@ -126,6 +126,7 @@ pub struct Details<'a> {
     pub group: Option<&'a str>,
     pub result_bytes: Option<u32>,
     pub payload: &'a [u8],
+    pub latest: LatestAttempt,
     item: &'a Item<'a>,
 }
 
@@ -153,8 +154,15 @@ impl<'a> Details<'a> {
             group: item.group,
             result_bytes: state.result_bytes,
             payload: item.payload,
+            latest: LatestAttempt::of(state),
             item,
         }
+    }
+
+    /// Returns the type of the task, if it has one.
+    #[must_use]
+    pub fn task_type(&self) -> Option<&'a str> {
+        self.item.task_type()
     }
 
     /// Returns the names and values of the metadata, sorted by name.
@@ -170,6 +178,7 @@ pub struct Scan<'a> {
     time: Time,
     /// Only its states and its times of the next try are used.
     filter: ListFilter,
+    recent: Recent,
 }
 
 impl<'a> Scan<'a> {
@@ -187,6 +196,7 @@ impl<'a> Scan<'a> {
             queue: number,
             time: time(store, BucketId::of(queue))?,
             filter: ListFilter { states: TaskStates::ALL, ..ListFilter::OPEN },
+            recent: Recent::default(),
         }))
     }
 
@@ -217,6 +227,7 @@ impl<'a> Scan<'a> {
         let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
         let start = range.start.in_queue(self.queue);
         gather(self.store, self.queue, &self.filter, start, until, self.time, &mut first)?;
+        self.recent.gather(self.store, self.queue, self.filter.states, start, until, &mut first)?;
         first.sort();
         Ok(first.kept)
     }

@@ -27,7 +27,7 @@ pub(crate) const POLICIES: [u8; 1] = *b"O";
 pub(crate) const MOVE: [u8; 1] = *b"J";
 
 /// The first letters of all storage keys that belong to a bucket.
-pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZadhimnorstuvw";
+pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZabdfhimnorstuvw";
 
 /// Storage keys start with a letter for the kind of row, and the bucket. Returns the range of keys for one letter
 /// and bucket: the first possible key, and the first one after the range.
@@ -158,6 +158,21 @@ pub(crate) fn config(queue: u32) -> [u8; 5] {
 /// Returns the key of the row with the result of a finished task.
 pub(crate) fn result(id: TaskId) -> [u8; 17] {
     key!(17, b'R', by_queue(id))
+}
+
+/// Returns the key of one of the few rows for the attempts of a task.
+pub(crate) fn attempt(id: TaskId, place: u8) -> [u8; 18] {
+    key!(18, b'b', by_queue(id), [place])
+}
+
+/// Returns the key of a row in the index of a queue's recent tasks.
+pub(crate) fn recent(queue: u32, row: u64) -> [u8; 13] {
+    key!(13, b'f', queue.to_be_bytes(), row.to_be_bytes())
+}
+
+/// Reads the number of the row in a key that was created by [`recent`].
+pub(crate) fn read_recent(key: &[u8]) -> Result<u64, Malformed> {
+    take(key, 5).map(u64::from_be_bytes)
 }
 
 /// Returns the key of the row that describes the event stream of a queue.

@@ -3,6 +3,7 @@
 
 use z4_types::{ClusterVersion, Millis, QueueName, Time, Token};
 
+use super::RecentIndex;
 use super::moves::Moves;
 use crate::codec::{Malformed, Reader, put_u32, put_u64};
 use crate::fair::TokenBucket;
@@ -146,6 +147,7 @@ pub(crate) struct QueueRecord {
     /// Number of waiting tasks with a group for each priority that has any. Sorted by priority.
     pub(crate) grouped: Vec<(u8, u64)>,
     pub(crate) served: Served,
+    pub(crate) recent: RecentIndex,
 }
 
 impl QueueRecord {
@@ -164,8 +166,9 @@ impl QueueRecord {
         let name = name.as_str();
         out.push(u8::try_from(name.len()).expect("a queue name has at most 255 bytes"));
         out.extend_from_slice(name.as_bytes());
-        out.push(QueueStats::COUNTERS as u8);
-        for counter in stats.counters() {
+        let counters = if stats.recent > 0 { QueueStats::COUNTERS } else { QueueStats::FIRST_COUNTERS };
+        out.push(counters as u8);
+        for counter in stats.counters().into_iter().take(counters) {
             put_u64(out, counter);
         }
         put_u64(out, counted.step);
@@ -207,8 +210,9 @@ impl QueueRecord {
             failed: reader.u32("breaker failures")?,
             probe: Token(reader.u64("breaker probe")?),
         };
+        let recent = RecentIndex::read(&mut reader)?;
         reader.end("trailing bytes in a queue record")?;
-        Ok(Self { name, stats: QueueStats::from_counters(counters), counted, lines, grouped, served })
+        Ok(Self { name, stats: QueueStats::from_counters(counters), counted, lines, grouped, served, recent })
     }
 }
 

@@ -2,7 +2,9 @@
 
 use z4_types::{Duration, Millis, Priority, TaskId, TaskState, Time, Token};
 
+use super::History;
 use super::run::Run;
+use crate::Cause;
 use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_retry};
 use crate::command::{Due, Retry};
 use crate::fair::Number;
@@ -11,6 +13,8 @@ use crate::signature::Signature;
 
 const BODY_VERSION: u8 = 1;
 const STATE_VERSION: u8 = 1;
+/// The version of a state row that has a [`History`].
+const STATE_WITH_HISTORY: u8 = 2;
 
 const DEFAULT_PRIORITY: u8 = 1;
 const DEFAULT_TTL: u8 = 2;
@@ -304,6 +308,8 @@ pub(crate) struct State {
     /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a
     /// state row.
     pub(crate) keep: Duration,
+    /// What is known about the attempts of the task.
+    pub(crate) history: History,
 }
 
 /// The texts that are stored with the state of a task.
@@ -326,6 +332,10 @@ pub(crate) struct OwnedTexts {
 }
 
 impl OwnedTexts {
+    pub(crate) fn bytes(&self) -> usize {
+        self.consumer.len() + self.last_error.len() + self.progress.len()
+    }
+
     pub(crate) fn as_texts(&self) -> Texts<'_> {
         Texts { consumer: &self.consumer, last_error: &self.last_error, progress: &self.progress }
     }
@@ -370,7 +380,9 @@ impl State {
 
     /// Appends the stored value for this state and its texts.
     pub(crate) fn write(&self, texts: Texts<'_>, out: &mut Vec<u8>) {
-        out.extend_from_slice(&[STATE_VERSION, self.phase as u8]);
+        let has_history = self.history != History::default();
+        let version = if has_history { STATE_WITH_HISTORY } else { STATE_VERSION };
+        out.extend_from_slice(&[version, self.phase as u8]);
         out.extend_from_slice(&self.flags().to_le_bytes());
         out.push(self.priority);
         put_u64(out, self.deliver_at.0);
@@ -415,6 +427,9 @@ impl State {
         if self.keep.0 > 0 {
             put_u64(out, self.keep.0);
         }
+        if has_history {
+            self.history.write(out);
+        }
         for text in [texts.consumer, texts.last_error, texts.progress] {
             let len = u16::try_from(text.len()).expect("texts were cut to a few KiB before");
             out.extend_from_slice(&len.to_le_bytes());
@@ -425,7 +440,8 @@ impl State {
     /// Reads the stored state of a task, and its texts.
     pub(crate) fn read(id: TaskId, value: &[u8]) -> Result<(Self, Texts<'_>), Malformed> {
         let mut reader = Reader::new(value);
-        if reader.u8("state version")? != STATE_VERSION {
+        let version = reader.u8("state version")?;
+        if !matches!(version, STATE_VERSION | STATE_WITH_HISTORY) {
             return Err(Malformed("unknown state version"));
         }
         let phase =
@@ -466,6 +482,7 @@ impl State {
             time_limit: Duration(0),
             deadline: Millis::NEVER,
             keep: Duration(0),
+            history: History::default(),
         };
         if has(STATE_HAS_NEXT_TRY) {
             state.next_try = Millis(reader.u64("state next try")?);
@@ -503,6 +520,9 @@ impl State {
         }
         if has(STATE_HAS_KEEP) {
             state.keep = Duration(reader.u64("state keep")?);
+        }
+        if version == STATE_WITH_HISTORY {
+            state.history = History::read(&mut reader)?;
         }
         let mut text = |what| {
             let len = reader.u16(what)?;
@@ -558,6 +578,7 @@ impl State {
             time_limit: item.time_limit.unwrap_or_default(),
             deadline: Millis::NEVER,
             keep: item.keep.unwrap_or_default(),
+            history: History::default(),
         }
     }
 
@@ -565,6 +586,11 @@ impl State {
     /// ones. A task with a `keep` of its own comes last, and is deleted at `ttl_at`.
     pub(crate) fn retained_from(&self) -> Millis {
         if self.keep.0 > 0 { Millis::MAX_NAMEABLE } else { self.at }
+    }
+
+    /// Returns the cause of the task's last failure, whose text is `last_error`.
+    pub(crate) fn cause(&self, last_error: &str) -> Cause {
+        self.history.failure.and_then(|failure| failure.cause).unwrap_or_else(|| Cause::of(last_error, ""))
     }
 
     /// Returns the key of the state row of this task.
@@ -575,6 +601,11 @@ impl State {
     /// Returns the row of this task in the index by `deliver_at`, as key and value, if it needs one. Leased tasks
     /// that were due when they were created do not: the state rows of leased tasks are sorted by creation time.
     pub(crate) fn by_date(&self, id: TaskId) -> Option<([u8; 30], Dated)> {
+        // Recent tasks have an index of their own.
+        if self.history.recent_row.is_some() {
+            return None;
+        }
+
         let is_in_place = self.phase == TaskState::Leased && self.deliver_at == id.created_at();
         let value = match self.phase {
             TaskState::Waiting => Dated { next_try: self.next_try, held_until: self.at },

@@ -72,6 +72,7 @@ pub(super) fn reset(
             leased: 0,
             dead: 0,
             finished: 0,
+            recent: 0,
             blocked: 0,
             awaited: 0,
             bytes: 0,

@@ -64,6 +64,14 @@ pub(super) fn index_all(
         }
         Ok(())
     })?;
+    rows.each(&prefix(b'b', id), &mut |rows, row, _| {
+        let id = key::read_id(row)?;
+        let used = this.bucket.find(rows, id)?.map_or(0, |found| found.state.history.places_used());
+        if *row >= key::attempt(id, used)[..] {
+            rows.delete(row);
+        }
+        Ok(())
+    })?;
     this.tell_successors(rows)
 }
 
@@ -99,7 +107,7 @@ impl Indexer<'_> {
 
         // If the indexes are whole and know nothing of the task, then what is lost is the deletion of its body.
         let is_old_body = rows.is_doubtful(&key::body(id));
-        let would_have_trace = || item.group.is_none() && !has_gap(rows, id.bucket(), b"LSd");
+        let would_have_trace = || item.group.is_none() && !has_gap(rows, id.bucket(), b"LSdf");
         if is_old_body && trace.phase.is_none() && would_have_trace() {
             rows.delete(&key::body(id));
             return Ok(());
@@ -128,7 +136,7 @@ impl Indexer<'_> {
             self.note("result-lost", id, "loses its result");
         }
 
-        self.index(rows, id, item, &mut state)?;
+        self.index(rows, id, item, &mut state, &texts)?;
         if state.revision > 0 {
             let mut value = Vec::new();
             state.write(texts.as_texts(), &mut value);
@@ -185,6 +193,11 @@ impl Indexer<'_> {
         state.retry_at = Millis(0);
         state.blockers = 0;
         state.result_bytes = state.result_bytes.filter(|_| state.phase == TaskState::Done);
+
+        // The number of its row is set when the task is indexed.
+        let was_recent = trace.is_recent || state.history.recent_row.is_some();
+        state.history.recent_row = (was_recent && state.phase.is_finished()).then_some(0);
+        state.history.is_unrecorded &= state.phase.is_finished();
 
         // After the end of a task, these two fields say when that was, and when the task is deleted.
         state.at = if is_open(state.phase) { Millis(0) } else { self.bucket.time().wall };
@@ -284,6 +297,7 @@ impl Indexer<'_> {
         id: TaskId,
         item: &Item<'_>,
         state: &mut State,
+        texts: &OwnedTexts,
     ) -> Result<(), Fault> {
         let bucket = &mut *self.bucket;
         let time = bucket.time();
@@ -319,6 +333,7 @@ impl Indexer<'_> {
             }
             TaskState::Blocked => queue.stats.blocked += 1,
             TaskState::Dead => queue.stats.dead += 1,
+            _ if state.history.recent_row.is_some() => bucket.add_recent(rows, id, state, texts.bytes())?,
             TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
                 queue.stats.finished += 1;
                 rows.put(

@@ -8,7 +8,7 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState};
 use super::prefix;
 use crate::keys::Holder;
 use crate::retention::Finished;
-use crate::rows::{LeaseRow, Scheduled, State, key, read_queue_id};
+use crate::rows::{LeaseRow, RecentRow, Scheduled, State, key, read_queue_id};
 use crate::{Fault, Machine, Owner, chunks};
 
 /// What is known about one task.
@@ -20,6 +20,8 @@ pub(super) struct Trace {
     pub(super) next_try: Option<Millis>,
     /// Whether it certainly had no state row.
     pub(super) is_pristine: bool,
+    /// Whether it is in the index of recent tasks.
+    pub(super) is_recent: bool,
     pub(super) key: Option<String>,
 }
 
@@ -65,6 +67,15 @@ impl Traces {
             let (_, id) = key::read_finished(row)?;
             let Finished { phase, deliver_at, .. } = Finished::read(value)?;
             this.note(rows, row, id, |trace| trace.enter(phase, Some(deliver_at)));
+            Ok(())
+        })?;
+        rows.each(&prefix(b'f', bucket), &mut |rows, row, value| {
+            for task in RecentRow::read(value)?.tasks {
+                this.note(rows, row, task.id, |trace| {
+                    trace.enter(task.phase, Some(task.deliver_at));
+                    trace.is_recent = true;
+                });
+            }
             Ok(())
         })?;
         rows.each(&prefix(b'd', bucket), &mut |rows, row, _| {

@@ -1,7 +1,7 @@
 //! The settings that apply to a queue, after its own settings, policies and defaults have been combined.
 
 use serde::{Deserialize, Serialize};
-use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT};
+use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT, RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{Duration, Priority};
 
 use super::{Breaker, Rate, Retention, Settings};
@@ -50,6 +50,14 @@ pub struct Effective {
     pub time_limit: Option<Duration>,
     /// How long dead tasks are kept.
     pub dead_retention: Option<Duration>,
+    /// Whether nobody has set a retention, so that the latest finished tasks are kept.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub keeps_recent: bool,
+}
+
+impl Retention {
+    /// What a queue without a retention keeps at most.
+    pub const OF_RECENT: Self = Self { age: Duration(RECENT_MS_MAX), count: Some(RECENT_TASKS_MAX) };
 }
 
 impl From<Settings> for Effective {
@@ -74,6 +82,7 @@ impl From<Settings> for Effective {
             events: settings.events.unwrap_or(0),
             time_limit: settings.time_limit,
             dead_retention: settings.dead_retention,
+            keeps_recent: settings.retention.is_none(),
         }
     }
 }

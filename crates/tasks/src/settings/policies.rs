@@ -24,9 +24,22 @@ pub struct Policies {
     pub floor: u64,
     /// Whether nothing is delivered and no schedule fires, as after a restore.
     pub is_held: bool,
+    /// How many bytes of recent tasks the shard may keep. Cluster version 1 keeps none.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub recent_bytes: u64,
 }
 
+const IS_HELD: u8 = 1;
+const HAS_RECENT_BYTES: u8 = 2;
+
 impl Policies {
+    /// Returns whether a shard that has `known` needs these. Its share of the recent tasks changes without a new version.
+    #[must_use]
+    pub fn replace(&self, known: &Self) -> bool {
+        let has_new_share = self.recent_bytes > 0 && self.recent_bytes != known.recent_bytes;
+        self.version > known.version || (self.version == known.version && has_new_share)
+    }
+
     /// Returns the policies that match the name of a queue, the most specific one first.
     pub fn matching<'p>(&'p self, name: &'p str) -> impl Iterator<Item = (&'p str, &'p Settings)> {
         let levels = name.rmatch_indices('/').map(|(at, _)| at + 1).chain([0]);
@@ -52,7 +65,11 @@ impl Policies {
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.version);
         put_u64(out, self.floor);
-        out.push(self.is_held.into());
+        let bit = |is_set, bit| if is_set { bit } else { 0 };
+        out.push(bit(self.is_held, IS_HELD) | bit(self.recent_bytes > 0, HAS_RECENT_BYTES));
+        if self.recent_bytes > 0 {
+            put_u64(out, self.recent_bytes);
+        }
         put_len(out, self.list.len());
         for (pattern, settings) in &self.list {
             put_long_text(out, pattern);
@@ -63,13 +80,16 @@ impl Policies {
     /// Reads encoded policies.
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let version = reader.u64("policies version")?;
-        let (floor, is_held) = (reader.u64("floor")?, reader.u8("hold")? == 1);
+        let floor = reader.u64("floor")?;
+        let flags = reader.u8("policies flags")?;
+        let recent_bytes = if flags & HAS_RECENT_BYTES != 0 { reader.u64("recent bytes")? } else { 0 };
+
         let mut list = BTreeMap::new();
         for _ in 0..reader.u32("policies count")? {
             let pattern = reader.long_text("policy pattern")?.to_owned();
             list.insert(pattern, Settings::read(reader)?);
         }
-        Ok(Self { version, list, floor, is_held })
+        Ok(Self { version, list, floor, is_held: flags & IS_HELD != 0, recent_bytes })
     }
 }
 

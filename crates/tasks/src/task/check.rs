@@ -9,7 +9,7 @@
 
 use z4_types::limits::{
     AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
-    METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX,
+    METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX, TYPE_BYTES_MAX,
 };
 use z4_types::{Duration, Millis};
 
@@ -162,16 +162,19 @@ impl NewTask {
     }
 
     fn check_metadata(&self) -> Result<(), Invalid> {
-        if self.metadata.len() > METADATA_KEYS_MAX {
+        // The type has a limit of its own, and takes no room from the labels.
+        let task_type = z4_types::task_type(&self.metadata);
+        task_type.map_or(Ok(()), check_type)?;
+        let keys = self.metadata.len() - usize::from(task_type.is_some());
+        let bytes =
+            self.metadata_bytes() - task_type.map_or(0, |name| z4_types::TYPE_LABEL.len() + name.len());
+
+        if keys > METADATA_KEYS_MAX {
             return invalid(
                 "metadata",
-                format!(
-                    "has {} keys, the limit is {METADATA_KEYS_MAX}; move the rest to the payload",
-                    self.metadata.len()
-                ),
+                format!("has {keys} keys, the limit is {METADATA_KEYS_MAX}; move the rest to the payload"),
             );
         }
-        let bytes = self.metadata_bytes();
         if bytes > METADATA_BYTES_MAX {
             return invalid(
                 "metadata",
@@ -191,6 +194,19 @@ impl NewTask {
         }
         Ok(())
     }
+}
+
+fn check_type(name: &str) -> Result<(), Invalid> {
+    if name.len() > TYPE_BYTES_MAX {
+        return invalid(
+            "type",
+            format!("has {} bytes, the limit is {TYPE_BYTES_MAX}; give a shorter name", name.len()),
+        );
+    }
+    if name.contains(char::is_control) {
+        return invalid("type", "contains a control character; give a name such as send_receipt".into());
+    }
+    Ok(())
 }
 
 /// Checks the name of a group.

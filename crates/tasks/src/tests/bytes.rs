@@ -343,11 +343,8 @@ fn of_links() -> impl Strategy<Value = Command> {
 }
 
 fn command() -> impl Strategy<Value = Command> {
-    let settlement = (id(), 0..6u64, verdict()).prop_map(|(id, token, verdict)| Settlement {
-        id,
-        token: Token(token),
-        verdict,
-    });
+    let settlement = (id(), 0..6u64, verdict())
+        .prop_map(|(id, token, verdict)| Settlement::new(id, Token(token), verdict));
     prop_oneof![
         (
             queue(),

@@ -74,11 +74,7 @@ impl Shard {
             ttl: Duration(0),
         };
         let Outcome::Leased(leased) = self.run(lease) else { panic!("no answer") };
-        self.run(Command::Settle(vec![Settlement {
-            id: leased.picks[0].id,
-            token: leased.picks[0].token,
-            verdict,
-        }]));
+        self.run(Command::Settle(vec![Settlement::new(leased.picks[0].id, leased.picks[0].token, verdict)]));
     }
 
     fn notices(&self) -> Vec<Notice> {

@@ -537,7 +537,7 @@ impl Model {
     }
 
     fn settle(&mut self, settlement: &Settlement) -> Result<Settled, Refusal> {
-        let Settlement { id, token, verdict } = settlement;
+        let Settlement { id, token, verdict, .. } = settlement;
         let now = self.now;
         let position = self.open(*id).ok_or(Refusal::NotFound(*id))?;
         let effective = self.effective(&self.tasks[position].queue);

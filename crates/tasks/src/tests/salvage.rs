@@ -87,7 +87,7 @@ fn check(
         if !is_named && essence(before) != essence(&after.rows) {
             return Err(format!("{:?} became {:?} without a word", essence(before), essence(&after.rows)));
         }
-        if is_named && is_one_kind && b"EFGHKLNQSUWXdmru".contains(&gap.start[0]) {
+        if is_named && is_one_kind && b"EFGHKLNQSUWXdfmru".contains(&gap.start[0]) {
             return Err(format!("an index has cost a task: {losses:?}"));
         }
     }

@@ -28,6 +28,7 @@
 //! purge QUEUE [states=waiting,leased,dead,finished before=ID limit= raw=1]     repeats until everything is purged
 //! update ID [etag= at= after= now=1 prio= payload= meta=]   run ID… [etag=]   redrive ID… [etag= delay=]
 //! events QUEUE [from=earliest|now|last kinds=KIND,KIND task=ID limit=N]     last: after the previous page (default)
+//! attempts ID   newest QUEUE          ack and nack also take ran= trace= log=, and policies takes recent=BYTES
 //! cancelif ID… [etag=]
 //! group QUEUE NAME [weight= serial= conc= rate= clear=weight,serial,conc,rate raw=1]
 //! restart      entry HEX              applies these bytes as an entry
@@ -242,6 +243,8 @@ impl Runner {
                     format!("result {:?}", String::from_utf8_lossy(&bytes))
                 }));
             }
+            "attempts" => self.attempts(line),
+            "newest" => self.newest(line),
             "config" => self.config(line),
             "why" => {
                 let why = explain(&self.store, &self.machine, self.id(line.about[0]), self.time());

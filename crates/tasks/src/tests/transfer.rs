@@ -70,7 +70,7 @@ fn create(count: usize) -> Command {
 }
 
 fn ack(Pick { id, token, .. }: Pick) -> Command {
-    Command::Settle(vec![Settlement { id, token, verdict: Verdict::Ack }])
+    Command::Settle(vec![Settlement::new(id, token, Verdict::Ack)])
 }
 
 /// Returns a source with twenty tasks and a target, both ready for the first chunk.

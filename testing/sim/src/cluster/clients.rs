@@ -410,7 +410,7 @@ impl Clients {
         let mut settlements = Vec::new();
         for held in leases {
             if let Some(verdict) = draw_verdict(&mut self.rng, &self.work) {
-                settlements.push(Settlement { id: held.id, token: held.token, verdict });
+                settlements.push(Settlement::new(held.id, held.token, verdict));
             }
             self.remember(held);
         }
@@ -429,7 +429,7 @@ impl Clients {
     /// Acknowledges all leases that clients have.
     pub fn ack_all(&mut self, context: &mut Context<'_>) {
         let held = std::mem::take(&mut self.held);
-        let ack = |held: &Held| Settlement { id: held.id, token: held.token, verdict: Verdict::Ack };
+        let ack = |held: &Held| Settlement::new(held.id, held.token, Verdict::Ack);
         self.send_settle(context, held.iter().map(ack).collect());
     }
 

@@ -241,11 +241,7 @@ impl Watch {
                     let mut acks = Vec::new();
                     for task in tasks {
                         self.came(task.pick.id)?;
-                        acks.push(Settlement {
-                            id: task.pick.id,
-                            token: task.pick.token,
-                            verdict: Verdict::Ack,
-                        });
+                        acks.push(Settlement::new(task.pick.id, task.pick.token, Verdict::Ack));
                     }
                     self.settle(acks);
                 }

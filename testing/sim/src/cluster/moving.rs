@@ -232,9 +232,7 @@ impl Scenario {
         let bucket = BucketId::of(&queue);
         let settle = |verdict: Verdict| {
             let leases = self.judge.leases(bucket).take(2);
-            Command::Settle(
-                leases.map(|(id, token)| Settlement { id, token, verdict: verdict.clone() }).collect(),
-            )
+            Command::Settle(leases.map(|(id, token)| Settlement::new(id, token, verdict.clone())).collect())
         };
         let command = match self.world.rng.below(8) {
             0 => settle(Verdict::Release { delay: Duration(0) }),

@@ -98,7 +98,7 @@ impl FullApi {
         }
         let mut by_shard: BTreeMap<ShardId, Vec<Settlement>> = BTreeMap::new();
         for held in std::mem::take(&mut clients.held) {
-            let ack = Settlement { id: held.id, token: held.token, verdict: Verdict::Ack };
+            let ack = Settlement::new(held.id, held.token, Verdict::Ack);
             by_shard.entry(clients.shard_of(held.id)).or_default().push(ack);
         }
         for (shard, acks) in by_shard {

@@ -378,7 +378,7 @@ impl Clients {
         for held in leases {
             let (rng, work, judge) = (&mut self.rng, &self.work, &self.nothing);
             if let Some(verdict) = (Generator { rng, features, work, judge }).verdict() {
-                let one = Settlement { id: held.id, token: held.token, verdict };
+                let one = Settlement::new(held.id, held.token, verdict);
                 by_shard.entry(self.shard_of(held.id)).or_default().push(one);
             }
             keep(&mut self.old, held, &mut self.rng);

@@ -180,7 +180,7 @@ impl Model {
         answer: &Result<Settled, Refusal>,
         reached: &mut Reached,
     ) -> Checked {
-        let Settlement { id, token, verdict } = settlement;
+        let Settlement { id, token, verdict, .. } = settlement;
         let (latest, timeless) = (self.latest, self.timeless);
         let Some(task) = self.tasks.get_mut(id) else {
             return Err(Violation::new(
@@ -284,7 +284,7 @@ impl Model {
 
     /// Notes that a settlement was not answered.
     pub fn settle_unknown(&mut self, settlement: &Settlement) {
-        let Settlement { id, token, verdict } = settlement;
+        let Settlement { id, token, verdict, .. } = settlement;
         match verdict {
             Verdict::Ack | Verdict::AckWith { .. } => self.acks.unknown += 1,
             Verdict::Nack { .. } | Verdict::NackDead { .. } => self.nacks.unknown += 1,

@@ -51,6 +51,7 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
         max_attempts: None,
     };
     let body = Body {
+        is_last_attempt: false,
         payload: task.payload,
         metadata: task.metadata,
         group: None,
@@ -69,7 +70,7 @@ fn settle(
     token: u64,
     answer: &Result<Settled, Refusal>,
 ) -> Checked {
-    let ack = Settlement { id: id(100, 1), token: Token(token), verdict: Verdict::Ack };
+    let ack = Settlement::new(id(100, 1), Token(token), Verdict::Ack);
     model.settled(&ack, answer, reached)
 }
 
@@ -132,7 +133,7 @@ fn a_missing_task_breaks_p8_unless_it_may_have_been_acked() {
     let (mut model, mut reached) = model(Due::Now);
     breaks("P8", model.absent(id(100, 1), Millis(300), &mut reached));
     deliver(&mut model, &mut reached, 200, 1, 1).expect("the first lease");
-    let ack = Settlement { id: id(100, 1), token: Token(1), verdict: Verdict::Ack };
+    let ack = Settlement::new(id(100, 1), Token(1), Verdict::Ack);
     model.settle_unknown(&ack);
     model.absent(id(100, 1), Millis(300), &mut reached).expect("the ack may have happened");
 }

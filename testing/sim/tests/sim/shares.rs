@@ -132,7 +132,7 @@ impl Rig {
         let mut acks = Vec::new();
         for (consumer, task) in tasks {
             groups.push(task.body.group.expect("all have one").into());
-            acks.push(Settlement { id: task.pick.id, token: task.pick.token, verdict: Verdict::Ack });
+            acks.push(Settlement::new(task.pick.id, task.pick.token, Verdict::Ack));
             self.shell.write(self.shard, Write::Credit { consumer, tasks: 1, bytes: 1_000 });
         }
         let permit = self.shell.budget.take(64 * acks.len()).expect("room");

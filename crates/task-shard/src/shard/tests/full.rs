@@ -98,9 +98,8 @@ fn when_the_reserve_is_used_up_results_are_refused_but_plain_acks_are_not() {
     let with = |result: &'static [u8]| Verdict::AckWith { result: result.into() };
     let long = Verdict::Nack { delay: None, slow_group: None, reason: "é".repeat(500) };
     let settlements = tasks.iter().zip([with(b"much"), with(b""), long]);
-    let settlements = settlements
-        .map(|(task, verdict)| Settlement { id: task.pick.id, token: task.pick.token, verdict })
-        .collect();
+    let settlements =
+        settlements.map(|(task, verdict)| Settlement::new(task.pick.id, task.pick.token, verdict)).collect();
     let outcome = rig.manage(&Command::Settle(settlements)).expect("is done");
     let Outcome::Settled(answers) = outcome else { panic!("{outcome:?}") };
     assert_eq!(answers[0], Err(Refusal::NoRoomForResult(tasks[0].pick.id)));

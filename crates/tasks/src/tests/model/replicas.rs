@@ -5,13 +5,13 @@
 //! the rows.
 
 use proptest::prelude::*;
-use z4_types::{Duration, Millis, QueueName, Time};
+use z4_types::{ClusterVersion, Duration, Millis, QueueName, Time};
 
 use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
 use crate::outcome::Outcome;
-use crate::{EntryBuilder, Machine, Owner};
+use crate::{EntryBuilder, Machine, Owner, Policies};
 
 /// Returns a command for a queue in another bucket than those of the model.
 fn elsewhere(number: u8) -> Command {
@@ -34,11 +34,13 @@ fn elsewhere(number: u8) -> Command {
 }
 
 proptest! {
-    #![proptest_config(super::super::fixed(300))]
+    #![proptest_config(super::super::fixed(600))]
 
     #[test]
     fn replicas_write_the_same_whenever_they_were_opened(
         steps in proptest::collection::vec((step(), time_step(), any::<u8>(), 0..4u8), 1..80),
+        // Version 2 with room for no recent tasks, for a few, or for all.
+        recent_bytes in proptest::option::of(prop_oneof![Just(1), Just(1_000), Just(1_000_000_u64)]),
     ) {
         let (mut old, mut young) = (StrictStore::default(), StrictStore::default());
         let mut long_open = Machine::open(&old).expect("empty");
@@ -49,6 +51,10 @@ proptest! {
             now = (now + wall).max(0);
             passed += wall.max(0).unsigned_abs();
             let mut entry = EntryBuilder::new(Time { wall: Millis(now.unsigned_abs()), elapsed: Millis(passed) });
+            if let Some(recent_bytes) = recent_bytes {
+                entry = entry.with_version(ClusterVersion::SECOND);
+                entry.push(&Command::SetPolicies(Policies { recent_bytes, ..long_open.policies().clone() }));
+            }
             if !matches!(step, Step::OnSchedule(_)) && let Some(command) = command(&step, &ids, &tokens) {
                 entry.push(&command);
             }
@@ -60,6 +66,9 @@ proptest! {
             let outcomes = long_open.apply(&mut old, &entry).expect("applies");
             prop_assert_eq!(&reopened.apply(&mut young, &entry).expect("applies"), &outcomes);
             prop_assert_eq!(old.writes(), young.writes());
+            if recent_bytes.is_some() {
+                long_open.check(&old).map_err(TestCaseError::fail)?;
+            }
             for outcome in &outcomes {
                 match outcome {
                     Outcome::Created(made) => ids.extend(made.iter().flatten().map(|made| made.id)),

@@ -313,7 +313,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
                     let latest = tokens.len().saturating_sub(1 + usize::from(*lease) % 8);
                     let (leased, token) = tokens.get(latest).copied().unwrap_or((nobody, Token(7)));
                     let (id, token) = wrong.map_or((leased, token), |n| (id(n), token));
-                    Settlement { id, token, verdict: verdict.clone() }
+                    Settlement::new(id, token, verdict.clone())
                 })
                 .collect(),
         ),

@@ -76,7 +76,7 @@ impl Runner {
         let settlement = |word: &&str| {
             let id = self.id(word);
             let token = line.number("token").map(Token).or(self.tokens.get(&id).copied()).unwrap_or_default();
-            Settlement { id, token, verdict: verdict.clone() }
+            Settlement { id, token, verdict: verdict.clone(), report: line.report() }
         };
         Some(Command::Settle(line.about.iter().map(settlement).collect()))
     }
@@ -249,6 +249,7 @@ impl Runner {
                 let policies = Policies {
                     version,
                     list: line.about[1..].iter().map(policy).collect(),
+                    recent_bytes: line.number("recent").unwrap_or(0),
                     ..Policies::default()
                 };
                 let checked = policies.check();

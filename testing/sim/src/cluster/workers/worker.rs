@@ -437,11 +437,8 @@ impl Worker {
             }
         }
         link.in_flight = life.outbox.len();
-        let word = |(lease, verdict): &(Lease, Verdict)| Settlement {
-            id: lease.id,
-            token: lease.token,
-            verdict: verdict.clone(),
-        };
+        let word =
+            |(lease, verdict): &(Lease, Verdict)| Settlement::new(lease.id, lease.token, verdict.clone());
         let command = Command::Settle(life.outbox.iter().map(word).collect());
         if link.in_flight > 0 {
             let proposal = TaskProposal::new(&command, link.inbox.reply(Mail::Settled), None);
