@@ -51,6 +51,15 @@ impl Fields for Task {
     fn last_error(&self) -> &str {
         &self.last_error
     }
+    fn labels(&self) -> impl Iterator<Item = &str> {
+        std::iter::empty()
+    }
+    fn cause(&self) -> String {
+        String::new()
+    }
+    fn payload(&self) -> &[u8] {
+        &[]
+    }
     fn metadata(&self, name: &str) -> Option<&str> {
         (name == "user_id").then_some("newuser@example.com")
     }

@@ -213,7 +213,7 @@ impl Needs {
     /// waiting task it is also part of the key; so ask [`Needs::has`] for it.
     #[must_use]
     pub fn state(self) -> bool {
-        [Field::Deliveries, Field::Failures, Field::Consumer, Field::LastError]
+        [Field::Deliveries, Field::Failures, Field::Consumer, Field::LastError, Field::Cause]
             .into_iter()
             .any(|field| self.has(field))
     }
@@ -221,7 +221,9 @@ impl Needs {
     /// Returns whether the filter uses a field from the body of a task.
     #[must_use]
     pub fn body(self) -> bool {
-        [Field::Key, Field::Group, Field::Metadata].into_iter().any(|field| self.has(field))
+        [Field::Key, Field::Group, Field::Metadata, Field::Type, Field::Payload, Field::Label]
+            .into_iter()
+            .any(|field| self.has(field))
     }
 }
 

@@ -29,6 +29,14 @@ pub enum Field {
     Metadata,
     /// The field `id` of a task.
     Id,
+    /// The type of a task.
+    Type,
+    /// The cause of its last failure.
+    Cause,
+    /// Its payload, read as text.
+    Payload,
+    /// The value of any of its labels.
+    Label,
 }
 
 /// Gives a filter access to a task. Each method is called only if the filter uses that field, so it may load data when
@@ -58,6 +66,12 @@ pub trait Fields {
     fn last_error(&self) -> &str;
     /// Returns the task's metadata with this name.
     fn metadata(&self, name: &str) -> Option<&str>;
+    /// Returns the values of all its metadata.
+    fn labels(&self) -> impl Iterator<Item = &str>;
+    /// Returns the cause of the last failure in hexadecimal digits. Empty if the task has never failed.
+    fn cause(&self) -> String;
+    /// Returns the payload of the task.
+    fn payload(&self) -> &[u8];
 
     /// Returns when the task was created. The time is part of its id.
     fn created_at(&self) -> Millis {
@@ -67,7 +81,7 @@ pub trait Fields {
 
 impl Field {
     /// All fields, in the order in which messages list them.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 16] = [
         Self::State,
         Self::Priority,
         Self::DeliverAt,
@@ -80,6 +94,10 @@ impl Field {
         Self::LastError,
         Self::Metadata,
         Self::Id,
+        Self::Type,
+        Self::Cause,
+        Self::Payload,
+        Self::Label,
     ];
 
     /// Returns the field's name in filters.
@@ -98,6 +116,10 @@ impl Field {
             Self::LastError => "last_error",
             Self::Metadata => "metadata",
             Self::Id => "id",
+            Self::Type => "type",
+            Self::Cause => "cause",
+            Self::Payload => "payload",
+            Self::Label => "label",
         }
     }
 }

@@ -10,6 +10,7 @@
 //! unit     = "NOT" unit  |  "(" list ")"  |  term
 //! term     = field ( "=" | "!=" | "<" | "<=" | ">" | ">=" | ":" ) value
 //! field    = state priority deliver_at created_at deliveries failures key group consumer last_error id
+//!          | type cause payload label
 //!          | metadata.NAME | metadata["any name"]             NAME: letters, digits and _ - . /
 //! value    = a word without spaces and ( ) " ' = < > ! & | , ; \
 //!          | a text in "double" or 'single' quotes with \" \' \\ \* \n \r \t \u{HEX}
@@ -21,6 +22,7 @@
 //! - Texts are compared byte by byte, so case matters. With `=` and `!=`, an unescaped `*` at the beginning or the end
 //!   stands for any text. `:"x"` matches texts that contain x, and `:*` matches texts that are not empty.
 //!   `metadata:NAME` is short for `metadata.NAME:*`.
+//! - `label` stands for the value of any metadata. `payload` is the payload as text, without regard to its format.
 //! - `id` is ordered by creation. `id = "01hq*"` matches ids that begin like this.
 //!
 //! ```

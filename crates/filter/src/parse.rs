@@ -170,6 +170,10 @@ impl<'t> Parser<'t> {
             Field::Group => Some(TextField::Group),
             Field::Consumer => Some(TextField::Consumer),
             Field::LastError => Some(TextField::LastError),
+            Field::Type => Some(TextField::Type),
+            Field::Cause => Some(TextField::Cause),
+            Field::Payload => Some(TextField::Payload),
+            Field::Label => Some(TextField::Label),
             _ => None,
         };
         let (operator, at) = self.lexer.operator(field)?;
@@ -184,7 +188,7 @@ impl<'t> Parser<'t> {
             Field::DeliverAt => value::time(lexer, TimeField::DeliverAt, order()?, &value, now)?,
             Field::CreatedAt => value::time(lexer, TimeField::CreatedAt, order()?, &value, now)?,
             Field::Id => value::id(lexer, order()?, &value)?,
-            Field::Key | Field::Group | Field::Consumer | Field::LastError | Field::Metadata => {
+            _ => {
                 let text_field = text_field.expect("all other fields are texts; metadata was handled above");
                 value::text(lexer, text_field, operator, &value)?
             }

@@ -5,7 +5,7 @@
 //! # Caveats
 //! - Only `=` counts, without `*`, and only outside of any OR.
 
-use z4_types::TaskId;
+use z4_types::{TYPE_LABEL, TaskId};
 
 use crate::filter::{Filter, Node};
 use crate::term::{Order, Term, Test, TextField, TextTest};
@@ -40,6 +40,9 @@ impl Filter {
                 }
                 Test::Text(TextField::Metadata(name), TextTest::Compare(Order::Equal, value)) => {
                     required.metadata.push((name, value));
+                }
+                Test::Text(TextField::Type, TextTest::Compare(Order::Equal, name)) if !name.is_empty() => {
+                    required.metadata.push((TYPE_LABEL, name));
                 }
                 _ => {}
             }

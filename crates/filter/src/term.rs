@@ -4,7 +4,7 @@
 //! - A term is negated only if no opposite operator does the same. [`Term::new`] turns `NOT priority < 5` into
 //!   `priority >= 5`. This would be wrong for metadata: if a task does not have it, neither `<` nor `>=` matches.
 
-use z4_types::{Millis, TaskId, TaskState};
+use z4_types::{Millis, TYPE_LABEL, TaskId, TaskState};
 
 use crate::field::{Field, Fields};
 
@@ -95,6 +95,10 @@ pub(crate) enum TextField {
     Consumer,
     LastError,
     Metadata(String),
+    Type,
+    Cause,
+    Payload,
+    Label,
 }
 
 impl Term {
@@ -105,7 +109,7 @@ impl Term {
         }
         let order = match &mut test {
             Test::Number(_, order, _) | Test::Time(_, order, _) | Test::Id(order, _) => Some(order),
-            Test::Text(TextField::Metadata(_), _) => None,
+            Test::Text(TextField::Metadata(_) | TextField::Label, _) => None,
             Test::Text(_, TextTest::Compare(order, _)) => Some(order),
             Test::State(_) | Test::IdStart { .. } | Test::Text(..) => None,
         };
@@ -157,6 +161,10 @@ impl Test {
                     TextField::Consumer => Some(task.consumer()),
                     TextField::LastError => Some(task.last_error()),
                     TextField::Metadata(name) => task.metadata(name),
+                    TextField::Type => Some(task.metadata(TYPE_LABEL).unwrap_or_default()),
+                    TextField::Cause => return test.holds(&task.cause(), false),
+                    TextField::Payload => return test.holds(&String::from_utf8_lossy(task.payload()), false),
+                    TextField::Label => return task.labels().any(|value| test.holds(value, true)),
                 };
                 found.is_some_and(|found| test.holds(found, matches!(field, TextField::Metadata(_))))
             }
@@ -277,6 +285,10 @@ impl TextField {
             Self::Consumer => Field::Consumer,
             Self::LastError => Field::LastError,
             Self::Metadata(_) => Field::Metadata,
+            Self::Type => Field::Type,
+            Self::Cause => Field::Cause,
+            Self::Payload => Field::Payload,
+            Self::Label => Field::Label,
         }
     }
 }

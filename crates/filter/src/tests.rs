@@ -64,6 +64,15 @@ impl Fields for Task {
     fn last_error(&self) -> &str {
         &self.last_error
     }
+    fn labels(&self) -> impl Iterator<Item = &str> {
+        self.metadata.values().map(String::as_str)
+    }
+    fn cause(&self) -> String {
+        String::new()
+    }
+    fn payload(&self) -> &[u8] {
+        &[]
+    }
     fn metadata(&self, name: &str) -> Option<&str> {
         self.metadata.get(name).map(String::as_str)
     }
