@@ -90,7 +90,7 @@ fn main() {
                     let count = u32::try_from(batch.len()).expect("small");
                     let acks = batch
                         .iter()
-                        .map(|d| Settlement { id: d.pick.id, token: d.pick.token, verdict: Verdict::Ack })
+                        .map(|d| Settlement::new(d.pick.id, d.pick.token, Verdict::Ack))
                         .collect();
                     for result in session.call().tasks().settle(acks).await.expect("settles") {
                         result.expect("acked");

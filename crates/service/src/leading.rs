@@ -7,7 +7,9 @@ mod moves;
 mod read_ahead;
 
 use z4_host::{Error, Leadership, applied, reply};
+use z4_registry::Registry;
 use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
+use z4_tasks::Policies;
 use z4_types::{Index, ShardId, ShardKind};
 
 use crate::service::Service;
@@ -29,25 +31,35 @@ pub(crate) fn start(service: &Service) {
 }
 
 async fn keep_policies(session: Session, mut leadership: Leadership) {
-    let mut told = 0;
+    let mut told = Policies::default();
     loop {
-        let version = session.service().handle().registry().policies.version;
-        if version > told && tell_policies(session.service(), leadership.shard).await.is_err() {
+        let wanted = outline(&session.service().handle().registry());
+        if wanted.replace(&told) && tell_policies(session.service(), leadership.shard).await.is_err() {
             return;
         }
-        told = version;
+        told = wanted;
         leadership.registry_changed().await;
+    }
+}
+
+/// Returns as much of the policies as is needed to tell whether a shard has them.
+fn outline(registry: &Registry) -> Policies {
+    Policies {
+        version: registry.policies.version,
+        recent_bytes: policies::recent_bytes(registry),
+        ..Policies::default()
     }
 }
 
 /// Copies the policies from the registry to a shard that this host leads, unless the shard has them.
 pub(crate) async fn tell_policies(service: &Service, shard: ShardId) -> Result<(), Error> {
     let (registry, local) = (service.handle().registry(), &service.handle().router().local);
-    let known = local.look_at(shard, move |driver| {
+    let wanted = outline(&registry);
+    let is_behind = local.look_at(shard, move |driver| {
         let tasks = applied(driver, shard, Index(0)).ok()?.1.machine.native::<TaskShard>()?;
-        Some(tasks.machine().policies().version)
+        Some(wanted.replace(tasks.machine().policies()))
     });
-    if known.await?.ok_or(Error::NoReplica(shard))? >= registry.policies.version {
+    if !is_behind.await?.ok_or(Error::NoReplica(shard))? {
         return Ok(());
     }
     match policies::command(&registry) {

@@ -101,21 +101,23 @@ pub use recovery::{
     Backup, BackupShard, Exported, ImportedSetup, Previewed, Recovery, Refilled, Rescue, RescueOptions,
     RestorePlan, SalvageReport, ShardFate,
 };
+pub use refusals::pattern_advice;
 pub use refusals::{bad_token, defect, etag_text, refused};
 pub use schedules::{SchedulePage, Schedules};
 pub use service::{API, Service};
 pub use session::{Caller, Session};
 pub use single_sign_on::{Identity, SignIn, SingleSignOn, Verified};
 pub use survey::{
-    Attention, History, HistoryStep, Numbers, QueueOverview, QueueSelection, Span, Survey, SurveyedQueue,
+    Attention, Coverage, History, HistoryStep, Needing, Numbers, QueueOverview, QueueSelection, Span, Survey,
+    SurveyedQueue, TypeHistory, TypeList, TypeOrder, TypeSummary,
 };
 pub use tasks::{
-    Action, Change, Listing, Matched, Removal, RemovalPlan, SearchPage, Selection, Spread, Staleness,
-    TaskFound, TaskPage, Tasks, Timing, Waited,
+    Action, Change, Listing, Matched, Removal, RemovalPlan, SearchPage, Selection, SortedPage, Spread,
+    Staleness, TaskFound, TaskOrder, TaskPage, Tasks, Timing, Waited,
 };
 pub use usage::CountedConnection;
 pub use users::Users;
 pub use z4_access::{Names, Realm, Resource, Verb};
 pub use z4_host::{Claim, Held, Pauses, Pool, PoolKind, Purpose};
 pub use z4_registry::UpgradeCommand;
-pub use z4_task_shard::{Delivery, TaskMetrics, with_tasks};
+pub use z4_task_shard::{AttemptStats, Delivery, Durations, TaskMetrics, TypeKey, with_tasks};

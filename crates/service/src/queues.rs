@@ -4,6 +4,7 @@ mod events;
 mod failures;
 mod forecast;
 mod list;
+mod patterns;
 mod purge;
 
 use futures_util::future::join_all;

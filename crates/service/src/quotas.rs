@@ -116,7 +116,13 @@ async fn stored_in(here: Here<'_>, shard: ShardId) -> Result<Vec<(QueueName, Amo
     let reading = here.local().read_stale(shard, Index(0), move |_, shown| {
         let tasks = shown.machine.native::<TaskShard>().ok_or(Error::NoSuchShard(shard))?;
         let amounts = tasks.machine().queues().into_iter().map(|(name, stats)| {
-            (name, Amount { tasks: stats.backlog() + stats.dead + stats.finished, bytes: stats.bytes })
+            (
+                name,
+                Amount {
+                    tasks: stats.backlog() + stats.dead + stats.finished - stats.recent,
+                    bytes: stats.bytes,
+                },
+            )
         });
         Ok(amounts
             .filter(|(_, amount)| amount.tasks > 0)

@@ -152,7 +152,8 @@ pub(crate) fn of_queue<T>(queue: &QueueName, found: Option<T>) -> Result<T, Fail
 /// Returns what to tell a caller about a queue that does not exist, if its name looks like a pattern.
 #[must_use]
 pub fn pattern_advice(queue: &QueueName) -> Option<String> {
-    let prefix = queue.as_str().strip_suffix('*').filter(|prefix| prefix.is_empty() || prefix.ends_with('/'))?;
+    let prefix =
+        queue.as_str().strip_suffix('*').filter(|prefix| prefix.is_empty() || prefix.ends_with('/'))?;
     Some(format!(
         "no queue has the name {queue}, and this call takes one queue, not a pattern; list the queues with the prefix \
          {prefix:?}, and call it for each"

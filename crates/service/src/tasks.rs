@@ -8,6 +8,7 @@ mod push;
 mod removal;
 mod search;
 mod selection;
+mod sorted;
 mod split;
 mod stale;
 mod wait;
@@ -18,10 +19,10 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Realm, Resource, Verb};
 use z4_host::Repeat;
 use z4_task_shard::Explained;
-use z4_tasks::TaskInfo;
-use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Verdict, Which};
+use z4_tasks::command::{Command, Report, Settlement, Target, UpdateTask, Verdict, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
-use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
+use z4_tasks::{AttemptInfo, Cause, TaskInfo};
+use z4_types::{BucketId, ClusterVersion, Duration, Failure, Millis, QueueName, TaskId};
 
 use crate::call::Call;
 use crate::refusals::{in_part, of_task, valid};
@@ -32,6 +33,7 @@ pub use list::{Listing, TaskPage, Timing};
 pub use removal::{Removal, RemovalPlan};
 pub use search::SearchPage;
 pub use selection::{Action, Change, Matched, Selection, Spread};
+pub use sorted::{SortedPage, TaskOrder};
 use split::{ITEM_OVERHEAD, each};
 pub use stale::Staleness;
 pub use wait::Waited;
@@ -55,15 +57,18 @@ pub struct TaskFound {
     pub now: Millis,
     /// Set if the read was stale.
     pub staleness: Option<Staleness>,
+    /// Its first attempt and the last few.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub attempts: Vec<AttemptInfo>,
 }
 
 static GET: Step<Which, TaskFound> = Step::new("tasks.get", |here, which| {
     Box::pin(async move {
         let asked = which.clone();
-        let (now, found) =
-            here.read([bucket_of(&which)], move |tasks| stale::with_result(&tasks.rows(), &asked)).await?;
-        let (task, result) = of_task(&which, found)?;
-        Ok(TaskFound { task, result, now, staleness: None })
+        let (now, found) = here
+            .read([bucket_of(&which)], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0)))
+            .await?;
+        Ok(TaskFound { now, ..of_task(&which, found)? })
     })
 });
 
@@ -124,7 +129,7 @@ impl Tasks<'_> {
 
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
-    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
+    pub async fn settle(self, mut settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         let mut result_bytes = 0;
         for settlement in &settlements {
@@ -134,8 +139,30 @@ impl Tasks<'_> {
             }
         }
         self.0.session.count_results(result_bytes)?;
+        self.prepare_reports(&mut settlements);
         each(self.0, settlements, |settlement| settlement.id.bucket(), Command::Settle, outcome!(Settled))
             .await
+    }
+
+    /// Adds the causes of failures, and drops what cannot be stored. A settlement is never refused for its report.
+    fn prepare_reports(self, settlements: &mut [Settlement]) {
+        let keeps_attempts = self.0.handle().registry().has_version(ClusterVersion::SECOND);
+        for Settlement { verdict, report, .. } in settlements {
+            if !keeps_attempts {
+                *report = Report::default();
+                continue;
+            }
+            if let Verdict::Nack { reason, .. } | Verdict::NackDead { reason } = verdict {
+                let output = report.output.get_or_insert_default();
+                output.cause = Some(Cause::of(reason, &output.stack_trace));
+            }
+
+            let Some(output) = &mut report.output else { continue };
+            if self.0.session.count_results(output.stack_trace.len() + output.log.len()).is_err() {
+                output.stack_trace.clear();
+                output.log = "[not stored, because the quota is used up]".to_owned();
+            }
+        }
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
@@ -225,8 +252,15 @@ impl Tasks<'_> {
     }
 
     fn shown(self, mut found: TaskFound) -> TaskFound {
-        self.hide_payloads([&mut found.task]);
-        TaskFound { result: found.result.filter(|_| self.0.shows_payloads(&found.task.queue)), ..found }
+        if !self.0.shows_payloads(&found.task.queue) {
+            found.task.payload.clear();
+            found.result = None;
+            for attempt in &mut found.attempts {
+                attempt.stack_trace.clear();
+                attempt.log.clear();
+            }
+        }
+        found
     }
 
     /// Empties the payloads that the caller may not see.

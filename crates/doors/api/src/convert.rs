@@ -28,13 +28,19 @@ pub(crate) use z4_proto::convert::{
 
 use z4_proto::convert::task_bytes;
 use z4_tasks::Invalid;
-use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Retry, Settlement, Verdict};
+use z4_tasks::command::{
+    Due, Key, NewTask, OnConflict, OnFailure, Output, Report, Retry, Settlement, Verdict,
+};
 use z4_types::limits::{
-    AFTER_TASKS_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX,
+    AFTER_TASKS_MAX, ATTEMPT_LOG_BYTES_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX,
+    REASON_BYTES_MAX, STACK_TRACE_BYTES_MAX,
 };
 
 use z4_proto::{Duration as PbDuration, reason, v1};
-use z4_types::{Duration, Failure, Priority, QueueName, RequestId, TaskId, Token};
+use z4_types::{Duration, Failure, Priority, QueueName, RequestId, TaskId, Token, cut_middle};
+
+/// A longer run time than a year is a mistake of the consumer, and could not be shown.
+const RUN_MICROS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000;
 
 /// A request to create several tasks, after conversion from its protobuf message. Each task is either valid or has
 /// an error.
@@ -154,9 +160,11 @@ fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Fai
             )
         })?)),
     };
+    let mut metadata = Vec::from_iter(task.metadata);
+    z4_types::set_task_type(&mut metadata, task.r#type);
     let task = NewTask {
         payload: task.payload,
-        metadata: task.metadata.into_iter().collect(),
+        metadata,
         due,
         priority,
         max_attempts: task.max_attempts,
@@ -287,6 +295,7 @@ pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
     use v1::settlement::Verdict as Pb;
 
     let id = task_id(&word.id, "id")?;
+    let report = report(&word);
     let verdict = match word.verdict {
         None => {
             let what = "is missing; set one of ack, nack, release, extend";
@@ -339,9 +348,27 @@ pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
             }
         }
     };
-    let settlement = Settlement { id, token: Token(word.token), verdict };
+    let settlement = Settlement { id, token: Token(word.token), verdict, report };
     settlement.check().map_err(out_of_limits)?;
     Ok(settlement)
+}
+
+/// Converts what a settlement says about the attempt that it ends.
+fn report(word: &v1::Settlement) -> Report {
+    let stack_trace = match &word.verdict {
+        Some(v1::settlement::Verdict::Ack(_)) => "",
+        Some(v1::settlement::Verdict::Nack(nack)) => &nack.stack_trace,
+        _ => return Report::default(),
+    };
+    let has_output = !stack_trace.is_empty() || !word.log.is_empty();
+    let output = has_output.then(|| {
+        Box::new(Output {
+            cause: None,
+            stack_trace: cut_middle(stack_trace, STACK_TRACE_BYTES_MAX).into_owned(),
+            log: cut_middle(&word.log, ATTEMPT_LOG_BYTES_MAX).into_owned(),
+        })
+    });
+    Report { run_micros: word.run_micros.min(RUN_MICROS_MAX), output }
 }
 
 /// Shortens a text to `limit` bytes, without cutting a character in half. The text goes into the log, so its length

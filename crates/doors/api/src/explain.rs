@@ -307,6 +307,7 @@ mod tests {
 
     fn info(failures: u32) -> TaskInfo {
         TaskInfo {
+            latest: z4_tasks::LatestAttempt::default(),
             id: TaskId(1),
             queue: QueueName::new("mail").expect("valid"),
             state: TaskState::Waiting,

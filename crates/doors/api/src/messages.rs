@@ -7,8 +7,8 @@ use z4_proto::v1;
 use z4_service::Call;
 use z4_task_shard::{ConsumerInfo, Delivery, QueueCounts, QueueSetup, Recall};
 use z4_tasks::command::OnFailure;
-use z4_tasks::{Care, QueueStats, Revocation, TaskInfo};
-use z4_types::{Millis, ShardId, TaskId, TaskState};
+use z4_tasks::{AttemptInfo, AttemptOutcome, Care, QueueStats, Revocation, TaskInfo};
+use z4_types::{Millis, ShardId, TaskId, TaskState, take_task_type};
 
 use crate::convert::{etag_text, field_path, pb_duration, pb_effective, pb_retry, pb_settings, timestamp};
 
@@ -24,11 +24,13 @@ pub(crate) fn id_text(id: TaskId) -> String {
 
 pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
     // Dropping the rest of the delivery gives back its part of the host's memory. HTTP/2 has its own limits.
-    let Delivery { pick, until, body, .. } = delivery;
+    let Delivery { pick, until, mut body, .. } = delivery;
     v1::LeasedTask {
         id: id_text(pick.id),
         token: pick.token.0,
         payload: body.payload,
+        r#type: take_task_type(&mut body.metadata),
+        is_last_attempt: body.is_last_attempt,
         metadata: body.metadata.into_iter().collect(),
         priority: body.priority.0.into(),
         deliver_at: Some(timestamp(pick.deliver_at)),
@@ -72,16 +74,18 @@ pub(crate) fn consumer(info: ConsumerInfo) -> v1::ConsumerInfo {
         process: info.origin.process,
         address: info.origin.address,
         user: info.origin.user,
-        connected_at: Some(timestamp(info.origin.connected_at)),
+        connected_at: Some(info.origin.connected_at).filter(|at| at.0 > 0).map(timestamp),
         held: info.held,
         tasks: info.tasks.into_iter().map(id_text).collect(),
         credit: info.credit,
         draining: info.is_draining,
+        without_stream: info.is_without_stream,
     }
 }
 
 /// Converts a task to its message in the API. `now` decides whether a waiting task is shown as scheduled or due.
-pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
+pub(crate) fn task(call: Call<'_>, mut info: TaskInfo, now: Millis) -> v1::Task {
+    let cause = info.cause().map(|cause| cause.to_string()).unwrap_or_default();
     let next_try = info.next_try();
     let (lease_until, consumer, token) = match info.lease {
         Some(lease) => (Some(timestamp(lease.until)), lease.consumer, lease.token.0),
@@ -93,6 +97,7 @@ pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
         state: v1::TaskState::of(info.state, next_try, now).into(),
         payload: info.payload,
         payload_hidden: !call.shows_payloads(&info.queue),
+        r#type: take_task_type(&mut info.metadata),
         metadata: info.metadata.into_iter().collect(),
         priority: info.priority.0.into(),
         deliver_at: Some(timestamp(info.deliver_at)),
@@ -127,7 +132,34 @@ pub(crate) fn task(call: Call<'_>, info: TaskInfo, now: Millis) -> v1::Task {
         next_try: next_try.map(timestamp),
         dead_since: info.ended_at.filter(|_| info.state == TaskState::Dead).map(timestamp),
         group: info.group.unwrap_or_default(),
+        started_at: info.latest.started_at.map(timestamp),
+        run_time: info.latest.run_micros.map(run_time),
+        cause,
+        attempts: Vec::new(),
     }
+}
+
+pub(crate) fn attempt(info: AttemptInfo) -> v1::Attempt {
+    let outcome = match info.outcome {
+        AttemptOutcome::Running => v1::AttemptOutcome::Running,
+        AttemptOutcome::Succeeded => v1::AttemptOutcome::Succeeded,
+        AttemptOutcome::Failed => v1::AttemptOutcome::Failed,
+        AttemptOutcome::Interrupted => v1::AttemptOutcome::Interrupted,
+    };
+    v1::Attempt {
+        number: info.number,
+        started_at: Some(timestamp(info.started_at)),
+        duration: info.run_micros.map(run_time),
+        consumer: info.consumer,
+        outcome: outcome.into(),
+        error: info.error,
+        stack_trace: info.stack_trace,
+        log: info.log,
+    }
+}
+
+fn run_time(micros: u64) -> z4_proto::Duration {
+    std::time::Duration::from_micros(micros).try_into().unwrap_or_default()
 }
 
 pub(crate) fn queue(
@@ -196,5 +228,6 @@ pub(crate) fn queue_stats(counts: &QueueCounts) -> v1::QueueStats {
         acked_per_second: rates.acked,
         redelivered_total: stats.redelivered,
         blocked: stats.blocked,
+        recent: stats.recent,
     }
 }

@@ -3,6 +3,7 @@
 mod changes;
 mod create;
 mod crowds;
+mod list;
 mod names;
 mod pull;
 mod push;
@@ -12,12 +13,11 @@ use z4_port::{Door, Link, Messages};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::Tasks;
-use z4_service::{Call, LEASE_WAIT_MAX, Lease, Listing, Staleness, TaskFound, Timing, Waited};
-use z4_tasks::ListFilter;
+use z4_service::{Call, LEASE_WAIT_MAX, Lease, Staleness, TaskFound, Waited};
 use z4_tasks::command::Which;
 use z4_types::{Failure, ShardId, reason};
 
-use crate::convert::{consumer_name, lease_wish, millis, page_size, queue_name, task_id, timestamp, wait};
+use crate::convert::{consumer_name, lease_wish, page_size, queue_name, task_id, timestamp, wait};
 use crate::{explain, messages};
 
 pub(crate) struct TasksService(Door, crowds::Crowds);
@@ -36,7 +36,7 @@ z4_port::methods! {
         settle(SettleRequest) -> SettleResponse => changes::settle;
         get_task(GetTaskRequest) -> GetTaskResponse => get;
         wait_task(WaitTaskRequest) -> WaitTaskResponse => wait_for, waits LEASE_WAIT_MAX;
-        list_tasks(ListTasksRequest) -> ListTasksResponse => list;
+        list_tasks(ListTasksRequest) -> ListTasksResponse => list::list;
         cancel_tasks(CancelTasksRequest) -> CancelTasksResponse => changes::cancel;
         update_task(UpdateTaskRequest) -> UpdateTaskResponse => changes::update_one;
         update_tasks(UpdateTasksRequest) -> UpdateTasksResponse => changes::update_many;
@@ -81,7 +81,7 @@ async fn lease(call: Call<'_>, request: v1::LeaseTasksRequest) -> Result<v1::Lea
 }
 
 async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskResponse, Failure> {
-    let TaskFound { task, result, now, staleness } =
+    let TaskFound { task, result, now, staleness, attempts } =
         match names::one(&request.id, &request.queue, &request.key)? {
             which if !request.stale => call.tasks().get(which).await?,
             Which::Id(id) => call.tasks().get_stale(id).await?,
@@ -90,7 +90,9 @@ async fn get(call: Call<'_>, request: v1::GetTaskRequest) -> Result<v1::GetTaskR
                 return Err(Failure::invalid("stale", reason::FIELD_INVALID, what));
             }
         };
-    let task = Some(v1::Task { result: result.unwrap_or_default(), ..messages::task(call, task, now) });
+    let attempts = attempts.into_iter().map(messages::attempt).collect();
+    let task =
+        Some(v1::Task { attempts, result: result.unwrap_or_default(), ..messages::task(call, task, now) });
     Ok(v1::GetTaskResponse { task, freshness: staleness.map(freshness), ..Default::default() })
 }
 
@@ -126,34 +128,6 @@ async fn list_consumers(
     Ok(v1::ListConsumersResponse {
         consumers: list.consumers.into_iter().map(messages::consumer).collect(),
         shards_without_leader: list.without_leader.into_iter().map(|shard| shard.0).collect(),
-    })
-}
-
-async fn list(call: Call<'_>, request: v1::ListTasksRequest) -> Result<v1::ListTasksResponse, Failure> {
-    let queue = queue_name(&request.queue, "queue")?;
-    let from = request.from.map(|time| millis(time, "from")).transpose()?;
-    let to = request.to.map(|time| millis(time, "to")).transpose()?;
-    let state = v1::TaskState::try_from(request.state).map_err(|_| {
-        let what = format_args!("{} is not a TaskState; use a number from 0 to 8", request.state);
-        Failure::invalid("state", reason::FIELD_INVALID, what)
-    })?;
-    let timing = match state {
-        v1::TaskState::Due => Timing::Due,
-        v1::TaskState::Scheduled => Timing::Scheduled,
-        _ => Timing::Any,
-    };
-    let bounds = ListFilter { states: state.stored(), from, to, ..ListFilter::OPEN };
-    let listing =
-        Listing { queue, bounds, timing, filter: request.filter, limit: page_size(request.page_size) };
-    let page = match request.stale {
-        true => call.tasks().list_stale(listing, &request.page_token).await?,
-        false => call.tasks().list(listing, &request.page_token).await?,
-    };
-    Ok(v1::ListTasksResponse {
-        tasks: page.tasks.into_iter().map(|task| messages::task(call, task, page.now)).collect(),
-        next_page_token: page.next_page_token,
-        freshness: page.staleness.map(freshness),
-        ..Default::default()
     })
 }
 

@@ -359,6 +359,7 @@ async fn a_schedule_fires_each_slot_once_although_the_leader_changes() {
         let session = machines.session();
         let rows = session.call().schedules().history(&ticks, name.to_owned(), 100).await.ok()?;
         let all = Listing {
+            newest_first: false,
             queue: ticks.clone(),
             bounds: ListFilter::default(),
             timing: Timing::Any,

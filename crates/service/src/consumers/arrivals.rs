@@ -302,8 +302,7 @@ pub(crate) fn release(service: &Service, tasks: Vec<Delivery>) {
     if tasks.is_empty() {
         return;
     }
-    let unsent =
-        |task: Delivery| Settlement { id: task.pick.id, token: task.pick.token, verdict: Verdict::Unsent };
+    let unsent = |task: Delivery| Settlement::new(task.pick.id, task.pick.token, Verdict::Unsent);
     let (session, words) = (service.session(Caller::Host), tasks.into_iter().map(unsent).collect::<Vec<_>>());
     runtime.spawn(async move {
         for chunk in words.chunks(SETTLE_BATCH_MAX) {

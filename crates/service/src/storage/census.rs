@@ -60,6 +60,8 @@ struct Pass {
     /// The ranges of rows that are still to be read, and the queues whose ranges come after them.
     ranges: Vec<[Vec<u8>; 2]>,
     queues: Vec<u32>,
+    /// How much of the present queue nobody pays for, because it stands for its recent tasks.
+    free_bytes: u64,
 }
 
 struct Payer {
@@ -175,7 +177,7 @@ impl Census {
         let has_keys = area == Area::Keys && !names.is_empty();
         let ranges = if has_keys { z4_kv::footprint(names.ranges()) } else { Vec::new() };
         let queues = self.queues_among(&names).map(|(_, number)| *number).collect();
-        Pass { payers, began, began_with, ranges, queues }
+        Pass { payers, began, began_with, ranges, queues, free_bytes: 0 }
     }
 
     /// Reads a slice for each pass, and enters the results of those that have ended into the ledgers.
@@ -223,6 +225,7 @@ impl Pass {
             let Some([from, to]) = self.ranges.pop() else {
                 let Some(queue) = self.queues.pop() else { break };
                 self.ranges = z4_tasks::footprint(rows, queue)?;
+                self.free_bytes = z4_tasks::recent_bytes(rows, queue)?;
                 self.payers[0].bytes += QUEUE_BYTES;
                 continue;
             };
@@ -245,7 +248,9 @@ impl Pass {
 
     fn count(&mut self, area: Area, key: &[u8], value: &[u8]) -> Result<(), Fault> {
         if area == Area::Queues {
-            self.payers[0].bytes += (key.len() + value.len()) as u64;
+            let bytes = (key.len() + value.len()) as u64;
+            self.payers[0].bytes += bytes.saturating_sub(self.free_bytes);
+            self.free_bytes = self.free_bytes.saturating_sub(bytes);
             return Ok(());
         }
         z4_kv::weigh(key, value, |stored, bytes| {

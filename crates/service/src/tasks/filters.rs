@@ -10,10 +10,12 @@
 //!   shows both, but `metadata.a = b` only open tasks.
 //! - Only leased tasks have a `consumer`.
 
-use z4_filter::{Fields, Filter, ParseError, Window};
-
+use z4_access::{Resource, Verb};
+use z4_filter::{Field, Fields, Filter, ParseError, Window};
 use z4_tasks::{ListFilter, TaskInfo};
-use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
+use z4_types::{ClusterVersion, Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
+
+use crate::call::Call;
 
 /// Which tasks to list: what is read from the queue, and the test that each of these tasks has to pass.
 #[derive(Debug, Clone)]
@@ -30,12 +32,24 @@ impl Wanted {
     }
 }
 
-/// Checks a filter, and returns the text to send to other hosts, which may run an older release.
+/// Checks a filter for the tasks of `queues`, and returns the text to send to other hosts, which may run an older release.
 ///
 /// # Errors
-/// `Invalid`, with the position of the mistake.
-pub(crate) fn portable(text: &str) -> Result<String, Failure> {
-    z4_filter::portable(text).map_err(invalid)
+/// `Invalid`, with the position of the mistake. Also fails if the caller or the cluster cannot use one of its fields.
+pub(crate) async fn portable(call: Call<'_>, queues: Resource<'_>, text: &str) -> Result<String, Failure> {
+    let portable = z4_filter::portable(text).map_err(invalid)?;
+    let needs = parse(text, Millis(0))?.bounds().needs();
+
+    // Which tasks match would tell their payloads, one guess at a time.
+    if needs.has(Field::Payload) {
+        call.authorize(Verb::ReadPayloads, queues)?;
+    }
+    for field in [Field::Type, Field::Cause, Field::Payload, Field::Label] {
+        if needs.has(field) {
+            call.require_version(ClusterVersion::SECOND, &format!("a filter by {}", field.name())).await?;
+        }
+    }
+    Ok(portable)
 }
 
 /// Combines two filters: `text`, written by the user, and `filter`, from the other fields of the request. Returns
@@ -134,6 +148,18 @@ impl Fields for Seen<'_> {
 
     fn last_error(&self) -> &str {
         self.0.last_error.as_deref().unwrap_or_default()
+    }
+
+    fn labels(&self) -> impl Iterator<Item = &str> {
+        self.0.metadata.iter().map(|(_, value)| value.as_str())
+    }
+
+    fn cause(&self) -> String {
+        self.0.cause().map(|cause| cause.to_string()).unwrap_or_default()
+    }
+
+    fn payload(&self) -> &[u8] {
+        &self.0.payload
     }
 
     fn metadata(&self, name: &str) -> Option<&str> {

@@ -6,12 +6,15 @@
 //! # Not here
 //! - What a page token contains: `z4-tasks`. Stale lists have other tokens: `stale.rs`.
 
+use bytes::Bytes;
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
+use z4_tasks::command::Which;
 use z4_tasks::{ListFilter, Page, PageToken, Read, TaskInfo};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{BucketId, Duration, Failure, Fault, Millis, QueueName, hex, unhex};
+use z4_types::{BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, hex, unhex};
 
 use super::Tasks;
 use super::filters::{self, Wanted};
@@ -27,6 +30,10 @@ const LOOKED_MAX: usize = 10_000;
 const READS_MAX: usize = 32;
 /// If the request has a test, a page ends when its tasks have this many bytes. The last read can add 2 MiB.
 const PASSED_BYTES_MAX: usize = 1 << 20;
+/// The results of a page have at most this many bytes. With its tasks, that is less than gRPC clients accept.
+const RESULTS_BYTES_MAX: usize = 512 << 10;
+/// How many results are fetched at the same time.
+const RESULTS_AT_ONCE: usize = 16;
 
 /// Which tasks to list.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -42,6 +49,9 @@ pub struct Listing {
     pub filter: String,
     /// The largest number of tasks on a page. Without a filter, there are never more than a thousand.
     pub limit: u32,
+    /// Whether to begin with the latest `deliver_at`.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub newest_first: bool,
 }
 
 /// Which of the waiting tasks to list.
@@ -83,8 +93,7 @@ pub(super) static LIST: Step<Paging, (Millis, Page)> =
 impl Tasks<'_> {
     /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
     pub async fn list(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
-        listing.filter = filters::portable(&listing.filter)?;
+        self.prepare_list(&mut listing).await?;
         let (now, mut page) =
             self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
         self.hide_payloads(&mut page.tasks);
@@ -94,17 +103,69 @@ impl Tasks<'_> {
 
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
     pub async fn list_stale(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.0.authorize(Verb::Read, Resource::Queue(listing.queue.as_str()))?;
-        listing.filter = filters::portable(&listing.filter)?;
+        self.prepare_list(&mut listing).await?;
         let (way, before) =
             (self.0.route(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
         let mut page = self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await?;
         self.hide_payloads(&mut page.tasks);
         Ok(page)
     }
+
+    async fn prepare_list(self, listing: &mut Listing) -> Result<(), Failure> {
+        let queue = Resource::Queue(listing.queue.as_str());
+        self.0.authorize(Verb::Read, queue)?;
+        listing.filter = filters::portable(self.0, queue, &listing.filter).await?;
+        if listing.newest_first {
+            self.0.require_version(ClusterVersion::SECOND, "a list in another order").await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the results of the tasks on a page, in their order. If they are large, it shortens the page.
+    pub async fn results(self, page: &mut TaskPage) -> Result<Vec<Bytes>, Failure> {
+        let mut bytes = 0;
+        let fitting = page.tasks.iter().position(|task| {
+            bytes += task.result_bytes.unwrap_or(0) as usize;
+            bytes > RESULTS_BYTES_MAX
+        });
+        if let Some(fitting) = fitting {
+            page.tasks.truncate(fitting);
+            page.next_page_token = hex(&PageToken::after(&page.tasks[fitting - 1]).to_bytes());
+        }
+
+        let mut results = Vec::with_capacity(page.tasks.len());
+        for tasks in page.tasks.chunks(RESULTS_AT_ONCE) {
+            results
+                .extend(try_join_all(Vec::from_iter(tasks.iter().map(|task| self.result_of(task)))).await?);
+        }
+        Ok(results)
+    }
+
+    async fn result_of(self, task: &TaskInfo) -> Result<Bytes, Failure> {
+        if task.result_bytes.is_none() {
+            return Ok(Bytes::new());
+        }
+        match self.get(Which::Id(task.id)).await {
+            Ok(found) => Ok(found.result.unwrap_or_default()),
+            // The task was deleted a moment ago. Its `result_bytes` still show that it had a result.
+            Err(failure) if failure.kind == Kind::NotFound => Ok(Bytes::new()),
+            Err(failure) => Err(failure),
+        }
+    }
 }
 
 impl Listing {
+    fn read(
+        &self,
+        rows: &dyn Read,
+        bounds: ListFilter,
+        after: Option<PageToken>,
+        limit: u32,
+    ) -> Result<Page, Fault> {
+        let list = if self.newest_first { z4_tasks::list_newest } else { z4_tasks::list };
+        list(rows, &self.queue, bounds, after.as_ref(), limit)
+    }
+
     /// Reads the page that follows `after`, at the time `now`. Returns None if there is no such queue.
     pub(super) fn page(
         &self,
@@ -123,8 +184,9 @@ impl Listing {
         };
         Ok(Some(match filters::wanted(&self.filter, bounds, now)? {
             None => Page { tasks: Vec::new(), next: None },
-            Some(Wanted { filter, test: None }) => {
-                z4_tasks::list(rows, &self.queue, filter, after.as_ref(), self.limit)?
+            // Backwards, due and scheduled tasks are only told apart when they have been read.
+            Some(Wanted { filter, test: None }) if !self.newest_first || self.timing == Timing::Any => {
+                self.read(rows, filter, after, self.limit)?
             }
             Some(wanted) => self.tested_page(rows, after, &wanted)?,
         }))
@@ -136,7 +198,7 @@ impl Listing {
         let mut page = Page { tasks: Vec::new(), next: after };
         let (mut looked, mut bytes) = (0, 0);
         for _ in 0..READS_MAX {
-            let found = z4_tasks::list(rows, &self.queue, wanted.filter, page.next.as_ref(), LIST_PAGE_MAX)?;
+            let found = self.read(rows, wanted.filter, page.next, LIST_PAGE_MAX)?;
             looked += found.tasks.len();
             for task in found.tasks.into_iter().filter(|task| wanted.passes(task)) {
                 if page.tasks.len() == limit {

@@ -88,7 +88,7 @@ impl Tasks<'_> {
         self.check_removal(removal).await?;
         let Removal { queue, purged, filter } = removal;
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
-        let filter = filters::portable(filter)?;
+        let filter = filters::portable(self.0, Resource::Queue(queue.as_str()), filter).await?;
         let states = purged.unwrap_or(TaskStates::OPEN);
 
         // The token has the place in `ORDER`, and then the token of that list.
@@ -112,6 +112,7 @@ impl Tasks<'_> {
             let Some(part) = ORDER.get(place) else { break };
             let bounds = ListFilter { states: part.and(states), ..ListFilter::OPEN };
             let listing = Listing {
+                newest_first: false,
                 queue: queue.clone(),
                 bounds,
                 timing: Timing::Any,

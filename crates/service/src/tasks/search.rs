@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_access::{Realm, Verb};
+use z4_access::{Realm, Resource, Verb};
 use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
@@ -89,8 +89,11 @@ impl Tasks<'_> {
     pub async fn search(self, filter: &str, limit: u32, page_token: &str) -> Result<SearchPage, Failure> {
         let call = self.0.aside();
         let began = Instant::now();
-        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
-        let filter = filters::portable(filter)?;
+        let mut names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let filter = filters::portable(call, Resource::Any(Realm::Queues), filter).await?;
+        if filters::parse(&filter, Millis(0))?.bounds().needs().has(z4_filter::Field::Payload) {
+            names = names.intersection(&call.session.allowed_names(Verb::ReadPayloads, Realm::Queues)?);
+        }
         let (mut unread, mut from) = unread(&filter, page_token)?;
         call.handle().router().refuse_if_idle()?;
 

@@ -80,6 +80,12 @@ impl Change {
     }
 }
 
+/// Returns whether an update with these labels changes the task. It keeps the type, unless it names another one.
+fn changes_labels(labels: &[(String, String)], task: &TaskInfo) -> bool {
+    let names_type = z4_types::task_type(labels).is_some();
+    task.metadata.iter().filter(|(name, _)| names_type || name != z4_types::TYPE_LABEL).ne(labels)
+}
+
 /// How redriven tasks are spread over time.
 #[derive(Debug, Clone, Copy)]
 pub struct Spread {
@@ -134,7 +140,7 @@ impl Tasks<'_> {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
         }
-        *filter = filters::portable(filter)?;
+        *filter = filters::portable(self.0, Resource::Queue(queue.as_str()), filter).await?;
         if *dry_run {
             return self.change_batches(selection, action).await;
         }
@@ -172,7 +178,14 @@ impl Tasks<'_> {
             _ => BlockedGroups::default(),
         };
         let bounds = action.concerns(&blocked, began, now);
-        let listing = Listing { queue, bounds, timing: Timing::Any, filter, limit: action.batch() };
+        let listing = Listing {
+            queue,
+            bounds,
+            timing: Timing::Any,
+            filter,
+            limit: action.batch(),
+            newest_first: false,
+        };
 
         let mut matched = Matched::default();
         loop {
@@ -258,7 +271,7 @@ impl Action {
                 due.is_some_and(|due| due != Due::At(task.next_try().unwrap_or(task.due)))
                     || priority.is_some_and(|priority| priority != task.priority)
                     || payload.as_ref().is_some_and(|payload| *payload != task.payload)
-                    || metadata.as_ref().is_some_and(|metadata| *metadata != task.metadata)
+                    || metadata.as_ref().is_some_and(|metadata| changes_labels(metadata, task))
             }
         }
     }

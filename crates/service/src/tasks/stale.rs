@@ -10,12 +10,11 @@
 //! # Invariants
 //! - Within a list, the applied index and the time never go back, whichever hosts answer.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_host::{Destination, Error, Freshness, View};
 use z4_task_shard::{RowsRef, ViewRows};
 use z4_tasks::command::Which;
-use z4_tasks::{PageToken, Read, TaskInfo};
+use z4_tasks::{PageToken, Read};
 use z4_types::{BucketId, Failure, Fault, HostId, Index, Kind, Millis, ShardId, TaskId, hex, reason, unhex};
 
 use super::TaskFound;
@@ -56,31 +55,29 @@ pub(super) static GET: Step<TaskId, TaskFound> =
 pub(super) static LIST: Step<(Listing, Position), TaskPage> =
     Step::new("tasks.list_stale", |here, (listing, before)| Box::pin(list(here, listing, before)));
 
-/// Returns a task and its result.
-pub(super) fn with_result(
-    rows: &dyn Read,
-    which: &Which,
-) -> Result<Option<(TaskInfo, Option<Bytes>)>, Fault> {
+/// Returns a task with its result and its attempts.
+pub(super) fn find(rows: &dyn Read, which: &Which, now: Millis) -> Result<Option<TaskFound>, Fault> {
     let task = match which {
         Which::Id(id) => z4_tasks::get(rows, *id)?,
         Which::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
     };
     let Some(task) = task else { return Ok(None) };
     let result = if task.result_bytes.is_some() { z4_tasks::result(rows, task.id)? } else { None };
-    Ok(Some((task, result)))
+    let attempts = z4_tasks::attempts(rows, task.id)?;
+    Ok(Some(TaskFound { task, result, now, staleness: None, attempts }))
 }
 
 async fn get(here: Here<'_>, id: TaskId) -> Result<TaskFound, Error> {
     let (holder, _permit) = (Holder::of(here, id.bucket())?, here.local().reserve(here.claim, 0)?);
     let found = here.local().read_stale(holder.shard, Index(0), move |freshness, shown| {
         holder.check(&RowsRef(shown.store))?;
-        Ok::<_, Error>((freshness, with_result(&RowsRef(shown.store), &Which::Id(id))?))
+        Ok::<_, Error>((freshness, find(&RowsRef(shown.store), &Which::Id(id), freshness.now)?))
     });
     let (freshness, found) = found.await?;
     let staleness = Staleness::of(here, freshness);
-    let (task, result) =
+    let found =
         found.ok_or_else(|| staleness.not_there(holder, reason::TASK_NOT_FOUND, &format!("task {id}")))?;
-    Ok(TaskFound { task, result, now: freshness.now, staleness: Some(staleness) })
+    Ok(TaskFound { staleness: Some(staleness), ..found })
 }
 
 /// Returns a page of the tasks of a queue. The state that it shows is not older than that of the previous page.

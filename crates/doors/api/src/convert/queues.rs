@@ -310,7 +310,7 @@ pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
         retry: Some(effective.retry),
         max_attempts: Some(effective.max_attempts),
         non_retryable: (!reasons.is_empty()).then(|| reasons.clone()),
-        retention: Some(effective.retention),
+        retention: Some(if effective.keeps_recent { Retention::OF_RECENT } else { effective.retention }),
         ttl: effective.ttl,
         priority: Some(effective.priority),
         max_backlog: effective.max_backlog,

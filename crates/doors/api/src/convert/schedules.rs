@@ -27,8 +27,9 @@ const PATHS: [&str; 7] = ["cron", "time_zone", "start_at", "end_at", "overlap", 
 
 /// The name that an update mask uses for a schedule's task, as in `task` or `task.payload`.
 const TASK: &str = "task";
-const TASK_PATHS: [(&str, TemplateField); 9] = [
+const TASK_PATHS: [(&str, TemplateField); 10] = [
     ("task.payload", TemplateField::Payload),
+    ("task.type", TemplateField::Type),
     ("task.metadata", TemplateField::Metadata),
     ("task.priority", TemplateField::Priority),
     ("task.max_attempts", TemplateField::MaxAttempts),
@@ -184,9 +185,11 @@ fn pb_schedule(schedule: &Schedule) -> v1::Schedule {
 }
 
 fn pb_template(task: &NewTask) -> v1::NewTask {
+    let mut metadata = task.metadata.clone();
     v1::NewTask {
         payload: task.payload.clone(),
-        metadata: task.metadata.iter().cloned().collect(),
+        r#type: z4_types::take_task_type(&mut metadata),
+        metadata: metadata.into_iter().collect(),
         priority: task.priority.map(|priority| priority.0.into()),
         max_attempts: task.max_attempts,
         retry: task.retry.map(|retry: Retry| pb_retry(retry)),

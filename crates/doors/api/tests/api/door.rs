@@ -2,6 +2,7 @@
 //! much faster.
 
 mod after;
+mod attempts;
 mod changes;
 mod ends;
 mod events;
@@ -137,7 +138,8 @@ impl Served {
     /// Extends a lease without giving a time.
     async fn extend(&self, task: &z4_client::Task) {
         let verdict = Some(Verdict::Extend(v1::Extend::default()));
-        let word = v1::Settlement { id: task.id.to_string(), token: task.token.0, verdict };
+        let word =
+            v1::Settlement { id: task.id.to_string(), token: task.token.0, verdict, ..Default::default() };
         assert!(self.settle(vec![word]).await.is_empty(), "the lease holds");
     }
 
@@ -157,7 +159,12 @@ fn at(seconds: i64) -> v1::NewTask {
 }
 
 fn ack(id: &str, token: u64) -> v1::Settlement {
-    v1::Settlement { id: id.into(), token, verdict: Some(Verdict::Ack(v1::Ack::default())) }
+    v1::Settlement {
+        id: id.into(),
+        token,
+        verdict: Some(Verdict::Ack(v1::Ack::default())),
+        ..Default::default()
+    }
 }
 
 fn items(errors: Vec<v1::ItemError>) -> Vec<(u32, Failure)> {
@@ -185,7 +192,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, reason: &s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_is_created_leased_and_acked_and_then_deleted() {
+async fn a_task_is_created_leased_and_acked_and_then_done() {
     let z4 = Served::start().await;
     assert!(z4.lease("mail", 1, 0).await.expect("no error").is_empty(), "an unknown queue has nothing due");
     let id = z4.create("mail", task("hello")).await.expect("created");
@@ -195,7 +202,7 @@ async fn a_task_is_created_leased_and_acked_and_then_deleted() {
     assert_eq!((leased[0].id.as_str(), &leased[0].payload[..]), (id.as_str(), &b"hello"[..]));
     assert_eq!(z4.get(&id).await.expect("is there").state(), v1::TaskState::Leased);
     assert!(z4.settle(vec![ack(&id, leased[0].token)]).await.is_empty());
-    refused(z4.get(&id).await, Code::NotFound, reason::TASK_NOT_FOUND);
+    assert_eq!(z4.get(&id).await.expect("is kept").state(), v1::TaskState::Done);
     let again = z4.settle(vec![ack(&id, leased[0].token)]).await;
     assert_eq!(again[0].1.reason, reason::TASK_NOT_FOUND);
     let queue = z4.tasks().get_queue(v1::GetQueueRequest { queue: "mail".into() }).await.expect("known");

@@ -36,7 +36,8 @@ const BATCH_MAX: usize = 4_096;
 pub(super) fn search(rows: &dyn Read, part: &Part, now: Millis) -> Result<Found, Error> {
     let filter = filters::parse(&part.filter, now)?;
     let needs = filter.bounds().needs();
-    let is_about_one = [Field::Id, Field::Key, Field::Metadata].into_iter().any(|field| needs.has(field));
+    let identifying = [Field::Id, Field::Key, Field::Metadata, Field::Label, Field::Payload, Field::Type];
+    let is_about_one = identifying.into_iter().any(|field| needs.has(field));
     let states = if is_about_one { TaskStates::ALL } else { TaskStates::OPEN };
     let Some(wanted) = filters::wanted(&part.filter, ListFilter { states, ..ListFilter::OPEN }, now)? else {
         return Ok(Found { tasks: Vec::new(), now, stopped: None });
@@ -268,6 +269,19 @@ impl Fields for Scanned<'_> {
 
     fn last_error(&self) -> &str {
         self.details().last_error.unwrap_or_default()
+    }
+
+    fn labels(&self) -> impl Iterator<Item = &str> {
+        self.details().metadata().map(|(_, value)| value)
+    }
+
+    fn cause(&self) -> String {
+        let task = self.details();
+        task.latest.cause(task.failures, task.last_error).map(|cause| cause.to_string()).unwrap_or_default()
+    }
+
+    fn payload(&self) -> &[u8] {
+        self.details().payload
     }
 
     fn metadata(&self, name: &str) -> Option<&str> {

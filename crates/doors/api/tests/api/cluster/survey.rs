@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use z4_client::{
     Attention, Client, HistoryStep, Lease, Millis, NewTask, Overview, OverviewRequest, QueuePatch, Span,
-    Verdict,
+    TypeOrder, Verdict,
 };
 use z4_testkit::{TIMEOUT, until};
 use z4_types::Kind;
@@ -97,7 +97,7 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     assert_eq!((names(&dead), dead.selected), (vec!["later/20"], 1));
     for wrong in [
         OverviewRequest { skip: 10_001, ..Default::default() },
-        OverviewRequest { attention: 9, ..Default::default() },
+        OverviewRequest { attention: 99, ..Default::default() },
     ] {
         assert_eq!(client.overview(wrong).await.expect_err("is refused").kind(), Kind::Invalid);
     }
@@ -106,7 +106,7 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     client.history(Some("new"), Span::Day).await.expect("a queue has a history at once");
     let consumer = client.consumer("new").run(|_| async { Ok(()) }).expect("starts");
     overview_when(&client, "the consumer is seen", |all| {
-        all.total.as_ref().is_some_and(|total| total.consumers == 1)
+        all.queues.iter().any(|queue| queue.queue == "new" && queue.consumers == 1)
     })
     .await;
     consumer.drain().await.expect("drains");
@@ -191,5 +191,44 @@ async fn the_past_outlives_a_leader_and_a_rolling_restart_and_is_shown_without_a
         async || Some(last.overview(OverviewRequest::default()).await.ok()?.shards_without_leader);
     until("the shards are named", async || without_leader().await == Some(vec![1, 2])).await;
     assert!(history_with(&last, None, 40).await <= began + 10);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_knows_that_a_queue_fails_and_types_are_added_up_over_hosts() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(0);
+    let types = async |queue| client.types(queue, Span::Hour, TypeOrder::Unspecified, 0).await;
+    until("the cluster has version 2", async || types(None).await.is_ok()).await;
+    assert_eq!(types(Some("mail")).await.expect_err("is not there").kind(), Kind::NotFound);
+
+    for leader in [NAMES[1], NAMES[2]] {
+        for shard in [1, 2] {
+            until("it leads", async || client.transfer_leader(shard, leader).await.is_ok()).await;
+        }
+        push(&client, "mail", 6, NewTask::new("").task_type("receipt")).await;
+        for _ in 0..6 {
+            let leased =
+                client.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail") }).await.expect("leases");
+            let nack = Verdict::Nack { delay: Some(DAY), slow_group: None, reason: "no template".into() };
+            client.settle(&[leased[0].settle(nack)]).await.expect("settles");
+        }
+    }
+    let is_named = |all: &Overview| {
+        let mut concerns = all.queues.iter().flat_map(|queue| &queue.concerns);
+        concerns
+            .any(|concern| concern.text == "the last 12 attempts failed" && concern.error == "no template")
+    };
+    overview_when(&client, "the failures under both leaders count", is_named).await;
+    until("all hosts answer", async || types(Some("mail")).await.ok()?.total.filter(|all| all.failed == 12))
+        .await;
+
+    cluster.kill(2);
+    overview_when(&client, "the next leader knows them too", is_named).await;
+    let gaps = types(Some("mail")).await.expect("answers").gaps;
+    assert!(
+        gaps.iter().any(|gap| gap.starts_with(&format!("Host {} does not answer", NAMES[2]))),
+        "{gaps:?}"
+    );
     cluster.stop();
 }

@@ -75,7 +75,7 @@ fn neighbour_of(queue: &str) -> String {
 
 /// Makes every call that takes an id, and returns their refusals without the id.
 async fn refusals(client: &Client, id: TaskId) -> Vec<String> {
-    let ack = [Settlement { id, token: z4_client::Token(1), verdict: Verdict::Ack }];
+    let ack = [Settlement::new(id, z4_client::Token(1), Verdict::Ack)];
     let in_stream = async {
         let mut stream = client.pull(Pull::new("mail/empty")).await?;
         stream.settle(&ack, 0).await?;
@@ -229,7 +229,9 @@ async fn payloads_and_schedules_need_their_own_verbs() {
     let id = cluster.push("mail/a").await;
     let listed = ann.list(ListTasks { queue: "mail/a".into(), ..ListTasks::default() }).await.expect("lists");
     let leased = admin.lease(Lease { wait: TIMEOUT / 4, ..Lease::one("mail/a") }).await.expect("leases");
-    admin.settle(&[leased[0].settle(Verdict::AckWith { result: "payload".into() })]).await.expect("acks");
+    let mut ack = leased[0].settle(Verdict::AckWith { result: "payload".into() });
+    ack.details.log = "payload".into();
+    admin.settle(&[ack]).await.expect("acks");
 
     let shown = async |client: &Client| {
         let (task, stale) = (client.get(id).await.expect("gets"), client.get_stale(id).await.expect("gets"));
@@ -238,7 +240,9 @@ async fn payloads_and_schedules_need_their_own_verbs() {
         let of_all = client.list_all_schedules(0, None).await.expect("lists");
         format!("{task:?} {stale:?} {schedules:?} {of_all:?}").matches(r#""payload""#).count()
     };
-    assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (7, 0, 0));
+    assert_eq!((shown(admin).await, shown(&ann).await, listed.items[0].payload.len()), (9, 0, 0));
+    let guess = ListTasks { queue: "mail/a".into(), filter: "payload:pay".into(), ..ListTasks::default() };
+    assert!(denied(ann.list(guess).await).contains("read-payloads"));
     let all =
         Selection { queue: "mail/a".into(), filter: String::new(), dry_run: true, page_token: String::new() };
     assert!(denied(ann.update_all(&all, TaskPatch::new().payload("guess")).await).contains("read-payloads"));
@@ -505,4 +509,31 @@ async fn the_overview_and_the_history_have_only_her_queues_also_in_their_sums() 
     assert_eq!(until("she has a history", async || waiting(&ann).await).await, 2);
     denied(ann.history(Some(&foreign), z4_client::Span::Hour).await);
     denied(ann.history(Some("pay/missing"), z4_client::Span::Hour).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
+    use z4_client::{Lease, Span, TypeOrder, Verdict};
+
+    let cluster = Secured::start(1).await;
+    let (admin, ann) = (&cluster.admin, cluster.ann(&["viewer"]).await);
+    let types = async |client: &Client, queue| client.types(queue, Span::Hour, TypeOrder::Failures, 0).await;
+    until("the cluster has version 2", async || types(admin, None).await.is_ok()).await;
+    for queue in ["mail/a", "pay/a"] {
+        cluster.push(queue).await;
+        let task = until("it is due", async || admin.lease(Lease::one(queue)).await.ok()?.pop()).await;
+        let mut word = task.settle(Verdict::NackDead { reason: "KeyError: 7".into() });
+        word.details.stack_trace = "  File \"mail.py\", line 42, in send\n    users[id]".into();
+        admin.settle(&[word]).await.expect("settles");
+    }
+
+    for (client, failed, place) in [(admin, 2, ["mail.py:42 in send", "users[id]"]), (&ann, 1, ["", ""])] {
+        assert_eq!(types(client, None).await.expect("answers").type_count, failed);
+        let history = client.type_history(None, None, Span::Hour).await.expect("answers");
+        assert_eq!(history.total.map(|total| total.failed), Some(failed));
+        let group = client.failures("mail/a").await.expect("answers").failures.remove(0);
+        assert_eq!([group.location, group.code], place);
+    }
+    denied(types(&ann, Some("pay/a")).await);
+    denied(ann.type_history(Some("pay/missing"), None, Span::Hour).await);
 }

@@ -25,10 +25,8 @@ async fn a_task_is_delivered_when_the_tasks_it_waits_for_have_ended() {
     let waiting = z4.lease("video", 5, 20);
     let (next, done) = tokio::join!(waiting, async {
         let words = leased.iter().map(|task| (task.id.parse().expect("an id"), task.token));
-        let word = |(id, token): (TaskId, u64)| z4_client::Settlement {
-            id,
-            token: z4_client::Token(token),
-            verdict: Verdict::Ack,
+        let word = |(id, token): (TaskId, u64)| {
+            z4_client::Settlement::new(id, z4_client::Token(token), Verdict::Ack)
         };
         client.settle(&words.map(word).collect::<Vec<_>>()).await
     });
