@@ -162,6 +162,10 @@ const TASKS: &[(&str, Type)] = &[
     ("ended_at", TIME),
     ("next_try", TIME),
     ("progress", Text),
+    ("task_type", Text),
+    ("started_at", TIME),
+    ("run_time_ms", Int),
+    ("cause", Text),
 ];
 
 static QUEUES: LazyLock<Vec<(&str, Type)>> = LazyLock::new(|| {

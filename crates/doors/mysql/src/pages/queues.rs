@@ -99,7 +99,11 @@ fn queue(view: &ShardView, QueueInfo { name, stats, .. }: &QueueInfo, page: &mut
         ("cancelled_total", &stats.cancelled),
         ("pause_note", &config.paused.as_ref().map(|paused| paused.note.as_str())),
     ];
-    let settings = setting_cells(&config.effective, page);
+    let mut effective = Effective::clone(&config.effective);
+    if effective.keeps_recent {
+        effective.retention = z4_tasks::Retention::OF_RECENT;
+    }
+    let settings = setting_cells(&effective, page);
     let mut row = state.to_vec();
     row.extend(settings.iter().map(|(column, cell)| (*column, cell.as_ref())));
     page.row(&row);

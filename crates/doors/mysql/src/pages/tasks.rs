@@ -12,7 +12,7 @@ use std::borrow::Cow;
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
 use z4_tasks::{Details, Fault, Scan, ScanPosition, ScannedTask, TaskInfo};
-use z4_types::{Millis, QueueName, TaskId, TaskStates};
+use z4_types::{Millis, QueueName, TYPE_LABEL, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
 use super::view::{ShardView, unknown};
@@ -55,6 +55,13 @@ fn origin(column: &str, shows_payloads: bool) -> Result<Origin, Fault> {
         "progress" => Stored(|task, page| task.progress.put(page)),
         "task_key" => Stored(|task, page| task.key.put(page)),
         "task_group" => Stored(|task, page| task.group.put(page)),
+        "task_type" => Stored(|task, page| task.task_type().put(page)),
+        "started_at" => Stored(|task, page| task.latest.started_at.put(page)),
+        "run_time_ms" => Stored(|task, page| task.latest.run_micros.map(|micros| micros / 1_000).put(page)),
+        "cause" => Stored(|task, page| {
+            let cause = task.latest.cause(task.failures, task.last_error);
+            cause.map(|cause| cause.to_string()).as_deref().put(page)
+        }),
         "metadata" => Stored(metadata),
         "payload" => Stored(|task, page| task.payload.put(page)),
         "blocked" => Stored(|task, page| task.blockers.put(page)),
@@ -67,7 +74,7 @@ fn origin(column: &str, shows_payloads: bool) -> Result<Origin, Fault> {
 
 fn metadata(task: &Details<'_>, page: &mut Page) -> i64 {
     // The names are sorted already, but in MySQL's JSON the shorter ones come first.
-    let mut pairs: Vec<_> = task.metadata().collect();
+    let mut pairs: Vec<_> = task.metadata().filter(|(name, _)| *name != TYPE_LABEL).collect();
     pairs.sort_by_key(|(name, _)| name.len());
     text(page, |out| {
         out.push('{');
