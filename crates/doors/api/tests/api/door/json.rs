@@ -227,7 +227,7 @@ async fn payloads_and_results_can_be_text_or_json() {
     let exact = r#"{"z": 123456789012345678901234567890, "payloadText": "ü"}"#;
     let deep = "[".repeat(200) + &"]".repeat(200);
     let batch = format!(
-        r#"{{"queue": "mail", "tasks": [ {{"payloadText" : "user-123", "metadata": {{"payloadText": "a"}}}},
+        r#"{{"queue": "mail", "tasks": [ {{"payloadText" : "user-123", "keep": "60s", "metadata": {{"payloadText": "a"}}}},
         {{"payload_json": {exact} }}, {{"payload": "/w=="}}, {{"payloadJson":{deep}}} ]}}"#
     );
     let (_, made) = z4.ask("POST /z4.v1.Tasks/BatchCreateTasks", &[JSON], &batch).await;
