@@ -12,7 +12,7 @@ use z4_testkit::{TIMEOUT, until_blocking};
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 
-async fn start() -> (DevServer, Client) {
+pub(crate) async fn start() -> (DevServer, Client) {
     let server = DevServer::start_program(crate::Z4).await.expect("starts");
     let client = Client::builder([server.address()]).timeout(TIMEOUT).build().expect("an address");
     (server, client)

@@ -1,5 +1,6 @@
 //! Runs the program `z4` as a process.
 
+mod attention;
 mod dashboard;
 mod demo;
 mod dev;

@@ -229,8 +229,8 @@ async fn hundreds_of_queues_add_up_and_the_important_ones_keep_their_names() -> 
     client.settle(&Vec::from_iter(others.zip(verdicts).map(|(task, verdict)| task.settle(verdict)))).await?;
     let consume = |queue| client.consumer(queue).run(async |_: Task| Ok::<_, HandlerError>(()));
     let _consumers = (consume("many/449")?, consume("vip")?);
-    until("both have connected", async || client.consumers(None).await.map(|list| list.consumers.len() == 2))
-        .await;
+    let are_listed = async || client.consumers(None).await.map(|list| list.consumers.len() == 3);
+    until("both are listed, besides the holder of the leases", are_listed).await;
 
     let (before, queues) = agreed(&servers, &client).await?;
     for (name, number) in GAUGES {
