@@ -165,7 +165,7 @@ pub(crate) fn of_task<T>(which: &Which, found: Option<T>) -> Result<T, Failure> 
     found.ok_or_else(|| {
         let what = match which {
             Which::Id(id) => format!(
-                "task {id} does not exist: it was never created, or it was acked, cancelled or has expired"
+                "task {id} does not exist: it was never created, or it has finished and is no longer kept"
             ),
             Which::Key { queue, key } => {
                 format!("queue {queue} has no task with the key {key}: there never was one, or it has ended")

@@ -13,6 +13,9 @@ use crate::{
 
 /// How often the background work of a secured host checks whether the host has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A new cluster needs a fraction of this to agree on its version.
+const FOUNDING_WAIT: Duration = Duration::from_secs(3);
+const FOUNDING_POLL: Duration = Duration::from_millis(2);
 
 impl Service {
     /// Starts the service. Every host with task shards needs one, even if it has no doors. When `stopping` becomes
@@ -43,6 +46,25 @@ impl Service {
             tokio::spawn(guard(service.clone()));
         }
         service
+    }
+
+    /// Waits until a cluster that has just been formed has its version, and the shards that this host leads know it.
+    /// Tasks that end before that are not kept. Gives up after a few seconds.
+    pub async fn until_founded(&self) {
+        let handle = self.handle();
+        let founded = async {
+            while handle.registry().is_new() {
+                tokio::time::sleep(FOUNDING_POLL).await;
+            }
+            let shards = Vec::from_iter(handle.registry().task_shards().map(|shard| shard.id));
+            for shard in shards {
+                let may_lead = || handle.leads(shard) || handle.leader(shard).is_none();
+                while may_lead() && leading::tell_policies(self, shard).await.is_err() {
+                    tokio::time::sleep(FOUNDING_POLL).await;
+                }
+            }
+        };
+        let _ = tokio::time::timeout(FOUNDING_WAIT, founded).await;
     }
 }
 

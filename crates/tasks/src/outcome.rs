@@ -207,7 +207,9 @@ pub enum Settled {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refusal {
     /// The task does not exist: it was never created, or it has finished.
-    #[error("task {0} does not exist: it was never created, or it was acked, cancelled or has expired")]
+    #[error(
+        "task {0} has finished or does not exist: it was acked, cancelled, has expired, or was never created"
+    )]
     NotFound(TaskId),
     /// The shard has reached its limit of queues (this many), so it cannot create another one.
     #[error("the shard already has {0} queues, which is the limit; delete queues that are no longer used")]

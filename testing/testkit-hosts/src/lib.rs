@@ -338,6 +338,14 @@ impl<D> Hosts<D> {
             }
         };
         until_blocking("the cluster is formed", || hosts.running().iter().try_for_each(knows_all).map(Some));
+
+        // Otherwise it would depend on chance whether the first tasks of a test are kept.
+        for host in hosts.iter() {
+            let service = host.running().service.clone();
+            let founded =
+                host.runtime.as_ref().expect("is alive").spawn(async move { service.until_founded().await });
+            until_blocking("the cluster has its version", || founded.is_finished());
+        }
         hosts
     }
 

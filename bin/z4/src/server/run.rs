@@ -103,6 +103,7 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     });
     let host = Arc::new(started.await.context("the host panicked while starting")??);
     let mut signals = Signals::new()?;
+    let is_founder = settings.host.bootstrap && host.handle().registry().is_new();
 
     let (stop, stopping) = watch::channel(false);
     let calls = Service::start(host.handle().clone(), stopping.clone());
@@ -114,6 +115,10 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     #[cfg(feature = "oidc")]
     if let Some(issuers) = issuers {
         issuers.start(&calls);
+    }
+    // The very first task must have its attempts too. Other hosts may come much later, so nobody waits for those.
+    if is_founder {
+        calls.until_founded().await;
     }
     let Doors { mut port, sql, more, dashboard } = doors::open(&calls, settings.sql, settings.retention);
     port.answer_to(settings.host_names());

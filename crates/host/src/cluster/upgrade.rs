@@ -15,14 +15,18 @@ use crate::error::Error;
 use crate::identity::Identity;
 use crate::registry_shard::SHARD;
 
+/// The pause between two steps of a host that forms a cluster alone. Its first callers wait for these.
+const FOUNDING_PASS: std::time::Duration = std::time::Duration::from_millis(5);
+
 /// Takes the next step, again and again, until the host stops.
 pub(super) async fn follow(this: Weak<Cluster>) {
     let mut required = Versions::default();
     while let Some(cluster) = this.upgrade().filter(|cluster| !cluster.is_stopped()) {
+        let is_founding = cluster.config.bootstrap && cluster.registry().is_new();
         if let Err(error) = step(cluster, &mut required).await {
             tracing::debug!(%error, "the versions of this host could not be recorded; this is tried again");
         }
-        tokio::time::sleep(PASS).await;
+        tokio::time::sleep(if is_founding { FOUNDING_PASS } else { PASS }).await;
     }
 }
 

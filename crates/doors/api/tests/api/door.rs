@@ -192,7 +192,7 @@ fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, reason: &s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_task_is_created_leased_and_acked_and_then_done() {
+async fn a_task_is_created_leased_and_acked_and_then_deleted() {
     let z4 = Served::start().await;
     assert!(z4.lease("mail", 1, 0).await.expect("no error").is_empty(), "an unknown queue has nothing due");
     let id = z4.create("mail", task("hello")).await.expect("created");
@@ -202,7 +202,8 @@ async fn a_task_is_created_leased_and_acked_and_then_done() {
     assert_eq!((leased[0].id.as_str(), &leased[0].payload[..]), (id.as_str(), &b"hello"[..]));
     assert_eq!(z4.get(&id).await.expect("is there").state(), v1::TaskState::Leased);
     assert!(z4.settle(vec![ack(&id, leased[0].token)]).await.is_empty());
-    assert_eq!(z4.get(&id).await.expect("is kept").state(), v1::TaskState::Done);
+    // This host has no controller, so it stays in cluster version 1.
+    refused(z4.get(&id).await, Code::NotFound, reason::TASK_NOT_FOUND);
     let again = z4.settle(vec![ack(&id, leased[0].token)]).await;
     assert_eq!(again[0].1.reason, reason::TASK_NOT_FOUND);
     let queue = z4.tasks().get_queue(v1::GetQueueRequest { queue: "mail".into() }).await.expect("known");

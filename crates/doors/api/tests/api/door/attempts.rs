@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_finished_task_is_found_with_its_type_and_its_attempts() {
-    let z4 = Served::start().await;
+    let z4 = Served::new(Served::hosts(1).form().remove(0));
     let metadata = [("user".to_owned(), "u1".to_owned())].into();
     let typed = v1::NewTask { r#type: "receipt".into(), max_attempts: Some(2), metadata, ..task("order 17") };
     let id = z4.create("mail", typed).await.expect("creates");
