@@ -87,13 +87,13 @@ pub(super) fn open(addresses: &[String]) -> Result<Open> {
     Ok(Open { _producers: producers, _consumers: consumers })
 }
 
-/// Creates a queue with its dead tasks and its backlog.
+/// Creates a queue with its dead tasks.
 async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
     client.create_queue(queue.name, (queue.settings)(plan::bounds())).await?;
     for trouble in queue.troubles.iter().rev().filter(|trouble| trouble.dead_at_start > 0) {
         let_die(client, queue, trouble, dice).await?;
     }
-    push_all(client, queue.name, (0..queue.backlog).map(|_| (queue.task)(dice)).collect()).await
+    Ok(())
 }
 
 /// Creates the webhooks that have died of a trouble.

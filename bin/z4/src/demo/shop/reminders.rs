@@ -56,7 +56,8 @@ const DAY_MS: u64 = DAY.as_millis() as u64;
 
 /// Returns the reminders that wait when the demo starts.
 pub(super) fn booked(dice: &mut Dice) -> Vec<NewTask> {
-    let now = RealClock::new().wall();
+    // None should be late when the shop opens, and the setup takes a while.
+    let now = Millis(RealClock::new().wall().0 + MINUTE.as_millis() as u64);
     let mut all = Vec::new();
     for kind in &KINDS {
         all.extend((0..kind.waiting).map(|_| reminder(kind.name, due(kind, now, dice), dice)));

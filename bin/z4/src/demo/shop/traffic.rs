@@ -4,6 +4,7 @@
 //! once a second. So many pushes share one write to the disk, which saves CPU time.
 
 use std::f64::consts::TAU;
+use std::mem::take;
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
@@ -27,9 +28,10 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// Pushes the tasks of `queue`, for ever.
 pub(super) async fn produce(client: Client, queue: &Queue, mut dice: Dice) {
     let (begin, shift) = (Instant::now(), Duration::from_secs(dice.number(0..WAVE_SHIFT_MAX)));
+    let mut backlog = queue.backlog as usize;
     loop {
         sleep(until_beat(Duration::from_millis(BEAT_MS / 2))).await;
-        let count = dice.about(queue.per_second * business(begin.elapsed() + shift));
+        let count = take(&mut backlog) + dice.about(queue.per_second * business(begin.elapsed() + shift));
         if count > 0 {
             let batch = (0..count).map(|_| (queue.task)(&mut dice)).collect();
             drop(client.create_batch(queue.name, batch).await);
