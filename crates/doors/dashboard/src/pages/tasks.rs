@@ -181,10 +181,10 @@ async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(page.add(has_finished.then(|| remark(KEPT))))
 }
 
-/// Returns the order of the list. The newest tasks come first, but of those that wait, the next ones do.
+/// Returns the order of the list. The newest tasks come first, but of those that wait, the earliest do.
 fn order(visit: &Visit) -> &str {
     match visit.get("order") {
-        "" if ["due", "scheduled"].contains(&visit.get("state")) => "deliver_at",
+        "" if ["due", "scheduled", "retrying"].contains(&visit.get("state")) => "deliver_at",
         "" => "deliver_at desc",
         order => order,
     }

@@ -2,6 +2,7 @@
 
 use z4_proto::v1::{Task, TaskState};
 use z4_service::{Resource, Verb};
+use z4_types::Millis;
 
 use super::{OFFERS, badge};
 use crate::clock::millis;
@@ -94,7 +95,9 @@ fn when(visit: &Visit, task: &Task) -> Span {
         _ => ("due ", task.next_try.or(task.deliver_at)),
     };
     let said = |time| Span::whole(format!("{words}{}", clock.distance(time))).hint(clock.date(time));
-    millis(time).map(said).unwrap_or_default()
+    // The clock shows when the request began, and a task may have ended since.
+    let latest = if words.is_empty() { clock.now } else { Millis::NEVER };
+    millis(time).map(|time| said(time.min(latest))).unwrap_or_default()
 }
 
 /// Returns the button for what cannot be done by ticking, because it needs a form.
