@@ -14,7 +14,7 @@ const PAGES: &[(&str, &str)] = &[
     ("queue?name=shop/mail", "<figure"),
     ("failures?name=shop/mail", "mailbox is full"),
     ("groups?name=shop/mail", "tenant-7"),
-    ("consumers?name=shop/mail", "No consumer is connected"),
+    ("consumers?name=reports", "poller-1"),
     ("settings?name=shop/mail", "for 4 min"),
     ("search?q=mail", "reminder"),
     ("tasks?queue=shop/mail&state=dead", "mailbox is full"),
@@ -98,7 +98,8 @@ async fn fill(client: &Client) -> TaskId {
     let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
     client.kv_txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("a key");
 
-    let dead = client.create(QUEUE, NewTask::new("bill for ann").task_type("send_bill")).await.expect("a task");
+    let dead =
+        client.create(QUEUE, NewTask::new("bill for ann").task_type("send_bill")).await.expect("a task");
     let leased = client.lease(Lease::one(QUEUE)).await.expect("it is due");
     let verdict = Verdict::NackDead { reason: "mailbox is full".into() };
     client.settle(&[leased[0].settle(verdict)]).await.expect("settles");

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from typing import Callable
+from typing import Any, Callable
 
 from clusters import Cluster
 from visitors import link
@@ -22,14 +22,18 @@ class Case:
     is_done: Callable[[], bool]
     #: What to type, by the names of the fields.
     typed: dict[str, str] = field(default_factory=dict)
+    #: The task to tick on the first page.
+    ticked: str | None = None
 
 
 def prepare(cluster: Cluster, action: str) -> Case:
     """Returns a case of `action` that is not done yet. Its texts need quotes in a URL and in a shell."""
     queue = f"it's $HOME & 100%/{next(_NUMBERS)}"
     subject = action.rpartition("-")[2]
-    make = {"queue": _queue, "task": _task, "tasks": _tasks, "schedule": _schedule, "host": _host}[subject]
-    case = make(cluster, action, queue)
+    makers = {"queue": _queue, "queues": _queues, "schedule": _schedule, "host": _host}
+    makers |= {"task": _task, "tasks": _tasks, "ticked": _ticked}
+    makers |= dict.fromkeys(("user", "role", "token", "quota"), _user)
+    case = makers[subject](cluster, action, queue)
     assert not case.is_done()
     return case
 
@@ -37,6 +41,16 @@ def prepare(cluster: Cluster, action: str) -> Case:
 def _queue(cluster: Cluster, action: str, queue: str) -> Case:
     client, note = cluster.client, '-1 for the "relay"'
     client.push_many(queue, ["x"] * 3)
+    if action == "edit-queue":
+        cluster.z4t("queue", "set", queue, "--concurrency", 3, "--retry", "2s:1m:150:0")
+
+        def settings() -> dict[str, object]:
+            return cluster.rows("queue", "get", queue)[0]["settings"]
+
+        wanted = {"retry": settings()["retry"], "rate": {"per_second": 0.5, "burst": 4}}
+        wanted["non_retryable_reasons"] = [note, "gone"]
+        typed = {"rate": "30/m", "burst": "4", "concurrency": "", "non-retryable": f"{note}\ngone"}
+        return Case(link("queue", name=queue), {"queue": queue}, lambda: settings() == wanted, typed)
     if action == "resume-queue":
         client.pause_queue(queue)
     is_done, typed = {
@@ -47,7 +61,66 @@ def _queue(cluster: Cluster, action: str, queue: str) -> Case:
     return Case(link("queue", name=queue), {"queue": queue}, is_done, typed)
 
 
+def _queues(cluster: Cluster, action: str, queue: str) -> Case:
+    """Two queues match the pattern, and a third must stay as it is."""
+    client, names, pauses = cluster.client, [queue + "/a", queue + "/b", queue + "-other"], action == "pause-queues"
+    for name in names:
+        client.create_queue(name)
+        if not pauses:
+            client.pause_queue(name)
+
+    def is_done() -> bool:
+        return [bool(client.get_queue(name).pause) for name in names] == [pauses, pauses, not pauses]
+
+    return Case("queues", {}, is_done, {"pattern": queue + "/*"})
+
+
+def _ticked(cluster: Cluster, action: str, queue: str) -> Case:
+    case = _task(cluster, action.replace("ticked", "task"), queue)
+    return Case(link("tasks", queue=queue), case.values, case.is_done, ticked=case.values["id"])
+
+
+def _user(cluster: Cluster, action: str, _: str) -> Case:
+    name = f"user-{next(_NUMBERS)}"
+
+    def user() -> dict[str, Any]:
+        return next((it for it in cluster.rows("user", "list") if it["name"] == name), {})
+
+    def is_limited() -> bool:
+        return all(text in str(user()) for text in ("viewer", "mail/*", "reports"))
+
+    limits = {"queues": "mail/*, reports"}
+    if action == "new-user":
+        return Case("users", {"role": "viewer"}, is_limited, {"user": name, **limits})
+    cluster.z4t("user", "create", name, "--role", "producer")
+    values, is_done, typed = {
+        "remove-user": ({}, lambda: not user(), {}),
+        "grant-role": ({"role": "viewer"}, is_limited, limits),
+        "revoke-role": ({"role": "producer"}, lambda: not user()["roles"], {}),
+        "new-token": ({}, lambda: len(user()["tokens"]) == 2, {}),
+        "revoke-token": ({"token-id": user()["tokens"][0]["id"]}, lambda: not user()["tokens"], {}),
+        "set-quota": ({}, lambda: user()["quota"]["bytes"] == 2 << 30, {"bytes": "2GiB"}),
+    }[action]
+    return Case(link("user", user=name), {"user": name, **values}, is_done, typed)
+
+
+def _task_form(cluster: Cluster, action: str, queue: str) -> Case:
+    client, typed = cluster.client, {"payload": '-all:\n"$1"', "labels": "a=1\nb=it's=2", "priority": "7"}
+
+    def is_done() -> bool:
+        found = [(it.type, it.payload.decode(), it.metadata, it.priority) for it in client.tasks(queue, "due")]
+        return found == [("greet", typed["payload"], {"a": "1", "b": "it's=2"}, 7)]
+
+    id = client.push(queue, "old", type="greet", metadata={"old": "yes"})
+    cluster.z4t("consume", queue, "--count", 1, *(["--nack", "no", "--dead"] if action == "edit-task" else []))
+    if action == "new-task":
+        return Case(link("queue", name=queue), {"queue": queue}, is_done, {"type": "greet", **typed})
+    return Case(link("task", id=id), {"id": id}, is_done, typed)
+
+
 def _task(cluster: Cluster, action: str, queue: str) -> Case:
+    if action in ("new-task", "copy-task", "edit-task"):
+        return _task_form(cluster, action, queue)
     client, year = cluster.client, datetime.now(timezone.utc).year + 1
     client.create_queue(queue, retention=timedelta(hours=1))
     id = cluster.dead(queue, "no")[0] if action == "retry-task" else client.push(queue, "x", delay=3_600)
@@ -96,12 +169,16 @@ def _schedule(cluster: Cluster, action: str, queue: str) -> Case:
         typed = {"name": name, "cron": cron, "zone": "Asia/Tokyo", "payload": '@all:\n"$1"'}
         is_done = found(lambda it: [it.name, it.cron, it.time_zone, it.payload.decode()] == list(typed.values()))
         return Case(link("schedules", queue=queue), {"queue": queue}, is_done, typed)
-    client.create_schedule(queue, name, cron)
+    client.create_schedule(queue, name, cron, "kept")
     if action == "resume-schedule":
         client.pause_schedule(queue, name)
     is_done, typed = {
         "pause-schedule": (found(lambda it: it.pause and it.pause.note == "not now"), {"note": "not now"}),
         "resume-schedule": (found(lambda it: not it.pause), {}),
+        "edit-schedule": (
+            found(lambda it: (it.cron, it.time_zone, it.payload) == ("0 9 2 1 *", "Asia/Tokyo", b"kept")),
+            {"cron": "0 9 2 1 *", "zone": "Asia/Tokyo", "type": "greet", "jitter": "1m"},
+        ),
         "run-schedule": (found(lambda it: it.last_task_id), {}),
         "delete-schedule": (lambda: not list(client.schedules(queue)), {}),
     }[action]

@@ -13,7 +13,7 @@ from cases import Case, prepare, prepare_in_all_queues
 from clusters import Cluster
 from playwright.sync_api import Page, expect
 from servers import until
-from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, rows, submit, title
+from visitors import ACTIONS, ACTIONS_IN_ORDER, command, link, main, offer, request, rows, submit, title
 
 
 @pytest.fixture(scope="module")
@@ -25,6 +25,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def fill_in(page: Page, cluster: Cluster, action: str, case: Case) -> None:
     """Goes to the form of an action as a visitor does, and waits until it shows the command for what is typed."""
     page.goto(cluster.url + case.start)
+    if case.ticked:
+        page.get_by_label(f"Tick {case.ticked}").check()
     offer(page, action).last.click()
     expect(command(page)).to_be_visible()
     page.wait_for_load_state()
@@ -171,3 +173,49 @@ def test_an_action_that_comes_too_late_says_so(page: Page, cluster: Cluster, que
         submit(page).click()
     assert posted.value.status == 404
     expect(main(page).locator(".notice")).to_contain_text(id)
+
+
+@pytest.mark.parametrize("payload", [b"\x00\xff", b"a\r\nb", b"\n a\n\n", b"x" * 300_000], ids=len)
+def test_what_is_not_edited_keeps_its_bytes(page: Page, cluster: Cluster, queue: str, payload: bytes) -> None:
+    labels = {"two": "lines\nand=more"}
+    id = cluster.client.push(queue, payload, metadata=labels)
+    for action in ("copy-task", "edit-task"):
+        page.goto(cluster.url + link(action, id=id))
+        page.get_by_label("Priority").fill("3")
+        submit(page).click()
+        expect(main(page).locator("#news .good")).to_be_visible()
+    found = [(it.payload, it.metadata, it.priority) for it in cluster.client.tasks(queue)]
+    assert found == [(payload, labels, 3)] * 2
+
+
+def test_a_form_does_not_undo_what_somebody_else_has_changed(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.client.create_queue(queue)
+    page.goto(cluster.url + link("edit-queue", queue=queue))
+    cluster.z4t("queue", "set", queue, "--concurrency", 3)
+    page.locator("[name=rate]").fill("5/s")
+    expect(command(page)).to_contain_text("--rate")
+    submit(page).click()
+    expect(main(page).locator(".notice.bad")).to_be_visible()
+    assert cluster.rows("queue", "get", queue)[0]["settings"] == {"concurrency": 3}
+
+
+def test_a_form_that_is_sent_twice_creates_one_task(page: Page, cluster: Cluster, queue: str) -> None:
+    page.goto(cluster.url + link("new-task", queue=queue))
+    form = main(page).locator("form").evaluate("form => Object.fromEntries(new FormData(form))")
+    for payload in ("one", "one", "two"):
+        assert request(cluster.url + "new-task", {**form, "payload": payload})[0] == 303
+    assert [it.payload for it in cluster.client.tasks(queue)] == [b"one", b"two"]
+
+
+def test_a_pattern_pauses_many_queues_and_keeps_older_notes(page: Page, cluster: Cluster, queue: str) -> None:
+    names = [f"{queue}/{number}" for number in range(60)]
+    for name in names:
+        cluster.client.push(name, "x")
+    cluster.client.pause_queue(names[0], "mine")
+    # The button has counted other queues, so this only asks again.
+    assert "Pause 60 queues?" in request(cluster.url + "pause-queues", {"pattern": queue + "/*", "shown": "a*"})[1]
+
+    page.goto(cluster.url + link("pause-queues", pattern=queue + "/*", note="all"))
+    submit(page).click()
+    expect(main(page).locator(".notice")).to_contain_text(re.compile("Paused 59 queues.*Left out: 1 queue"))
+    assert [cluster.client.get_queue(name).pause.note for name in names] == ["mine"] + ["all"] * 59

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import Callable
 
 from clusters import Cluster, output
 from playwright.sync_api import Page, expect
-from visitors import command, link, main, name_of, offer, refresh, rows, search, submit, title
+from visitors import cells, command, link, main, name_of, offer, refresh, rows, search, submit, title
 
 
 def test_read_why_a_task_waits(page: Page, cluster: Cluster, queue: str) -> None:
@@ -23,14 +24,16 @@ def test_read_why_a_task_waits(page: Page, cluster: Cluster, queue: str) -> None
     expect(title(page)).to_have_text(id)
 
 
-def test_retry_all_dead_tasks_with_one_error(page: Page, cluster: Cluster, queue: str) -> None:
+def test_retry_all_dead_tasks_with_one_cause(page: Page, cluster: Cluster, queue: str) -> None:
     error = 'relay said "550"\\ try later'
-    wanted, others = cluster.dead(queue, error, 7), cluster.dead(queue, error + " or never", 3)
+    wanted = cluster.dead(queue, error + " at 5", 4) + cluster.dead(queue, error + " at 6", 3)
+    others = cluster.client.push_many(queue, ["x"] * 3)
+    cluster.z4t("consume", queue, "--count", 3, "--nack", "now or never", "--dead")
     others += cluster.dead(queue + "/other", error, 2)
     page.goto(cluster.url + link("queue", name=queue))
     offer(page, "failures").first.click()
-    expect(rows(page, "Failures")).to_have_count(2)
-    offer(rows(page, "Failures").filter(has_not_text="or never"), "retry-tasks").click()
+    expect(main(page).locator(".entry")).to_have_count(2)
+    offer(main(page).locator(".entry").filter(has_not_text="or never"), "retry-tasks").click()
     expect(title(page)).to_contain_text("Retry 7 tasks")
     assert cluster.states(wanted) == {"dead"}
     submit(page).click()
@@ -135,11 +138,11 @@ def test_sql_shows_rows_and_mistakes(page: Page, cluster: Cluster, queue: str) -
     expect(title(page)).to_have_text(id)
 
 
-def pages_of(page: Page, table: str, column: int) -> list[list[str]]:
+def pages_of(page: Page, table: str, column: str) -> list[list[str]]:
     """Returns a column of a table, from each of its pages."""
     found, more = [], page.get_by_role("link", name="Next page")
     while True:
-        found.append(rows(page, table).locator(f"td:nth-child({column})").all_inner_texts())
+        found.append(cells(page, table, column).all_inner_texts())
         if not more.count():
             return found
         assert len(found) < 10, "the pages do not end"
@@ -158,7 +161,7 @@ def test_browse_keys(page: Page, cluster: Cluster) -> None:
     page.goto(cluster.url + "keys")
     with page.expect_navigation():
         rows(page, "Keys").get_by_role("link", name="shop/").click()
-    first, second = pages_of(page, "Keys", 1)
+    first, second = pages_of(page, "Keys", "Key")
     assert first + second == [*names[:11], "010x/", *names[11:], r"\xff\x00/"]
 
     rows(page, "Keys").get_by_role("link", name=r"\xff").click()
@@ -191,8 +194,8 @@ def test_the_pages_of_tasks_have_each_task_once(page: Page, cluster: Cluster, qu
     payloads = [f"number {number:03}" for number in range(120)]
     cluster.client.push_many(queue, payloads)
     page.goto(cluster.url + link("tasks", queue=queue))
-    shown = pages_of(page, "Tasks", 5)
-    assert len(shown) == 3 and sorted(text for some in shown for text in some) == payloads
+    shown = pages_of(page, "Tasks", "Payload")
+    assert len(shown) == 3 and [text for some in shown for text in some] == payloads[::-1]
 
 
 def test_the_pages_of_the_audit_trail_have_each_change_once(page: Page, cluster: Cluster) -> None:
@@ -200,7 +203,94 @@ def test_the_pages_of_the_audit_trail_have_each_change_once(page: Page, cluster:
         cluster.client.create_queue(f"audited-{number:02}")
     page.goto(cluster.url + "audit")
     expect(main(page)).to_contain_text("audited-69")
-    shown = pages_of(page, "Changes", 4)
+    shown = pages_of(page, "Changes", "What")
     assert len(shown) > 1 and name_of(page.url) == "audit"
     numbers = [int(found) for some in shown for text in some for found in re.findall(r"audited-(\d+)", text)]
     assert numbers == list(reversed(range(70)))
+
+
+def test_the_tabs_have_the_right_tasks(page: Page, cluster: Cluster, queue: str) -> None:
+    client = cluster.client
+    cluster.z4t("queue", "create", queue, "--retry", "1h")
+    for payload, verdict in [("done", []), ("dead", ["--nack", "no", "--dead"]), ("retrying", ["--nack", "no"])]:
+        client.push(queue, payload, type="tabbed")
+        cluster.z4t("consume", queue, "--count", 1, *verdict)
+    client.cancel(client.push(queue, "cancelled", type="tabbed"))
+
+    for values in ({"queue": queue}, {"filter": "type = tabbed"}):
+        page.goto(cluster.url + link("tasks", **values))
+        expect(cells(page, "Tasks", "Payload")).to_contain_text(["cancelled", "retrying", "dead", "done"])
+        for state in ("done", "dead", "retrying", "cancelled"):
+            with page.expect_navigation():
+                page.get_by_role("navigation", name="State").get_by_role("link", name=state).click()
+            expect(cells(page, "Tasks", "Payload")).to_have_text([re.compile(f"^{state}")])
+
+
+def test_the_tasks_of_all_queues_are_sorted_together(page: Page, tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        types = [f"type-{number * 37 % 70:02}" for number in range(70)]
+        for number, name in enumerate(types):
+            cluster.client.push(f"sorted/{number % 3}", name, type=name)
+        page.goto(cluster.url + link("tasks", state="due"))
+        for wanted in (sorted(types), sorted(types, reverse=True)):
+            with page.expect_navigation():
+                page.get_by_role("columnheader", name="Task").get_by_role("link").click()
+            expect(cells(page, "Tasks", "Payload")).to_have_text(wanted[:50])
+
+        with page.expect_navigation():
+            page.get_by_role("link", name="Page through all").click()
+        assert sorted(text for some in pages_of(page, "Tasks", "Payload") for text in some) == sorted(types)
+
+
+def test_a_bare_word_finds_labels_and_payloads(page: Page, cluster: Cluster, queue: str) -> None:
+    id = cluster.client.push(queue, {"to": "zoe@example.com"}, metadata={"customer": "c4711"})
+    cluster.z4t("consume", queue, "--count", 1)
+    cluster.client.push(queue, "other")
+    for word in ("c4711", "zoe@example"):
+        page.goto(cluster.url + link("tasks", queue=queue, filter=word))
+        expect(rows(page, "Tasks")).to_have_text([re.compile(id)])
+        search(page, word)
+        expect(title(page)).to_have_text(id)
+
+
+def test_follow_the_events_of_a_pattern(page: Page, cluster: Cluster, queue: str) -> None:
+    for name in ("/a", "/b", "-other"):
+        cluster.z4t("queue", "create", queue + name, "--events-kept", 1_000)
+    cluster.client.create_queue(queue + "/silent")
+    cluster.client.push_many(queue + "/a", ["x"] * 80)
+    page.goto(cluster.url + link("events", pattern=queue + "/*"))
+    expect(main(page)).to_contain_text(f"No events are kept for {queue}/silent")
+
+    [dead] = cluster.dead(queue + "/b", "no luck")
+    cluster.client.push(queue + "-other", "x")
+    refresh(page)
+    expect(rows(page, "Events").first).to_contain_text(re.compile(f"died.*{dead}.*no luck"))
+    page.get_by_role("link", name="Only trouble").click()
+    expect(rows(page, "Events")).to_have_count(1)
+
+
+def test_a_schedule_shows_how_its_runs_have_ended(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.client.create_schedule(queue, "yearly", "@yearly")
+    for verdict in ([], ["--nack", "no paper", "--dead"]):
+        cluster.z4t("schedule", "run", queue, "yearly")
+        cluster.z4t("consume", queue, "--count", 1, *verdict)
+    page.goto(cluster.url + link("schedules", queue=queue))
+    expect(cells(page, "Schedules", "Last run")).to_contain_text("dead")
+    offer(page, "schedule").click()
+    expect(cells(page, "History", "Result")).to_have_text(["dead no paper", "done"])
+
+
+def test_a_queue_whose_attempts_all_fail_is_named_with_its_error(page: Page, tmp_path: Path) -> None:
+    with Cluster(tmp_path) as cluster:
+        cluster.client.push_many("imports", ["x"] * 20)
+        cluster.z4t("consume", "imports", "--count", 20, "--nack", "KeyError: row 7")
+        page.goto(cluster.url)
+        expect(main(page).locator(".notice")).to_contain_text(re.compile("imports.*failed.*KeyError: row 7"))
+
+
+def test_attempts_that_are_not_kept_are_counted(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.z4t("queue", "create", queue, "--retry", "10ms:10ms", "--max-attempts", 9)
+    id = cluster.client.push(queue, "x")
+    cluster.z4t("consume", queue, "--count", 9, "--nack", "no")
+    page.goto(cluster.url + link("task", id=id))
+    expect(main(page).locator(".entry")).to_contain_text(["Attempt 9", "Not kept: 4 attempts", "Attempt 1"])

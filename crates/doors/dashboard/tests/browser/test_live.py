@@ -34,6 +34,32 @@ def test_an_update_keeps_an_open_table_open(page: Page, cluster: Cluster, queue:
     expect(rows(page, "The future").first).to_be_visible()
 
 
+def test_a_tick_belongs_to_its_task_whatever_updates_come(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.client.push(queue, "first")
+    page.goto(cluster.url + link("tasks", queue=queue))
+    second = cluster.client.push(queue, "second")
+    refresh(page)
+    rows(page, "Tasks").filter(has_text="second").get_by_role("checkbox").check()
+    page.mouse.move(0, 0)
+    cluster.client.push(queue, "third")
+    refresh(page)
+    offer(page, "cancel-ticked").click()
+    expect(rows(page, "Ticked tasks")).to_have_text([re.compile(second)])
+
+    page.goto(cluster.url + link("tasks", queue=queue))
+    page.get_by_label("Tick all rows").check()
+    offer(page, "cancel-ticked").click()
+    expect(title(page)).to_have_text("Cancel 3 tasks?")
+
+
+def test_a_preview_keeps_the_focus_and_puts_no_payload_into_a_url(page: Page, cluster: Cluster, queue: str) -> None:
+    page.goto(cluster.url + link("edit-task", id=cluster.client.push(queue, "x")))
+    with page.expect_request("**/preview-edit-task"):
+        page.get_by_label("Payload").fill("private")
+    expect(command(page)).to_contain_text("private")
+    expect(page.get_by_label("Payload")).to_be_focused()
+
+
 def test_a_paused_page_asks_for_nothing(page: Page, cluster: Cluster) -> None:
     page.clock.install()
     page.goto(cluster.url + "cluster")

@@ -39,7 +39,7 @@ def test_a_long_search_goes_on_by_itself(page: Page, cluster: Cluster, needle: s
     """No index helps with a pattern, and one request looks at about half a million tasks of a queue at most."""
     urls = []
     page.on("request", lambda request: urls.append(request.url))
-    page.goto(cluster.url + link("tasks", queue=QUEUE, filter='metadata.customer = "ad*"'))
+    page.goto(cluster.url + link("tasks", queue=QUEUE, filter='metadata.customer = "ad*"', order="deliver_at"))
     expect(rows(page, "Tasks")).to_contain_text(needle, timeout=180_000)
     assert any("page=" in url for url in urls)
 

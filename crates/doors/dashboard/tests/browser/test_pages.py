@@ -1,4 +1,5 @@
-"""Every page, with the load of `z4 demo --stay`: in light, in dark, and on a telephone.
+"""Every page, with the load of `z4 demo --stay`: in light, in dark, and on a telephone. Then the jobs of somebody
+who is on call, each in at most three clicks.
 
 To look at them all: `Z4_SCREENSHOTS=DIR pytest crates/doors/dashboard/tests/browser/test_pages.py`.
 """
@@ -6,20 +7,22 @@ To look at them all: `Z4_SCREENSHOTS=DIR pytest crates/doors/dashboard/tests/bro
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Callable
+from typing import Any, Callable
 
 import pytest
 from axe_playwright_python.base import AXE_SCRIPT
 from clusters import WITHIN, Cluster, environment, program
-from playwright.sync_api import Page
+from playwright.sync_api import Locator, Page, expect
 from proxy import proxy
 from servers import until
-from visitors import ACTIONS, crawl, link, name_of, names_in, offer, request, submit
+from visitors import ACTIONS, crawl, link, main, name_of, names_in, offer, request, rows, submit, title
 from z4 import Client
 
 #: The name of a screenshot, and the page. The fixture `demo` finds the ids.
@@ -38,8 +41,23 @@ PAGES = [
     ("tasks-mistake", "tasks?filter=stat+%3D+dead"),
     ("task-scheduled", "task?id={scheduled}"),
     ("task-dead", "task?id={dead}"),
+    ("tasks-all", "tasks?queue=mail/receipts"),
+    *((f"tasks-{it}", f"tasks?state={it}") for it in ("leased", "retrying", "done", "cancelled")),
+    ("task-cancelled", "task?id={cancelled}"),
+    ("types", "types"),
+    ("type", "type?queue=webhooks&type=notify_refund"),
+    ("events", "events"),
+    ("users", "users"),
+    ("new-user", "new-user"),
+    *((it, it + "?user=jonas") for it in ("user", "remove-user", "grant-role", "new-token", "set-quota")),
+    ("revoke-role", "revoke-role?user=jonas&role=viewer"),
+    ("revoke-token", "revoke-token?user=jonas&token-id=0a1b2c3d"),
+    *((it, it + "?queue=search/index") for it in ("edit-queue", "new-task")),
+    *((it, it + "?pattern=mail/*") for it in ("pause-queues", "resume-queues")),
+    *((it, it + "?id={dead}") for it in ("edit-task", "copy-task", "retry-ticked")),
+    *((it, it + "?id={dead}&id={scheduled}") for it in ("run-ticked", "cancel-ticked")),
     ("schedules", "schedules"),
-    ("schedule", "schedule?queue=reports&name=daily-sales"),
+    ("schedule", "schedule?queue=reports&name=live-sales"),
     ("keys", "keys?prefix=flags/"),
     ("key", "key?key=flags/new-checkout"),
     ("sql", "sql?statement=SELECT+name,+waiting,+due,+dead+FROM+queues"),
@@ -52,7 +70,7 @@ PAGES = [
     ("reschedule-task", "reschedule-task?id={scheduled}&time=2d"),
     *(
         (f"{it}-schedule", it + "-schedule?queue=reports&name=daily-sales")
-        for it in ("pause", "resume", "run", "delete")
+        for it in ("pause", "resume", "run", "edit", "delete")
     ),
     ("new-schedule", "new-schedule?queue=reports&name=weekly&zone=Asia/Tokyo&cron=0+8+*+*+MON"),
     *((it, it + "?host=peer3") for it in ("drain-host", "undrain-host")),
@@ -67,6 +85,7 @@ LOOKS = [("light", "light", 1280, 800), ("dark", "dark", 1280, 800), ("telephone
 class Demo:
     url: str
     ids: dict[str, str]
+    client: Client
 
 
 @pytest.fixture(scope="module")
@@ -85,11 +104,12 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
             limit.cancel()
             assert "z4t" in said, "the demo has not started"
             with Client(said["z4t"][2], timeout=WITHIN) as client:
-                ids = {"dead": next(client.tasks("webhooks", "dead")).id}
+                ids = {"dead": next(client.tasks("webhooks", "dead", filter="type = notify_refund")).id}
+                ids["cancelled"] = next(client.tasks("crm/sync", "cancelled")).id
                 ids["scheduled"] = next(client.tasks("reminders", filter="deliver_at > +1d")).id
-            [url] = said["dashboard"]
-            until(lambda: request(url)[1].count("<figure") > 1, "the first numbers for the charts", WITHIN)
-            yield Demo(url, ids)
+                [url] = said["dashboard"]
+                until(lambda: request(url)[1].count("<figure") > 1, "the first numbers for the charts", WITHIN)
+                yield Demo(url, ids, client)
         finally:
             limit.cancel()
             process.terminate()
@@ -151,3 +171,102 @@ def test_under_a_path_prefix(visitor: Callable[..., Page], demo: Demo, strips: b
             assert page.url.startswith(url + "queue?name=webhooks")
         page.close()
     assert not failed
+
+
+@pytest.fixture
+def click(page: Page, demo: Demo) -> Callable[[Locator], None]:
+    """Opens the overview, and allows three clicks on links and buttons. Typing and ticking are not counted."""
+    page.goto(demo.url)
+    clicked = []
+
+    def click(target: Locator) -> None:
+        clicked.append(target)
+        assert len(clicked) <= 3
+        with page.expect_navigation():
+            target.first.click()
+
+    return click
+
+
+def named(within: Page | Locator, name: str) -> Locator:
+    return within.get_by_role("link", name=name, exact=True)
+
+
+def test_job_see_the_one_thing_that_is_worth_a_look(page: Page, demo: Demo) -> None:
+    page.goto(demo.url)
+    expect(page.get_by_role("banner")).to_contain_text("web-shop")
+    verdict = re.compile("One thing needs attention.*webhooks.*ValueError")
+    expect(main(page).locator(".notice")).to_contain_text(verdict, timeout=2_000 * WITHIN)
+
+
+def test_job_the_type_that_fails_most_and_its_line(page: Page, click: Callable[[Locator], None]) -> None:
+    click(named(page, "Types"))
+    expect(rows(page, "Types").first).to_contain_text("notify_refund")
+    click(offer(page, "type"))
+    place = re.compile(r"shop/money.py:42 in refunded_cents\s+return round")
+    expect(page.get_by_role("group", name="Place in the code")).to_contain_text(place)
+
+
+def test_job_the_slowest_type(page: Page, click: Callable[[Locator], None]) -> None:
+    click(named(page, "Types"))
+    click(named(page, "Run time"))
+    expect(rows(page, "Types").first).to_contain_text(re.compile(r"build_report.*\d\d s"), timeout=1_000 * WITHIN)
+
+
+def test_job_retry_three_chosen_tasks(page: Page, demo: Demo, click: Callable[[Locator], None]) -> None:
+    click(named(page, "Dead"))
+    boxes = rows(page, "Tasks").get_by_role("checkbox")
+    for row in (0, 2, 3):
+        boxes.nth(row).check()
+    check(page, "tasks-ticked")
+    before = [demo.client.get(boxes.nth(row).input_value()) for row in range(5)]
+    chosen = [boxes.nth(row).is_checked() for row in range(5)]
+    click(offer(page, "retry-ticked"))
+    click(submit(page))
+    expect(main(page)).to_contain_text("Retried 3 tasks")
+    assert [demo.client.get(task.id).etag != task.etag for task in before] == chosen
+
+
+def test_job_correct_a_dead_task(page: Page, click: Callable[[Locator], None]) -> None:
+    click(named(page, "Dead"))
+    click(named(rows(page, "Tasks").filter(has_text="ValueError"), "Edit"))
+    payload = page.get_by_label("Payload")
+    payload.fill(payload.input_value().replace(',90"', '.90"'))
+    click(submit(page))
+    expect(main(page).locator(".entry")).to_contain_text(["succeeded", "shop/money.py"])
+    check(page, "task-corrected")
+
+
+def test_job_change_a_rate_limit(page: Page, demo: Demo, click: Callable[[Locator], None]) -> None:
+    click(named(page, "search/index"))
+    click(named(page, "Edit settings"))
+    page.get_by_label("Rate").first.fill("25/s")
+    click(submit(page))
+    expect(main(page)).to_contain_text("25 a second, in bursts of 10")
+
+
+def test_job_a_task_that_finished_a_minute_ago(page: Page, demo: Demo, click: Callable[[Locator], None]) -> None:
+    """Its queue has no retention. We find it by its customer, and in the list."""
+
+    def finished() -> list[Any]:
+        then = datetime.now(timezone.utc) - timedelta(minutes=1)
+        return [task for task in demo.client.tasks("crm/sync", "done") if task.ended_at < then]
+
+    until(finished, "a task that is a minute old", 2 * WITHIN)
+    task = finished()[-1]
+    click(named(page, "crm/sync"))
+    click(named(page, "Done"))
+    click(offer(rows(page, "Tasks").filter(has_text=task.id), "task"))
+    expect(title(page)).to_have_text("sync_contact")
+    expect(main(page).locator(".entry").first).to_contain_text(re.compile(r"succeeded.*\d m?s.*crm-bridge-1"))
+
+    page.goto(demo.url + link("tasks", queue="crm/sync", filter=task.metadata["customer"]))
+    expect(rows(page, "Tasks")).to_contain_text([task.id])
+
+
+def test_job_who_cancelled_these_tasks(page: Page, click: Callable[[Locator], None]) -> None:
+    """The demo has no logins. `test_security` shows the same with the names of users."""
+    click(named(page, "Tasks"))
+    click(named(page, "Cancelled"))
+    click(offer(rows(page, "Tasks").filter(has_text="sync_contact"), "task"))
+    expect(main(page).locator(".notice")).to_contain_text("Cancelled by a client without a login · cancel 8 tasks")

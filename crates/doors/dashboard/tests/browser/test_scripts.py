@@ -30,6 +30,8 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
     """Puts script everywhere. Yields pages, each with the places whose text it must show."""
     client, ended = cluster.client, threading.Event()
     options = {"group": evil("group"), "metadata": {evil("label"): evil("value"), "url": "javascript:alert(1)"}}
+    options["type"] = evil("type")
+    client.create_queue(QUEUE, events_kept=100)
     done = client.push(QUEUE, "done", keep=3_600, **options)
     dead = client.push(QUEUE, "dead", **options)
     running = client.push(QUEUE, evil("payload"), key=evil("key"), **options)
@@ -38,6 +40,7 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
     @client.consumer(QUEUE, name=evil("consumer"))
     def work(task: Task) -> str:
         if task.id == dead:
+            task.log(evil("log"))
             raise Reject(evil("error"))
         if task.id == running:
             task.progress(evil("progress"))
@@ -68,7 +71,14 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
                 link("consumers", name=QUEUE): "consumer",
                 link("settings", name=QUEUE): "queue",
                 link("task", id=running): "queue payload key group label value consumer progress",
-                link("task", id=dead): "error",
+                link("task", id=dead): "type error log consumer",
+                link("edit-task", id=dead): "type error label value",
+                link("copy-task", id=running): "payload",
+                link("cancel-ticked", id=dead): "type queue",
+                link("type", queue=QUEUE, type=evil("type")): "type queue error",
+                "types": "type queue error",
+                "events": "queue error key consumer",
+                "pause-queues": "queue",
                 link("task", id=done): "result",
                 link("task", id=json): "key",
                 link("task", id=blocked): "queue",

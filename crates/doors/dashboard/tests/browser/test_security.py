@@ -151,8 +151,10 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
     private = [link("task", id=id) for id in (done, dead, waiting)]
     private += [link("tasks", queue=queue), link("tasks", filter="failures > 0"), link("tasks", state="scheduled")]
     private += [link("schedule", queue=queue, name="yearly"), "keys", link("key", key="card")]
+    private += [link(action, id=dead) for action in ("edit-task", "copy-task")]
     private += [link("sql", statement=f"SELECT payload FROM all_tasks WHERE queue = '{queue}'")]
     offering = ["cluster", "schedules", link("queue", name=queue), link("failures", name=queue)]
+    offering += ["queues", "users", link("user", user="vera")]
 
     for token in (admin, viewer):
         page, offered = visitor(), set()
@@ -160,11 +162,10 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
         for url in private + offering:
             page.goto(cluster.url + url)
             assert (PRIVATE in page.content()) == (token == admin and url in private), url
-            offered |= ACTIONS & set(map(name_of, links(page)))
+            buttons = page.locator("[formaction]").evaluate_all("all => all.map(it => it.formAction)")
+            offered |= ACTIONS & set(map(name_of, links(page) + buttons))
         # An admin is offered all but the actions that undo others.
-        assert offered == (
-            {it for it in ACTIONS if not it.startswith(("resume", "undrain"))} if token == admin else set()
-        )
+        assert offered == (ACTIONS - {"resume-queue", "resume-schedule", "undrain-host"} if token == admin else set())
 
     for url, status in crawl(page, cluster.url):
         assert status == 200 and name_of(url) not in ACTIONS and PRIVATE not in page.content(), url
@@ -183,12 +184,38 @@ def test_a_viewer_can_do_no_action_by_hand(
         assert request(link(url, **form), Cookie=sessions[viewer])[0] == 403
         # Not even an admin changes anything with a GET, or from another site.
         assert request(link(url, **form), Cookie=sessions[admin])[0] == 200
+        assert request(f"{cluster.url}preview-{action}", form, Cookie=sessions[admin])[0] == 200
         assert request(url, form, Cookie=sessions[admin], Origin="https://evil.example")[0] == 403
         assert not case.is_done()
 
         # This shows that nothing else was wrong with these requests.
         assert request(url, form, Cookie=sessions[admin])[0] in (200, 303)
         until(case.is_done, "the effect of the admin's request")
+
+
+def test_a_task_names_who_has_cancelled_it(
+    page: Page, cluster: Cluster, viewer: str, admin: str, sessions: dict[str, str], queue: str
+) -> None:
+    by_adam, by_program, by_filter = cluster.client.push_many(queue, ["x"] * 3)
+    request(cluster.url + "cancel-task", {"id": by_adam}, Cookie=sessions[admin])
+    cluster.client.cancel(by_program)
+    request(cluster.url + "cancel-tasks", {"queue": queue, "filter": "state = due"}, Cookie=sessions[admin])
+
+    log_in(page, admin, cluster.url)
+    said = {by_adam: "Cancelled by adam", by_program: "Cancelled by tests", by_filter: "Probably cancelled by adam"}
+    for id, text in said.items():
+        page.goto(cluster.url + link("task", id=id))
+        expect(main(page).locator(".notice")).to_contain_text(text)
+        assert "adam" not in request(page.url, Cookie=sessions[viewer])[1]
+
+
+def test_the_token_of_a_new_user_works(visitor: Callable[..., Page], cluster: Cluster, admin: str) -> None:
+    page, other = visitor(), visitor()
+    log_in(page, admin, cluster.url + "new-user")
+    page.get_by_label("Name").fill("nina")
+    submit(page).click()
+    log_in(other, page.get_by_role("group", name="New token").inner_text(), cluster.url)
+    expect(other.get_by_role("banner")).to_contain_text("nina")
 
 
 def test_a_user_of_some_queues_sees_only_these(page: Page, cluster: Cluster) -> None:

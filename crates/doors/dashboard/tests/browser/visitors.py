@@ -58,8 +58,8 @@ def rows(page: Page, table: str) -> Locator:
 
 
 def offer(within: Page | Locator, name: str) -> Locator:
-    """Returns the links to a page or an action, whatever their text is."""
-    return within.locator(f'a[href="./{name}"], a[href^="./{name}?"]')
+    """Returns the links and buttons that lead to a page or an action, whatever their text is."""
+    return within.locator(f'a[href="./{name}"], a[href^="./{name}?"], [formaction="./{name}"]')
 
 
 def submit(page: Page) -> Locator:
@@ -69,6 +69,12 @@ def submit(page: Page) -> Locator:
 
 def command(page: Page) -> Locator:
     return main(page).locator(".command code")
+
+
+def cells(page: Page, table: str, heading: str) -> Locator:
+    """Returns the cells of one column."""
+    column = page.get_by_role("region", name=table, exact=True).get_by_role("columnheader", name=heading)
+    return rows(page, table).locator(f"td:nth-child({column.evaluate('it => it.cellIndex + 1')})")
 
 
 def search(page: Page, text: str) -> None:
