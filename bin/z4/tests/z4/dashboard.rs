@@ -94,6 +94,9 @@ async fn fill(client: &Client) -> TaskId {
         .delay(Duration::from_secs(3_600));
     client.create(QUEUE, later).await.expect("a task");
 
+    client.create("reports", NewTask::new("held")).await.expect("a task");
+    client.lease(Lease { consumer: "poller-1".into(), ..Lease::one("reports") }).await.expect("it is due");
+
     let put = PutRequest { key: "colour".into(), value: "dark red".into(), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];
     client.kv_txn(TxnRequest { success, ..TxnRequest::default() }).await.expect("a key");
