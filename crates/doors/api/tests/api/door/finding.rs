@@ -138,7 +138,7 @@ async fn a_search_goes_through_a_crowded_bucket_and_cuts_pages_of_large_tasks() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_filter_with_the_error_or_its_cause_redrives_exactly_the_counted_tasks() {
+async fn a_filter_with_the_quoted_error_redrives_exactly_its_tasks() {
     let z4 = Served::start().await;
     let client = client(&z4);
     let (longest, cut) = ("\u{1f}".repeat(REASON_BYTES_MAX), "é".repeat(REASON_BYTES_MAX));
@@ -162,16 +162,12 @@ async fn a_filter_with_the_error_or_its_cause_redrives_exactly_the_counted_tasks
     }
     let found = client.failures("mail").await.expect("counts");
     assert_eq!((found.failures.len(), found.counted, found.is_sample), (8, 77, false));
-    let redrive = async |filter, dry_run| {
-        let selection = Selection { queue: "mail".into(), filter, dry_run, page_token: String::new() };
-        client.redrive_all(&selection, None).await.expect("redrives").changed
-    };
+    assert!(found.failures.iter().all(|group| group.filter.is_empty()), "cluster version 1 would refuse it");
     for (count, error) in (1..).zip(errors) {
         let quoted = z4_filter::quote(z4_types::cut(error, REASON_BYTES_MAX));
-        assert_eq!(redrive(format!("state = dead AND last_error = {quoted}"), true).await, count);
-    }
-    for group in found.failures {
-        assert_eq!(redrive(group.filter, false).await, group.dead, "{:?}", group.error);
+        let filter = format!("state = dead AND last_error = {quoted}");
+        let selection = Selection { queue: "mail".into(), filter, dry_run: false, page_token: String::new() };
+        assert_eq!(client.redrive_all(&selection, None).await.expect("redrives").changed, count);
     }
     assert_eq!(client.failures("mail").await.expect("counts").counted, 11);
     fails(client.failures("nowhere").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
