@@ -293,6 +293,15 @@ impl<A: Fn(Field) -> bool> Fields for Guarded<A> {
     fn last_error(&self) -> &str {
         &self.read(Field::LastError).last_error
     }
+    fn labels(&self) -> impl Iterator<Item = &str> {
+        self.read(Field::Label).labels()
+    }
+    fn cause(&self) -> String {
+        self.read(Field::Cause).cause()
+    }
+    fn payload(&self) -> &[u8] {
+        self.read(Field::Payload).payload()
+    }
     fn metadata(&self, name: &str) -> Option<&str> {
         self.read(Field::Metadata).metadata.get(name).map(String::as_str)
     }
