@@ -2,7 +2,7 @@
 //!
 //! `sh` runs the command. It reads the payload on its standard input and finds the task's fields in its environment. If
 //! it ends with exit code 0, the task is done, and its output is the result. With any other exit code the task has
-//! failed, and the last lines of stderr are the reason. The end of stderr is the stack trace of a failure, or the log
+//! failed, and one line of stderr is the reason. The end of stderr is the stack trace of a failure, or the log
 //! of a success.
 //!
 //! When the lease ends early, the command gets SIGTERM, and SIGKILL five seconds later. Commands run in process groups
@@ -148,7 +148,9 @@ impl Commands {
 
     /// Returns what a command's exit status and output mean for its task.
     fn judge(&self, task: &Task, status: ExitStatus, streams: &Streams) -> Result<Vec<u8>, HandlerError> {
-        let reason = streams.last_lines(REASON_BYTES_MAX).unwrap_or_else(|| how(status));
+        let trace = streams.last_lines(STACK_TRACE_BYTES_MAX).unwrap_or_default();
+        let reason = error_line(&trace)
+            .map_or_else(|| how(status), |line| z4_types::cut(line, REASON_BYTES_MAX).to_owned());
         if !status.code().is_some_and(|code| NOT_RUN.contains(&code)) {
             self.has_run.store(true, Relaxed);
         } else if !self.has_run.load(Relaxed) && self.not_run.fetch_add(1, Relaxed) + 1 == NOT_RUN_MAX {
@@ -159,8 +161,7 @@ impl Commands {
         }
         if !status.success() {
             output::talk(format_args!("task {} failed: {}", task.id, how(status)));
-            return Err(HandlerError::new(reason)
-                .stack_trace(streams.last_lines(STACK_TRACE_BYTES_MAX).unwrap_or_default()));
+            return Err(HandlerError::new(reason).stack_trace(trace));
         }
 
         if let Some(said) = streams.last_lines(ATTEMPT_LOG_BYTES_MAX) {
@@ -217,6 +218,15 @@ fn program(command: &str) -> &str {
     if words.next().is_some_and(|second| second.starts_with('(')) { "" } else { first }
 }
 
+/// Returns the line of stderr that says why a command has failed. It is only one, because reasons are also shown to
+/// those who may not read payloads.
+fn error_line(stderr: &str) -> Option<&str> {
+    // Shells and Python end with the error. Java, Node and Go follow it with their frames.
+    let is_frame = |line: &str| line.trim_start().starts_with("at ") || line.starts_with("goroutine ");
+    let first_frame = stderr.lines().position(is_frame).filter(|at| *at > 0);
+    stderr.lines().take(first_frame.unwrap_or(usize::MAX)).filter(|line| !line.trim().is_empty()).last()
+}
+
 /// Returns the environment variables that describe the task to its command, such as `Z4_TASK_ID`.
 /// The server must know them too (`FOREIGN_VARIABLES`), or a command could not start one.
 fn fields(task: &Task) -> Vec<(String, String)> {
@@ -257,6 +267,14 @@ fn how(status: ExitStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reason_is_one_line_of_stderr() {
+        assert_eq!(error_line("secret\nTraceback:\n  File x\nKeyError: 1"), Some("KeyError: 1"));
+        assert_eq!(error_line("secret\nError: no\n    at f (a.js:1)\n\nNode.js v20"), Some("Error: no"));
+        assert_eq!(error_line("panic: no\n\ngoroutine 1 [running]:\nmain.main()"), Some("panic: no"));
+        assert_eq!(error_line(""), None);
+    }
 
     #[tokio::test]
     async fn only_a_command_that_cannot_work_is_refused() {
