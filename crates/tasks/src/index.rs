@@ -23,7 +23,6 @@ use std::collections::BTreeMap;
 
 use z4_types::{Millis, TaskId, TaskState, Token};
 
-use crate::attempts::delete_attempts;
 use crate::bucket::Bucket;
 use crate::chunks::{self, GroupLine};
 use crate::prompt::is_prompt;
@@ -95,6 +94,13 @@ fn delete_state(store: &mut dyn Store, id: TaskId, state: &State) {
     store.delete(&state.key(id));
     if let Some((key, _)) = state.by_date(id) {
         store.delete(&key);
+    }
+}
+
+/// Deletes the rows of a task's attempts.
+pub(crate) fn delete_attempts(store: &mut dyn Store, id: TaskId, places_used: u8) {
+    for place in 0..places_used {
+        store.delete(&key::attempt(id, place));
     }
 }
 

@@ -99,6 +99,7 @@
 mod absence;
 mod after;
 mod apply;
+mod attempt;
 mod attempts;
 mod breaker;
 mod bucket;
@@ -156,7 +157,8 @@ mod tests;
 mod transfer;
 
 pub use after::BLOCKERS_SHOWN_MAX;
-pub use attempts::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt, attempts};
+pub use attempt::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
+pub use attempts::attempts;
 pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,

@@ -17,8 +17,7 @@ use crate::head::Head;
 use crate::health::Health;
 use crate::paused::Paused;
 use crate::prompt::Prompt;
-use crate::recent::Unwritten;
-use crate::rows::{Config, QueueRecord, RecentIndex, Served};
+use crate::rows::{Config, QueueRecord, RecentIndex, RecentRow, Served};
 use crate::settings::{Effective, GroupSettings};
 use crate::stats::QueueStats;
 use crate::steps::Steps;
@@ -34,6 +33,13 @@ pub(crate) struct Line {
     /// What is known about the first of the waiting tasks. This is a cell because readers update it, too, after
     /// they had to search for the first task.
     pub(crate) head: Cell<Head>,
+}
+
+/// The recent tasks of a queue that the current log entry has not put into a row yet.
+#[derive(Debug, Default)]
+pub(crate) struct Unwritten {
+    pub(crate) row: RecentRow,
+    pub(crate) bytes: u32,
 }
 
 /// What is kept in memory about one queue.

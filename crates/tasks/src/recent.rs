@@ -25,16 +25,17 @@ use std::collections::BinaryHeap;
 use z4_types::limits::{RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{BucketId, Duration, Millis, TaskId};
 
-use crate::attempts::delete_attempts;
 use crate::bucket::Bucket;
 use crate::codec::Item;
-use crate::queue::Queue;
+use crate::index::delete_attempts;
+use crate::queue::{Queue, Unwritten};
 use crate::rows::{QueueRecord, RecentRow, RecentTask, State, key};
 use crate::{Fault, Machine, Read, Store};
 
 /// The tasks of a row are deleted together, so a row ends when they have this many bytes. That is at most 250 tasks.
 const ROW_BYTES: u32 = 48 << 10;
-/// What we count for each task besides its body and its texts: keys, the numbers of its state, and its place in the index.
+/// What we count for each task besides its body and its texts: keys, the numbers of its state, and its place in the
+/// index.
 const TASK_OVERHEAD: usize = 192;
 /// If the tasks of a queue have more than this besides their payloads, we read their exact size.
 const ESTIMATED_EXTRAS_MAX: u32 = 1_024;
@@ -42,13 +43,6 @@ const ESTIMATED_EXTRAS_MAX: u32 = 1_024;
 const FREED_PART: u64 = 64;
 /// How many tasks an entry deletes at most to get below the limit in bytes, besides two for each that it has ended.
 const TRIMMED_PER_ENTRY: u32 = 4_096;
-
-/// The recent tasks of a queue that the current log entry has not put into a row yet.
-#[derive(Debug, Default)]
-pub(crate) struct Unwritten {
-    row: RecentRow,
-    bytes: u32,
-}
 
 /// Returns the recent tasks of a queue, in the order in which they have ended.
 pub(crate) fn recent_tasks(store: &dyn Read, queue: u32) -> Result<Vec<RecentTask>, Fault> {
@@ -91,7 +85,8 @@ impl Queue {
     /// Puts the unwritten tasks of this queue, which has the given number, into a row.
     pub(crate) fn write_recent(&mut self, store: &mut dyn Store, number: u32) {
         if let Some(unwritten) = self.unwritten_recent.take() {
-            store.insert(&key::recent(number, self.recent.next_row), &unwritten.row.encode());
+            // Put, because a deleted queue may have had the same number.
+            store.put(&key::recent(number, self.recent.next_row), &unwritten.row.encode());
             self.recent.next_row += 1;
         }
     }

@@ -1,7 +1,8 @@
 //! The end of a task, and how long finished tasks are kept.
 //!
 //! By default a queue keeps its latest finished tasks (`recent.rs`). With a retention, it keeps all of them for some
-//! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this. Which of them is next?
+//! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this.
+//! Which of them is next?
 //!
 //! Each of these queues is in an index in memory, with a time at which it must next delete a task. This time may
 //! be too early, but never too late. Whoever looks at the first queue in the index reads its oldest row, corrects
@@ -21,11 +22,10 @@ use std::fmt::Display;
 use z4_types::{Millis, TaskId, TaskState};
 
 use crate::after::Ending;
-use crate::attempts::delete_attempts;
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
 use crate::head::{First, Head, locate};
-use crate::index::FoundTask;
+use crate::index::{FoundTask, delete_attempts};
 use crate::news::Revocation;
 use crate::queue::decrease;
 use crate::rows::{State, key};

@@ -5,6 +5,7 @@ mod limits;
 mod links;
 mod model;
 mod moving;
+mod recent;
 mod released;
 mod salvage;
 mod script;

@@ -43,7 +43,10 @@ pub(super) async fn run(
         )));
     }
 
-    preview.line("not back", "counters, events, keys of tasks that are gone, the history of schedules");
+    preview.line(
+        "not back",
+        "attempts, counters, events, keys of tasks that are gone, the history of schedules",
+    );
     preview.line("not back", "policies, and followers in other queues");
     preview.line("pauses", format!("{queue}, because tasks that have run since the backup come back too"));
     preview.needs_yes = false;

@@ -20,7 +20,12 @@ pub(super) async fn export(z4: &Session, queues: &[String]) -> Result<(), Failur
 
     let mut result = Ok(());
     for queue in queues {
-        z4.client.get_queue(queue).await?;
+        let recent = z4.client.queue_stats(queue).await?.recent;
+        if recent > 0 {
+            let tasks = output::things(recent, "finished task");
+            output::note(format_args!("the export leaves out {tasks} that {queue} keeps only by default"));
+        }
+
         let mut export = Export::of(queue);
         export.request.skip_damage = true;
         while let Some(lines) = export.next(&z4.client).await? {

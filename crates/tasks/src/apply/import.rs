@@ -16,7 +16,7 @@ use crate::event::Facts;
 use crate::index::FoundTask;
 use crate::keys::Claim;
 use crate::outcome::{Made, Outcome, Refusal};
-use crate::rows::{Defaults, State, Texts, key, write_body};
+use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::{EventKind, Fault, Standings, Store};
 
 impl Bucket {
@@ -49,8 +49,11 @@ impl Bucket {
         put_item(&mut bytes, task);
         let item = Item::read(&mut Reader::new(&bytes))?;
         let found = self.find(store, id)?;
-        // Undoing a cancel is what an import is for.
-        if found.is_some_and(|found| found.state.phase != TaskState::Cancelled || past.state.is_finished()) {
+        // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
+        // a restore.
+        let gives_way =
+            |state: State| state.phase == TaskState::Cancelled || state.history.recent_row.is_some();
+        if found.is_some_and(|found| !gives_way(found.state) || past.state.is_finished()) {
             return Ok(Ok(Made { id, existed: true }));
         }
         if let Some(key) = &item.key
@@ -68,7 +71,8 @@ impl Bucket {
         {
             return Ok(Err(refusal));
         }
-        found.iter().try_for_each(|found| self.remove(store, id, found))?;
+        let history =
+            found.map(|found| self.remove_for_import(store, id, found)).transpose()?.unwrap_or_default();
         self.forget_ending(store, id)?;
         item.key.iter().try_for_each(|key| self.take_key(store, queue, key.name, id))?;
         self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
@@ -83,6 +87,7 @@ impl Bucket {
             deliveries: past.deliveries,
             failures: past.failures,
             revision,
+            history,
             ..State::pristine(id, &item)
         };
         self.add_ttl(store, id, state.ttl_at);
@@ -96,6 +101,23 @@ impl Bucket {
             self.block(store, id, &state, &blockers, task.on_failure)?;
         }
         Ok(Ok(id.into()))
+    }
+
+    /// Removes a finished task that comes back, and returns its new history. A cancelled one keeps its attempts.
+    fn remove_for_import(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut found: FoundTask,
+    ) -> Result<History, Fault> {
+        let mut kept = History::default();
+        if found.state.phase == TaskState::Cancelled {
+            kept = History { recent_row: None, ..found.state.history };
+            kept.undo_attempt(store, id)?;
+            // So their rows are not deleted.
+            found.state.history.recorded = 0;
+        }
+        self.remove(store, id, &found).map(|()| kept)
     }
 
     /// Gives a task that waits for no other the state that it had.

@@ -11,7 +11,7 @@ use z4_types::{BucketId, Duration, Millis, Priority, QueueName, SubMillis, TaskI
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::after::blockers_of;
 use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
-use crate::rows::{key, read_body};
+use crate::rows::{State, key, read_body};
 use crate::{Fault, Read};
 
 /// A page ends with this many tasks, or when their bodies have this many bytes.
@@ -57,11 +57,34 @@ pub struct TaskLine {
 }
 
 /// Returns the tasks of a queue that follow `after`, in the order of their ids. At the end it returns none.
+/// Recent tasks are left out, because nobody has asked to keep them.
 ///
 /// # Errors
 /// If storage fails.
-pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Result<Vec<TaskLine>, Fault> {
+pub fn export(
+    store: &dyn Read,
+    queue: &QueueName,
+    mut after: Option<TaskId>,
+) -> Result<Vec<TaskLine>, Fault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
+
+    // An empty page would look like the end. The number of recent tasks limits this loop.
+    loop {
+        let (lines, last) = page(store, queue, number, after)?;
+        if !lines.is_empty() || last.is_none() {
+            return Ok(lines);
+        }
+        after = last;
+    }
+}
+
+/// Reads a page of tasks. Returns the lines of those that are exported, and the last task that was read.
+fn page(
+    store: &dyn Read,
+    queue: &QueueName,
+    number: u32,
+    after: Option<TaskId>,
+) -> Result<(Vec<TaskLine>, Option<TaskId>), Fault> {
     let first = |number| key::body(TaskId::new(Millis(0), number, 0));
     let from = after.filter(|id| id.queue() == number).map_or(first(number), key::body);
     let (mut rows, mut bytes, now) = (Vec::new(), 0, time_and_floor(store, BucketId::of(queue))?);
@@ -71,9 +94,17 @@ pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Res
         rows.len() < PAGE_TASKS && bytes < PAGE_BYTES
     })?;
     let (mut lines, mut texts) = (Vec::new(), 0);
+    let mut last = None;
     for (id, body) in rows {
         let (id, key_window_ms) = (id?, read_body(&body)?.key.map(|key| key.window));
         let state = state_row(store, id)?;
+        last = Some(id);
+        if let Some(row) = &state
+            && State::read(id, row)?.0.history.recent_row.is_some()
+        {
+            continue;
+        }
+
         let task = describe(id, queue, &body, state.as_deref(), now)?;
         texts += state.map_or(0, |state| state.len()) + task.result_bytes.unwrap_or(0) as usize;
         lines.push(TaskLine { key_window_ms, ..TaskLine::of(store, task)? });
@@ -81,7 +112,7 @@ pub fn export(store: &dyn Read, queue: &QueueName, after: Option<TaskId>) -> Res
             break;
         }
     }
-    Ok(lines)
+    Ok((lines, last))
 }
 
 /// Returns the first of these tasks, as many as fit a page. `None` stands for one that no longer exists.

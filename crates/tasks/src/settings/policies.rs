@@ -33,7 +33,8 @@ const IS_HELD: u8 = 1;
 const HAS_RECENT_BYTES: u8 = 2;
 
 impl Policies {
-    /// Returns whether a shard that has `known` needs these. Its share of the recent tasks changes without a new version.
+    /// Returns whether a shard that has `known` needs these. Its share of the recent tasks changes without a new
+    /// version.
     #[must_use]
     pub fn replace(&self, known: &Self) -> bool {
         let has_new_share = self.recent_bytes > 0 && self.recent_bytes != known.recent_bytes;

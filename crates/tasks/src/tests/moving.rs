@@ -60,7 +60,7 @@ pub(super) fn to_new_shard(
     (there, other)
 }
 
-fn run(machine: &mut Machine, store: &mut StrictStore, time: Time, command: &Command) -> Outcome {
+pub(super) fn run(machine: &mut Machine, store: &mut StrictStore, time: Time, command: &Command) -> Outcome {
     let mut entry = EntryBuilder::new(time);
     entry.push(command);
     let outcome = machine.apply(store, &entry.finish()).expect("applies").remove(0);
@@ -68,7 +68,7 @@ fn run(machine: &mut Machine, store: &mut StrictStore, time: Time, command: &Com
     outcome
 }
 
-fn lease(queue: &QueueName) -> Command {
+pub(super) fn lease(queue: &QueueName) -> Command {
     Command::Lease {
         queue: queue.clone(),
         consumer: "worker".into(),
@@ -144,29 +144,4 @@ fn tasks_leases_counters_and_answers_to_repeated_requests_move_with_their_bucket
     // All that is left to do is to forget the request for sms.
     let forgotten = Millis(start + REQUEST_WINDOW_MS + 60_000);
     assert_eq!(old.next_deadline(&store).expect("reads"), Some(forgotten));
-}
-
-#[test]
-fn the_latest_ten_thousand_finished_tasks_are_kept_and_move_with_their_bucket() {
-    let mail = QueueName::new("mail").expect("a valid name");
-    let time = Time { wall: Millis(1_000), elapsed: Millis(1_000) };
-    let mut store = StrictStore::default();
-    let mut machine = Machine::open(&store).expect("an empty store is a new shard");
-    let policies = crate::Policies { recent_bytes: 16 << 20, ..Default::default() };
-    run(&mut machine, &mut store, time, &Command::SetPolicies(policies));
-
-    let mut ids = Vec::new();
-    for _ in 0..2 {
-        let create =
-            Command::Create { queue: mail.clone(), request: None, tasks: vec![NewTask::default(); 6_000] };
-        let Outcome::Created(made) = run(&mut machine, &mut store, time, &create) else { panic!("a create") };
-        let batch = Vec::from_iter(made.iter().flatten().map(|made| made.id));
-        ids.extend(&batch);
-        run(&mut machine, &mut store, time, &Command::Cancel(batch));
-    }
-
-    let (machine, store) = to_new_shard(&machine, &store, BucketId::of(&mail), time);
-    machine.check(&store).expect("all invariants hold");
-    let is_kept = |at: usize| crate::get(&store, ids[at]).expect("reads").is_some();
-    assert_eq!([1_999, 2_250, 11_999].map(is_kept), [false, true, true]);
 }

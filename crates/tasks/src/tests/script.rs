@@ -28,7 +28,8 @@
 //! purge QUEUE [states=waiting,leased,dead,finished before=ID limit= raw=1]     repeats until everything is purged
 //! update ID [etag= at= after= now=1 prio= payload= meta=]   run ID… [etag=]   redrive ID… [etag= delay=]
 //! events QUEUE [from=earliest|now|last kinds=KIND,KIND task=ID limit=N]     last: after the previous page (default)
-//! attempts ID   newest QUEUE          ack and nack also take ran= trace= log=, and policies takes recent=BYTES
+//! attempts ID   newest QUEUE          ack and nack also take ran= trace= log=
+//! recent BYTES                        gives the shard room for recent tasks
 //! cancelif ID… [etag=]
 //! group QUEUE NAME [weight= serial= conc= rate= clear=weight,serial,conc,rate raw=1]
 //! restart      entry HEX              applies these bytes as an entry
@@ -315,6 +316,7 @@ impl Runner {
                         .replace(" finished=0", "")
                         .replace(" blocked=0", "")
                         .replace(" awaited=0", "")
+                        .replace(" recent=0", "")
                         .replace(&format!(" bytes={}", stats.bytes), "")
                 });
                 self.say(text);

@@ -59,6 +59,13 @@ impl Runner {
                 return Some(Command::Advance { limit: line.number("limit").unwrap_or(1_000) as u32 });
             }
             "cancel" => return Some(Command::Cancel(line.about.iter().map(|word| self.id(word)).collect())),
+            "recent" => {
+                let recent_bytes = line.about[0].parse().expect("bytes");
+                return Some(Command::SetPolicies(Policies {
+                    recent_bytes,
+                    ..self.machine.policies().clone()
+                }));
+            }
             "ack" => Verdict::Ack,
             "nack" => Verdict::Nack { delay, slow_group: line.number("slow").map(Duration), reason },
             "release" => Verdict::Release { delay: delay.unwrap_or_default() },
@@ -249,7 +256,6 @@ impl Runner {
                 let policies = Policies {
                     version,
                     list: line.about[1..].iter().map(policy).collect(),
-                    recent_bytes: line.number("recent").unwrap_or(0),
                     ..Policies::default()
                 };
                 let checked = policies.check();
