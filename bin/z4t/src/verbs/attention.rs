@@ -75,6 +75,21 @@ impl Concerns {
     }
 }
 
+/// Returns what is wrong with the work of one queue, apart from what holds up its deliveries.
+pub(super) async fn of_work(z4: &Session, queue: &str) -> Vec<Concern> {
+    let request = OverviewRequest { name_contains: queue.into(), page_size: PAGE, ..Default::default() };
+    let queues = z4.client.overview(request).await.map(|page| page.queues).unwrap_or_default();
+    let concerns = queues.into_iter().filter(|each| each.queue == queue).flat_map(|each| each.concerns);
+    let kinds = [
+        Attention::Failing,
+        Attention::Interrupted,
+        Attention::Expiring,
+        Attention::Stuck,
+        Attention::ScheduleSkips,
+    ];
+    concerns.filter(|concern| kinds.contains(&concern.attention())).collect()
+}
+
 /// Returns what is wrong, in one line.
 pub(super) fn trouble(concern: &Concern) -> Text {
     match concern.error.as_str() {
@@ -90,6 +105,7 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
         Attention::Interrupted => format!("z4t consumer list {queue}"),
         Attention::Stuck => format!("z4t task get {}", concern.task_id),
         Attention::ScheduleSkips => format!("z4t schedule history {queue} {}", quoted(&concern.schedule)),
+        Attention::Expiring => format!("z4t task list {queue} --state expired"),
         Attention::Full => format!("z4t queue get {queue}"),
         _ => format!("z4t queue explain {queue}"),
     }

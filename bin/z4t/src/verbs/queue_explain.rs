@@ -3,6 +3,7 @@
 use serde_json::json;
 use z4_client::ExplainQueueResponse;
 
+use super::attention;
 use super::task_explain::{fields, fix, warn_of_impaired_hosts};
 use crate::failure::Failure;
 use crate::output::{self, Text};
@@ -11,6 +12,12 @@ use crate::session::Session;
 pub(super) async fn run(z4: &Session, name: &str) -> Result<(), Failure> {
     warn_of_impaired_hosts(z4).await;
     let said = z4.client.explain_queue(name).await?;
+    for concern in attention::of_work(z4, name).await {
+        let trouble = attention::trouble(&concern).text;
+        let next = attention::next_command(name, &concern);
+        output::talk_of("warning", output::Mark::Warn, format_args!("{trouble}; see `{next}`"));
+    }
+
     if z4.is_json() {
         let obstacles: Vec<_> = said.obstacles.iter().map(fields).collect();
         return output::json(&json!({

@@ -64,9 +64,7 @@ async fn losses(
         }
         config => config?.effective.unwrap_or_default(),
     };
-    // Nobody was promised the tasks that are kept by default.
-    let stats = z4.client.queue_stats(queue).await?;
-    let finished = stats.finished - stats.recent;
+    let finished = z4.client.queue_stats(queue).await?.finished;
 
     let age = |retention: Retention| retention.age.map(|age| (age.seconds, age.nanos));
     let tasks = match retention {
