@@ -110,7 +110,8 @@ async fn everything_that_is_stored_counts_against_the_quota() -> Result<()> {
     cluster
         .work("results", vec![empty().keep(HOUR)], Verdict::AckWith { result: text(50_000).into() })
         .await?;
-    cluster.work("errors", vec![empty(); 50], Verdict::NackDead { reason: text(1_000) }).await?;
+    // An error is stored with its task, and with its attempt.
+    cluster.work("errors", vec![empty(); 25], Verdict::NackDead { reason: text(1_000) }).await?;
     let reserving =
         (0..200).map(|number| empty().key(format!("{number:250}"), KeyPolicy::Keep).key_window(HOUR));
     cluster.work("reserved", reserving.collect(), Verdict::Ack).await?;

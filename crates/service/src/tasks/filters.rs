@@ -32,7 +32,8 @@ impl Wanted {
     }
 }
 
-/// Checks a filter for the tasks of `queues`, and returns the text to send to other hosts, which may run an older release.
+/// Checks a filter for the tasks of `queues`, and returns the text to send to other hosts, which may run an older
+/// release.
 ///
 /// # Errors
 /// `Invalid`, with the position of the mistake. Also fails if the caller or the cluster cannot use one of its fields.

@@ -8,7 +8,7 @@ SELECT column_name, data_type FROM information_schema.columns WHERE table_schema
 SELECT UNIX_TIMESTAMP(deliver_at) as time_sec, priority FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-16T00:00:00Z' AND '2022-04-17T00:00:00Z' -- columns: 2
 SELECT UNIX_TIMESTAMP(deliver_at) DIV 300 * 300 AS "time", count(*) FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' GROUP BY 1 ORDER BY time -- columns: 2
 SELECT DISTINCT TABLE_SCHEMA from information_schema.TABLES where TABLE_TYPE != 'SYSTEM VIEW' ORDER BY TABLE_SCHEMA -- columns: 1
-SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN FROM_UNIXTIME(1650067200) AND FROM_UNIXTIME(1650153600) -- columns: 23
+SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN FROM_UNIXTIME(1650067200) AND FROM_UNIXTIME(1650153600) -- columns: 27
 SELECT @@max_allowed_packet -- columns: 1
 SET time_zone='+00:00' -- columns: 0
 SELECT cast(cast(UNIX_TIMESTAMP(deliver_at)/(300) as signed)*300 as signed) AS time FROM z4.tasks WHERE queue IN ('mail') AND deliver_at BETWEEN FROM_UNIXTIME(1650067200) AND FROM_UNIXTIME(1650153600) LIMIT 50 -- columns: 1
@@ -38,7 +38,7 @@ SHOW CREATE TABLE `z4`.`tasks` -- columns: 2
 SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED -- columns: 0
 set autocommit=0 -- columns: 0
 SET @@session.time_zone = 'UTC'; -- columns: 0
-SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' LIMIT 2000 -- columns: 23
+SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' LIMIT 2000 -- columns: 27
 SELECT SUBSTRING(`queues`.`name`, 1, 1234) AS `substring1` FROM `queues` LIMIT 10000 -- columns: 1
 SELECT STR_TO_DATE(CONCAT(DATE_FORMAT(`tasks`.`deliver_at`, '%Y-%m'), '-01'), '%Y-%m-%d') AS `deliver_at`, COUNT(*) AS `count` FROM `tasks` WHERE `tasks`.`queue` = 'mail' AND `tasks`.`deliver_at` >= DATE(DATE_ADD(NOW(6), INTERVAL -30 day)) AND `tasks`.`deliver_at` < convert_tz('2022-05-01 00:00:00.000', 'UTC', @@session.time_zone) GROUP BY 1 -- columns: 2
 SELECT CONVERT(JSON_UNQUOTE(JSON_EXTRACT(`tasks`.`metadata`, '$."n"')), UNSIGNED) FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' -- columns: 1
@@ -89,5 +89,5 @@ SELECT TABLE_SCHEMA AS TABLE_CAT, NULL AS TABLE_SCHEM, TABLE_NAME, COLUMN_NAME, 
 SHOW WARNINGS -- columns: 3
 SHOW FULL COLUMNS FROM `tasks` FROM `z4` LIKE '%' -- columns: 9
 SHOW KEYS FROM `tasks` FROM `z4` -- columns: 15
-SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' LIMIT 0, 200 -- columns: 23
+SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' LIMIT 0, 200 -- columns: 27
 SELECT q.* FROM z4.queues AS q LIMIT 0, 200 -- columns: 35

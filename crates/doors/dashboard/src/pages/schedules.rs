@@ -70,7 +70,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .spare()
         .text("Next")
         .text("Last run")
-        .rows(join_all(listed.schedules.iter().map(|status| row(status))).await);
+        .rows(join_all(listed.schedules.iter().map(row)).await);
     let example = Command::z4t("schedule create")
         .value(if queue.is_empty() { "reports" } else { queue })
         .value("daily")

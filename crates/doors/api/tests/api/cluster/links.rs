@@ -3,7 +3,6 @@
 use z4_client::{Client, Lease, NewTask, OnFailure, Task, TaskId, Verdict};
 use z4_proto::v1::{self, tasks_client::TasksClient};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::Kind;
 
 use super::machines::{Cluster, NAMES, QUEUES};
 use super::split::{moving_queues, settled};
@@ -64,7 +63,7 @@ async fn a_failure_reaches_other_queues_although_the_leader_dies() {
     client.cancel(&[build]).await.expect("answers").remove(0).expect("is cancelled");
     cluster.kill(leader);
     assert_eq!(next(&client, QUEUES[2]).await.id, clean_up);
-    assert_eq!(client.get(roll_out).await.expect_err("was cancelled").kind(), Kind::NotFound);
+    assert_eq!(client.get(roll_out).await.expect("is kept").state, z4_client::TaskState::Cancelled);
     cluster.stop();
 }
 

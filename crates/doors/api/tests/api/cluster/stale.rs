@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 use z4_client::{Error, ListTasks, NewTask, TaskId};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::tasks_client::TasksClient;
@@ -131,8 +131,8 @@ async fn a_normal_read_sees_everything_that_was_confirmed_before() {
             .await
             .expect("cancels");
         for (at, name) in NAMES.iter().enumerate() {
-            let gone = get(&cluster, at, id, false).await.expect_err("is cancelled");
-            assert_eq!(gone.code(), Code::NotFound, "round {round}, asked of {name}");
+            let task = get(&cluster, at, id, false).await.expect("is kept").task.expect("a task");
+            assert_eq!(task.state(), v1::TaskState::Cancelled, "round {round}, asked of {name}");
         }
     }
     println!("{missed} of 150 stale reads came before the task");

@@ -346,7 +346,7 @@ async fn a_consumer_ends_when_it_loses_its_role_and_users_survive_a_restart() {
     let consumer = ann.consumer("mail/a").run(async |_| Ok(())).expect("starts");
     let id = cluster.push("mail/a").await;
     until("it is acked", async || {
-        cluster.admin.get(id).await.is_err_and(|error| error.kind() == Kind::NotFound)
+        cluster.admin.get(id).await.is_ok_and(|task| task.state == z4_client::TaskState::Done)
     })
     .await;
     cluster.change(Command::RevokeRole { user: "ann".into(), role: "consumer".into() }).await;

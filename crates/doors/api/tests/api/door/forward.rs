@@ -98,9 +98,9 @@ async fn every_unary_call_is_answered_by_the_leader_and_the_reply_names_it() {
         .into_inner();
     assert_eq!(cancelled.errors.iter().map(|e| e.index).collect::<Vec<_>>(), [1], "it was acked");
     let refused = client
-        .get_task(v1::GetTaskRequest { id: created.id, ..Default::default() })
+        .get_task(v1::GetTaskRequest { queue: "mail".into(), key: "unused".into(), ..Default::default() })
         .await
-        .expect_err("is gone");
+        .expect_err("no task has this key");
     assert_eq!(refused.code(), Code::NotFound, "refusals are passed on to the caller: {refused:?}");
     for z4 in [&a, &b] {
         assert_eq!(z4.number("message_bytes").await, 0, "the memory is released");
