@@ -115,7 +115,9 @@ async fn everything_that_is_stored_counts_against_the_quota() -> Result<()> {
     let reserving =
         (0..200).map(|number| empty().key(format!("{number:250}"), KeyPolicy::Keep).key_window(HOUR));
     cluster.work("reserved", reserving.collect(), Verdict::Ack).await?;
-    admin.create_queue("events", QueuePatch::new().events_kept(1_000)).await?;
+    // Recent tasks are free, and their size is estimated in favour of the user. That would blur this count.
+    let only_events = QueuePatch::new().events_kept(1_000).retention(std::time::Duration::ZERO, None);
+    admin.create_queue("events", only_events).await?;
     cluster.work("events", vec![empty(); 250], Verdict::Ack).await?;
     admin.create_batch("metadata", vec![empty().metadata("a", text(10_000)); 5]).await?;
     admin
