@@ -230,8 +230,12 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
         z4t schedule create plans daily --cron @daily; z4t queue policy set 'mail' --ttl 7d
         z4t set a 1; z4t set b 2; printf '\\ndel a z\\n\\n' > txn";
     shell(cluster, prepare).await?;
-    let state = "z4t audit --user '<secret>' --limit 0 -o json; z4t scan; z4t task export mail";
-    let before = shell(cluster, state).await?;
+
+    // An export gets into the audit trail once a minute. So none may come between the two readings of the trail.
+    let data = "z4t scan; z4t task export mail";
+    let trail = "z4t audit --user '<secret>' --limit 0 -o json";
+    let data_before = shell(cluster, data).await?;
+    let trail_before = shell(cluster, trail).await?;
 
     let host = &cluster.servers[2].id;
     for (command, named) in [
@@ -262,7 +266,10 @@ async fn dry_runs(cluster: &Cluster) -> Result<()> {
         contains(&shell(cluster, &format!("z4t {command} --yes --dry-run")).await?, &["life ", named])?;
     }
     cluster.refuses("shard delete kv --dry-run", "delete its keys instead").await?;
-    ensure!(shell(cluster, state).await? == before, "a dry run has changed something");
+    for (reading, before) in [(trail, trail_before), (data, data_before)] {
+        let after = shell(cluster, reading).await?;
+        ensure!(after == before, "a dry run has changed this:\n{before}\ninto this:\n{after}");
+    }
     Ok(())
 }
 
