@@ -479,7 +479,7 @@ impl Settlement {
         Self { id, token, verdict, details: AttemptDetails::default() }
     }
 
-    /// Returns about how many bytes its result and its texts take in a request.
+    /// Estimates the size of its result and texts in a request, in bytes.
     fn bytes(&self) -> usize {
         let of_verdict = match &self.verdict {
             Verdict::AckWith { result } => result.len(),

@@ -8,7 +8,7 @@ use z4_types::{Duration, Millis, TaskId, Token};
 
 use crate::Cause;
 
-/// How an attempt has ended. The numbers are stored.
+/// How an attempt has ended. The numbers are written to disk, so do not change them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptOutcome {
     /// It has not ended yet.

@@ -124,7 +124,7 @@ impl Machine {
 }
 
 impl Bucket {
-    /// Returns the history of a task that is delivered now.
+    /// Returns the history with a new attempt that starts now.
     pub(crate) fn begin_attempt(&self, before: History) -> History {
         if self.version < ClusterVersion::SECOND {
             return before;

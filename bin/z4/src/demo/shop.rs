@@ -96,7 +96,7 @@ async fn create(client: &Client, queue: &Queue, dice: &mut Dice) -> Result<()> {
     Ok(())
 }
 
-/// Creates the webhooks that have died of a trouble.
+/// Creates dead webhook tasks, as an incident would leave them.
 async fn let_die(client: &Client, queue: &Queue, trouble: &Trouble, dice: &mut Dice) -> Result<()> {
     let count = trouble.dead_at_start;
     let victim = |_| match trouble.victims {

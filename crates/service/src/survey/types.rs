@@ -39,7 +39,7 @@ pub enum TypeOrder {
     Failures,
     /// Those with the greatest 95th percentile of the run time.
     RunTime,
-    /// Those with the greatest 95th percentile of the waiting time.
+    /// The types that wait longest, by their 95th percentile.
     WaitTime,
 }
 

@@ -56,7 +56,7 @@ pub struct Share {
 /// See the documentation of the module.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// The number of all outcomes. It also numbers them.
+    /// How many outcomes there have been. This is also the sequence number of the latest one.
     count: u64,
     /// The number of the last success.
     last_success: u64,
@@ -90,7 +90,7 @@ struct Minute {
 }
 
 impl Outcomes {
-    /// Notes an attempt if it has succeeded or failed.
+    /// Counts a success or a failure. Ignores interrupted attempts.
     #[inline]
     pub fn ended(&mut self, attempt: &EndedAttempt, now: Millis) {
         if attempt.outcome == AttemptOutcome::Succeeded {

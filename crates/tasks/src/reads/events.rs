@@ -49,7 +49,7 @@ impl Position {
         Self { next: event.sequence + 1, ..self }
     }
 
-    /// Returns the position that is `events` earlier. The events from there on may no longer be kept.
+    /// Goes back by this many events. Some of them may have been deleted already.
     #[must_use]
     pub fn earlier(self, events: u64) -> Self {
         Self { next: self.next.saturating_sub(events), ..self }

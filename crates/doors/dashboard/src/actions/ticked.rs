@@ -1,4 +1,4 @@
-//! Retries, runs or cancels the tasks that somebody has ticked in a list. Each is a value `id` of the form.
+//! Retries, runs or cancels the tasks that somebody has ticked in a list. The form sends an `id` for each.
 
 use futures_util::future::join_all;
 use z4_proto::status::FailureExt as _;

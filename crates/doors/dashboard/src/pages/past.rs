@@ -74,7 +74,7 @@ pub(super) fn attempts(visit: &Visit, history: &GetTypeHistoryResponse) -> Card 
     card.note(axis.note("Per second")).add(Chart::lines(&RATES[1..], Scale::Rate, columns))
 }
 
-/// Returns the charts of run time and waiting time, and what their numbers leave out.
+/// Returns the charts of run time and waiting time, with notes about missing data.
 pub(super) fn times(visit: &Visit, history: &GetTypeHistoryResponse) -> Html {
     let card = |title, what, of: fn(AttemptStats) -> Option<Percentiles>| {
         let values = |stats| {

@@ -56,7 +56,7 @@ pub(super) async fn sorted(
     }
 }
 
-/// Returns the first tasks that a search of all queues finds.
+/// Searches all queues, and returns the first matches.
 pub(crate) async fn search(visit: &Visit, filter: &str) -> Result<Found, Failure> {
     read(visit, "", filter, "", "").await
 }
