@@ -33,11 +33,11 @@ const TOGETHER: Duration = Duration::from_secs(60);
 /// Which types come first in a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TypeOrder {
-    /// Those with the most attempts.
+    /// The types with the most attempts.
     Attempts,
-    /// Those with the most failed attempts.
+    /// The types with the most failed attempts.
     Failures,
-    /// Those with the greatest 95th percentile of the run time.
+    /// The types that run longest, by their 95th percentile.
     RunTime,
     /// The types that wait longest, by their 95th percentile.
     WaitTime,

@@ -72,12 +72,15 @@ impl UserChange {
 
     pub(super) async fn question(self, visit: &Visit) -> Result<Question, Failure> {
         visit.session.authorize(Verb::ManageUsers, Resource::Cluster)?;
+
         let [button, words, what] = self.words();
         let user = visit.get("user");
         let mut link = visit.link.clone();
         let mut same = Command::z4t(words).value(or_word(user, "NAME"));
         let mut about = cluster(visit);
         let mut fields = Vec::new();
+
+        // Each change adds its fields to the form, and the same values to the z4t command that the page shows.
         match self {
             Self::Create | Self::GrantRole => {
                 link = link.or("role", "viewer");
@@ -105,6 +108,8 @@ impl UserChange {
             }
             Self::Remove | Self::NewToken => {}
         }
+
+        // Both of these issue a token.
         if matches!(self, Self::Create | Self::NewToken) {
             fields.push(
                 Field::text("expires", "The token expires after").example("never").help("Such as 90d."),
