@@ -1,10 +1,9 @@
 //! Merges several frozen layers into one sorted sequence of changes for the base.
 
-use std::collections::btree_map;
 use std::iter::Peekable;
 use std::sync::Arc;
 
-use crate::delta::{Key, Layer, Slot};
+use crate::delta::{Layer, Range, Slot};
 
 /// Merges layers of changes, oldest first, into the changes that the base needs. Each key comes once, in
 /// ascending order. Rows that were created and deleted within these layers are left out.
@@ -23,7 +22,7 @@ pub(crate) struct BaseChange<'l> {
 
 struct MergedChanges<'l> {
     /// The layers that are being merged, oldest first.
-    sources: Vec<Peekable<btree_map::Iter<'l, Key, Slot>>>,
+    sources: Vec<Peekable<Range<'l>>>,
 }
 
 impl<'l> Iterator for MergedChanges<'l> {

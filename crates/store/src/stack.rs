@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::btree_map::Range;
 use std::sync::Arc;
 
 use crate::base::{Cursor, Lookup, Stored};
-use crate::delta::{Key, Layer, Slot};
+use crate::delta::{Key, Layer, Range, Slot};
 use crate::{Error, Visit};
 
 /// A scan that begins with at least this many deleted rows remembers that their key range is empty, so that the next
@@ -143,12 +142,12 @@ pub(crate) fn scan<'l>(
 }
 
 struct Source<'l> {
-    rows: Range<'l, Key, Slot>,
+    rows: Range<'l>,
     head: Option<(&'l Key, &'l Slot)>,
 }
 
 impl<'l> Source<'l> {
-    fn new(mut rows: Range<'l, Key, Slot>) -> Self {
+    fn new(mut rows: Range<'l>) -> Self {
         let head = rows.next();
         Self { rows, head }
     }

@@ -1,15 +1,13 @@
 //! One layer of changes, sorted by key, and how two layers are merged.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::{Entry, Iter, Range};
 use std::mem::take;
-use std::ops::Bound;
 use std::sync::Arc;
 
+use super::rows::{Place, Range, Rows};
 use super::{Key, Slot};
 use crate::background::sharing_cpu;
 
-/// Memory that a row takes in addition to its long keys and values, bytes: 72 for key and value in a B-tree node
+/// Memory that a row takes in addition to its long keys and values, bytes: 72 for key and value in a leaf
 /// that is filled as usual, plus the headers of its allocations. Measured with `benches/ceiling.rs`.
 const ROW_OVERHEAD: usize = 112;
 
@@ -17,7 +15,7 @@ const ROW_OVERHEAD: usize = 112;
 /// the newest layer of a shard is changed. All others are read-only, and can be shared.
 #[derive(Default)]
 pub(crate) struct Layer {
-    rows: BTreeMap<Key, Slot>,
+    rows: Rows,
     /// The memory that the rows take, bytes. Invariant: the sum of `cost` over the rows.
     bytes: usize,
 }
@@ -49,106 +47,92 @@ impl Layer {
 
     #[inline]
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Slot> {
-        if self.rows.is_empty() { None } else { self.rows.get(&Key::new(key)) }
+        self.rows.find(&Key::new(key)).ok().map(|place| self.rows.slot(place))
     }
 
     /// Returns all rows in key order.
-    pub(crate) fn rows(&self) -> Iter<'_, Key, Slot> {
-        self.rows.iter()
+    pub(crate) fn rows(&self) -> Range<'_> {
+        self.range(&[], None)
     }
 
-    /// Returns the rows with `from <= key < to`, or with `from <= key` if `to` is `None`. Requires `from <= to`.
-    pub(crate) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Range<'_, Key, Slot> {
-        let to = to.map_or(Bound::Unbounded, |to| Bound::Excluded(Key::new(to)));
-        self.rows.range((Bound::Included(Key::new(from)), to))
+    /// Returns the rows with `from <= key < to`, or with `from <= key` if `to` is `None`.
+    pub(crate) fn range(&self, from: &[u8], to: Option<&[u8]>) -> Range<'_> {
+        self.rows.range(&Key::new(from), to.map(Key::new))
     }
 
     /// Adds a row whose key exists neither in any layer nor in the base.
     pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) {
-        match self.rows.entry(Key::new(key)) {
-            Entry::Vacant(place) => {
-                let slot = Slot::new(value, true);
-                self.bytes += cost(place.key(), &slot);
-                place.insert(slot);
-            }
-            Entry::Occupied(mut place) => {
+        let key = Key::new(key);
+        match self.rows.find(&key) {
+            Err(place) => self.add(place, key, Slot::new(value, true)),
+            Ok(place) => self.change(place, |slot| {
                 debug_assert!(
-                    matches!(place.get(), Slot::Tombstone),
+                    matches!(slot, Slot::Tombstone),
                     "insert() of a key that exists: the caller promised it was free"
                 );
-                let slot = Slot::new(value, place.get().is_fresh());
-                self.bytes = self.bytes + slot.heap_bytes() - place.get().heap_bytes();
-                place.insert(slot);
-            }
+                slot.replace(value);
+            }),
         }
     }
 
     /// Adds or replaces a row.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
-        match self.rows.entry(Key::new(key)) {
-            Entry::Vacant(place) => {
-                let slot = Slot::new(value, false);
-                self.bytes += cost(place.key(), &slot);
-                place.insert(slot);
-            }
-            Entry::Occupied(place) => {
-                let slot = place.into_mut();
-                let before = slot.heap_bytes();
-                slot.replace(value);
-                self.bytes = self.bytes + slot.heap_bytes() - before;
-            }
+        let key = Key::new(key);
+        match self.rows.find(&key) {
+            Err(place) => self.add(place, key, Slot::new(value, false)),
+            Ok(place) => self.change(place, |slot| slot.replace(value)),
         }
     }
 
     /// Removes a row. `absent_below` must return true if neither an older layer nor the base has the key.
     /// Then no tombstone is needed.
     pub(crate) fn delete(&mut self, key: &[u8], absent_below: impl FnOnce() -> bool) {
-        match self.rows.entry(Key::new(key)) {
-            Entry::Occupied(place) if place.get().is_fresh() => {
-                self.bytes -= cost(place.key(), place.get());
-                place.remove();
-            }
-            Entry::Occupied(mut place) => {
-                self.bytes -= place.get().heap_bytes();
-                place.insert(Slot::Tombstone);
-            }
-            Entry::Vacant(place) => {
-                if !absent_below() {
-                    self.bytes += cost(place.key(), &Slot::Tombstone);
-                    place.insert(Slot::Tombstone);
-                }
-            }
+        let key = Key::new(key);
+        match self.rows.find(&key) {
+            Ok(place) => self.overwrite(place, Slot::Tombstone),
+            Err(_) if absent_below() => {}
+            Err(place) => self.add(place, key, Slot::Tombstone),
         }
     }
 
     /// Adds a change from the next newer layer.
     fn add_newer(&mut self, key: Key, slot: Slot) {
-        match self.rows.entry(key) {
-            Entry::Vacant(place) => {
-                self.bytes += cost(place.key(), &slot);
-                place.insert(slot);
-            }
-            Entry::Occupied(mut place) => {
-                let fresh = place.get().is_fresh();
-                self.bytes -= cost(place.key(), place.get());
-                match combine(fresh, slot) {
-                    Some(slot) => {
-                        self.bytes += cost(place.key(), &slot);
-                        place.insert(slot);
-                    }
-                    None => {
-                        place.remove();
-                    }
-                }
+        match self.rows.find(&key) {
+            Err(place) => self.add(place, key, slot),
+            Ok(place) => self.overwrite(place, slot),
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, place: Place, key: Key, slot: Slot) {
+        self.bytes += cost(&key, &slot);
+        self.rows.add(place, key, slot);
+    }
+
+    #[inline]
+    fn overwrite(&mut self, place: Place, newer: Slot) {
+        match combine(self.rows.slot(place).is_fresh(), newer) {
+            Some(combined) => self.change(place, |slot| *slot = combined),
+            None => {
+                let (key, slot) = self.rows.remove(place);
+                self.bytes -= cost(&key, &slot);
             }
         }
+    }
+
+    #[inline]
+    fn change(&mut self, place: Place, change: impl FnOnce(&mut Slot)) {
+        let slot = self.rows.slot_mut(place);
+        let before = slot.heap_bytes();
+        change(slot);
+        self.bytes = self.bytes + slot.heap_bytes() - before;
     }
 }
 
 impl Drop for Layer {
     fn drop(&mut self) {
         // Freeing the rows of a checkpoint takes tens of milliseconds.
-        sharing_cpu(take(&mut self.rows).into_iter()).for_each(drop);
+        sharing_cpu(take(&mut self.rows).into_rows()).for_each(drop);
     }
 }
 
@@ -170,8 +154,8 @@ impl Layer {
             .unwrap_or_else(|shared| Layer { rows: shared.rows.clone(), bytes: shared.bytes });
         let mut add = |key, slot| merged.add_newer(key, slot);
         match Arc::try_unwrap(newer) {
-            Ok(mut owned) => take(&mut owned.rows).into_iter().for_each(|(key, slot)| add(key, slot)),
-            Err(shared) => shared.rows.iter().for_each(|(key, slot)| add(key.clone(), slot.clone())),
+            Ok(mut owned) => take(&mut owned.rows).into_rows().for_each(|(key, slot)| add(key, slot)),
+            Err(shared) => shared.rows().for_each(|(key, slot)| add(key.clone(), slot.clone())),
         }
         Arc::new(merged)
     }

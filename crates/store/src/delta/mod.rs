@@ -3,8 +3,10 @@
 mod key;
 mod layer;
 pub(crate) mod rotated;
+mod rows;
 mod slot;
 
 pub(crate) use key::Key;
 pub(crate) use layer::Layer;
+pub(crate) use rows::Range;
 pub(crate) use slot::Slot;
