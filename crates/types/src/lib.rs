@@ -14,6 +14,7 @@ mod failure;
 mod fault;
 mod id;
 mod kind;
+pub mod labels;
 pub mod limits;
 mod log;
 mod losses;

@@ -27,6 +27,8 @@ pub const CONSUMER_SILENCE_MS_MIN: u64 = 5_000;
 pub const TIME_LIMIT_SLACK_MS: u64 = 250;
 /// After this many interruptions in a row, a task must run alone.
 pub const INTERRUPTIONS_TO_ISOLATE: u8 = 2;
+/// Such a task hardly waits for that if its TTL ends within this time, because it might expire meanwhile.
+pub const EXPIRES_SOON_MS: u64 = 300_000;
 /// The longest id of a consumer, in bytes of UTF-8. Longer ones are refused as `Invalid`.
 pub const CONSUMER_ID_BYTES_MAX: usize = 255;
 /// How many log entries of a shard may be proposed but not applied yet. Beyond that, requests have to wait.
@@ -143,3 +145,17 @@ pub const CATCH_UP_MS_MAX: u64 = 31 * 24 * 3_600 * 1_000;
 pub const JITTER_MS_MAX: u64 = 24 * 3_600 * 1_000;
 /// A queue is late if one of its tasks has been due for longer than this (ADR-0053).
 pub const LATE_AFTER: crate::Duration = crate::Duration::from_secs(60);
+/// The largest number of follow-ups in an ack, or of tasks and callbacks with which a batch is opened.
+pub const FOLLOW_UPS_MAX: usize = 1_000;
+/// The largest size of those follow-ups together, in bytes.
+pub const FOLLOW_UP_BYTES_MAX: usize = 1 << 20;
+/// How many bytes of follow-ups can wait to leave a queue. Beyond that, acks with follow-ups fail their attempt.
+pub const OUTGOING_BYTES_MAX: u64 = 256 << 20;
+/// The largest number of unfinished batches of a queue. Another one is refused.
+pub const BATCHES_PER_QUEUE_MAX: u64 = 10_000;
+/// How many finished batches a queue keeps. Older ones are deleted.
+pub const FINISHED_BATCHES_MAX: u64 = 1_000;
+/// The largest number of queues that the tasks of a batch can be in.
+pub const QUEUES_PER_BATCH_MAX: usize = 256;
+/// How long a result is kept for a follower with `on_failure = wait`, in milliseconds, if no retention is set.
+pub const AWAITED_RESULT_MS: u64 = 7 * 24 * 3_600 * 1_000;

@@ -113,6 +113,8 @@ planted_bugs! {
     ReleasedBucketThaws = "bug-released-bucket-thaws",
     /// A task is created with a link to another bucket whose notice has already arrived.
     EarlyNoticeLost = "bug-early-notice-lost",
+    /// A hand-over offers rows that it has selected before it deleted those of the receipt.
+    SelectBeforeDelete = "bug-select-before-delete",
     /// A leader that steps down tells callers that their commands were refused, although some may still be applied.
     UnknownCalledRefused = "bug-unknown-called-refused",
     /// Followers go on hibernating when the host of their leader falls silent.

@@ -61,6 +61,8 @@ pub enum Kind {
     Retry,
     /// A circuit breaker.
     Breaker,
+    /// The name of a queue.
+    Queue,
 }
 
 /// How the dashboard shows a setting.
@@ -243,6 +245,16 @@ pub static SETTINGS: &[Setting] = &[
         help: "Delete tasks that die from now on after this long [default: keep them]",
         shown: Shown { section: Keeping, label: "Dead tasks", on: "for {}", off: Some("kept") },
         columns: &[Column { index: 34, name: "dead_retention_ms", part: None }],
+    },
+    Setting {
+        path: "dead_letter_queue",
+        name: "dead_letter_queue",
+        kind: Kind::Queue,
+        flag: "dead-letter-queue",
+        alias: None,
+        help: "Move tasks that die from now on to this queue [default: keep them here]",
+        shown: Shown { section: Keeping, label: "Dead-letter queue", on: "{}", off: None },
+        columns: &[Column { index: 35, name: "dead_letter_queue", part: None }],
     },
     Setting {
         path: "events_kept",

@@ -75,6 +75,14 @@ reasons! {
     AFTER_UNKNOWN
     /// `after` contains a task that has already failed, and the new task should be cancelled in this case.
     AFTER_FAILED
+    /// The follow-ups of an ack cannot be accepted, so its attempt has failed.
+    FOLLOW_UPS_REFUSED
+    /// The batch does not exist, or has finished long ago.
+    BATCH_NOT_FOUND
+    /// The batch has finished or was cancelled.
+    BATCH_FINISHED
+    /// The queue has too many unfinished batches, or the batch has too many queues.
+    BATCH_LIMIT
     /// The task waits for other tasks to end.
     TASK_BLOCKED
     /// The settings were changed since they were read. Read them again and repeat the change.

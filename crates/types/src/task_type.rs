@@ -6,7 +6,7 @@ pub const TYPE_LABEL: &str = "z4.type";
 /// Returns the type of a task with these labels.
 #[must_use]
 pub fn task_type(labels: &[(String, String)]) -> Option<&str> {
-    labels.iter().find(|(name, _)| name == TYPE_LABEL).map(|(_, value)| value.as_str())
+    crate::labels::get(labels, TYPE_LABEL)
 }
 
 /// Removes the type from the labels, and returns it. It is empty if the task has none.
@@ -17,11 +17,7 @@ pub fn take_task_type(labels: &mut Vec<(String, String)>) -> String {
 
 /// Sets the type in labels that are sorted by name. An empty one changes nothing.
 pub fn set_task_type(labels: &mut Vec<(String, String)>, task_type: String) {
-    if task_type.is_empty() {
-        return;
-    }
-    match labels.binary_search_by(|(name, _)| name.as_str().cmp(TYPE_LABEL)) {
-        Ok(at) => labels[at].1 = task_type,
-        Err(at) => labels.insert(at, (TYPE_LABEL.to_owned(), task_type)),
+    if !task_type.is_empty() {
+        crate::labels::set(labels, TYPE_LABEL, task_type);
     }
 }

@@ -1,0 +1,62 @@
+//! The labels that z4 itself gives a meaning. The labels of a task are sorted by name.
+
+use crate::TYPE_LABEL;
+
+/// The id of the batch that a task belongs to.
+pub const BATCH: &str = "z4.batch";
+/// For a callback: the id of its batch.
+pub const CALLBACK_OF: &str = "z4.batch.id";
+/// The id of the outbox row that a task was made of.
+pub const OUTBOX_ROW: &str = "z4.outbox.id";
+/// What the labels of a dead letter begin with.
+pub const DEAD_PREFIX: &str = "z4.dead.";
+/// The queue in which a dead letter first died.
+pub const DEAD_QUEUE: &str = "z4.dead.queue";
+/// The id that it had there.
+pub const DEAD_TASK: &str = "z4.dead.task";
+/// The key that it had there.
+pub const DEAD_KEY: &str = "z4.dead.key";
+/// Its last error.
+pub const DEAD_ERROR: &str = "z4.dead.error";
+/// How often it has moved to a dead-letter queue.
+pub const DEAD_MOVES: &str = "z4.dead.moves";
+
+/// Returns whether z4 may add a label with this name to a task.
+#[must_use]
+pub fn is_added(name: &str) -> bool {
+    name.starts_with(BATCH) || name.starts_with(DEAD_PREFIX) || name == OUTBOX_ROW
+}
+
+/// Returns the value of a label.
+#[must_use]
+pub fn get<'a>(labels: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    labels.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+}
+
+/// Adds a label, or replaces its value.
+pub fn set(labels: &mut Vec<(String, String)>, name: &str, value: String) {
+    match labels.binary_search_by(|(known, _)| known.as_str().cmp(name)) {
+        Ok(at) => labels[at].1 = value,
+        Err(at) => labels.insert(at, (name.to_owned(), value)),
+    }
+}
+
+/// Returns the labels that a task has after an update has replaced `old` by `new`.
+///
+/// Its type and its origin stay unless `new` names others. Its batch always stays, because it is counted there.
+#[must_use]
+pub fn updated(old: &[(String, String)], new: &[(String, String)]) -> Vec<(String, String)> {
+    let names_type = get(new, TYPE_LABEL).is_some();
+    let names_origin = new.iter().any(|(name, _)| name.starts_with(DEAD_PREFIX));
+    let stays = |name: &str| match name {
+        BATCH => true,
+        TYPE_LABEL => !names_type,
+        _ => name.starts_with(DEAD_PREFIX) && !names_origin,
+    };
+
+    let mut labels: Vec<_> = new.iter().filter(|(name, _)| name != BATCH).cloned().collect();
+    for (name, value) in old.iter().filter(|(name, _)| stays(name)) {
+        set(&mut labels, name, value.clone());
+    }
+    labels
+}
