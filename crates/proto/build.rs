@@ -7,8 +7,10 @@ use std::path::PathBuf;
 use prost::Message as _;
 use tonic_prost_build::{Config, configure};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 13] = [
     "z4/v1/tasks.proto",
+    "z4/v1/workers.proto",
+    "z4/v1/steps.proto",
     "z4/v1/queues.proto",
     "z4/v1/schedules.proto",
     "z4/v1/events.proto",

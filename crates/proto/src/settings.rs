@@ -28,6 +28,8 @@ pub enum Value {
     Retry(v1::RetryPolicy),
     /// A circuit breaker.
     Breaker(v1::Breaker),
+    /// The name of a queue.
+    Queue(String),
 }
 
 impl v1::QueueSettings {
@@ -66,6 +68,7 @@ impl v1::QueueSettings {
             "ageing" => &mut self.ageing,
             "retention" => &mut self.retention,
             "dead_retention" => &mut self.dead_retention,
+            "dead_letter_queue" => &mut self.dead_letter_queue,
             "events_kept" => &mut self.events_kept,
             "breaker" => &mut self.breaker,
             "groups.concurrency" => &mut self.groups.get_or_insert_default().concurrency,
@@ -104,6 +107,7 @@ fields! {
     u32 => Count,
     u64 => Count,
     bool => Switch,
+    String => Queue,
     v1::ReasonList => Reasons,
     v1::Rate => Rate,
     v1::Retention => Retention,
@@ -145,6 +149,7 @@ mod tests {
             let value = match setting.kind {
                 Kind::Duration => Value::Duration(Duration::default()),
                 Kind::Count { max } => Value::Count(max),
+                Kind::Queue => Value::Queue("dead".into()),
                 Kind::Switch => Value::Switch(false),
                 Kind::Reasons => Value::Reasons(v1::ReasonList::default()),
                 Kind::Rate { .. } => Value::Rate(v1::Rate::default()),

@@ -23,6 +23,7 @@ impl Value {
             Kind::Duration => Self::Duration(span(text)?),
             Kind::Count { max } => Self::Count(count(text, max)?),
             Kind::Switch => Self::Switch(text.parse().map_err(|_| "write true or false")?),
+            Kind::Queue => Self::Queue(text.to_owned()),
             Kind::Reasons => {
                 let reasons = text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
                 Self::Reasons(v1::ReasonList { reasons })
@@ -50,6 +51,7 @@ impl Value {
             Self::Duration(duration) => span(Some(*duration)),
             Self::Count(count) => count.to_string(),
             Self::Switch(is_on) => is_on.to_string(),
+            Self::Queue(name) => name.clone(),
             Self::Reasons(list) => list.reasons.join("\n"),
             Self::Rate(rate) => rate_text(rate.per_second),
             Self::Retention(kept) => span(kept.age),
