@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Duration, Millis};
 
 use crate::{Action, Care, LaneId, Lease, Share};
@@ -32,9 +33,18 @@ const TRIAL: Duration = Duration(300);
 pub(crate) struct Ready<T, P> {
     pub(crate) lease: Lease,
     pub(crate) care: Care,
+    pub(crate) interruptions: u32,
+    pub(crate) expires_soon: bool,
     pub(crate) since: Millis,
     pub(crate) payload: P,
     pub(crate) task: T,
+}
+
+impl<T, P> Ready<T, P> {
+    /// Returns whether it should run alone. `care` is not enough, because a forking handler ignores two interruptions.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.care == Care::Isolate && self.interruptions >= INTERRUPTIONS_TO_ISOLATE.into()
+    }
 }
 
 /// The two things for which lanes take turns. Each has its own round.
@@ -102,6 +112,10 @@ impl<T, P> Lanes<T, P> {
         };
         self.lanes.insert(id, lane);
         id
+    }
+
+    pub(crate) fn set_share(&mut self, lane: LaneId, share: Share) {
+        self.lanes.entry(lane).and_modify(|lane| lane.share = Share { weight: share.weight.max(1), ..share });
     }
 
     pub(crate) fn remove(&mut self, lane: LaneId) {

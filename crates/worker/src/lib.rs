@@ -18,7 +18,8 @@
 //! # Who has crashed the process
 //! When a worker dies, the server cannot see which of its tasks is to blame. It blames only a task of which the worker
 //! has said that it runs *alone*. Saying so costs a commit, so the server asks for it only where it matters: see
-//! [`Care`]. A crash takes all pools of a process with it, so they share one [`Process`].
+//! [`Care`]. A crash takes all pools of a process with it, so they share one [`Process`]. `isolation.rs` bounds how
+//! long healthy tasks wait for this.
 //!
 //! # Leases that end early
 //! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease
@@ -35,7 +36,16 @@
 //! pool.connected(lane);
 //! assert_eq!(pool.step(&mut process, Millis(0)), [Action::Credit { lane, tasks: 2 }]);
 //!
-//! let delivery = Delivery { id: TaskId(7), token: Token(1), care: Care::Ordinary, payload: (), task: "mail" };
+//! let care = Care::Ordinary;
+//! let delivery = Delivery {
+//!     id: TaskId(7),
+//!     token: Token(1),
+//!     care,
+//!     interruptions: 0,
+//!     expires_soon: false,
+//!     payload: (),
+//!     task: "mail",
+//! };
 //! pool.delivered(lane, [delivery], Millis(1));
 //! let [Action::Begin { lease, task: "mail" }] = pool.step(&mut process, Millis(1))[..] else { panic!() };
 //! assert_eq!(pool.finished(lease, true, Millis(9)), Some(lease));
@@ -49,10 +59,13 @@
 //! - A lane never has more credit than [`Rules::hold`].
 //!
 //! # Not here
-//! - Streams, extending leases, repeating settlements, and credit for bytes: the driver does these.
+//! - Streams, extending leases, repeating settlements, and credit for bytes: the driver does these. [`dispatch`] is
+//!   such a driver, with which a host runs these rules for its workers.
 //!
 //! Sources: ADR-0032.
 
+pub mod dispatch;
+mod isolation;
 mod lanes;
 mod pool;
 mod process;
@@ -60,6 +73,7 @@ mod process;
 mod tests;
 mod types;
 
+pub use isolation::isolation_wait;
 pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, TIME_LIMIT_GRACE};
 pub use process::Process;
-pub use types::{Action, Care, Delivery, LaneId, Lease, Rules, Share, Stop};
+pub use types::{Action, BESIDE_WARNING, Care, Delivery, LaneId, Lease, Rules, SUSPECT_WARNING, Share, Stop};

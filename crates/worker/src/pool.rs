@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::{Duration, Millis, TaskId, Token};
 
+use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, Waited, grown};
 use crate::lanes::{Lanes, Ready};
 use crate::process::PoolId;
 use crate::{Action, Care, Delivery, LaneId, Lease, Process, Rules, Share, Stop};
@@ -27,6 +28,8 @@ const ESTIMATE_INERTIA: u64 = 8;
 #[derive(Debug)]
 struct Run<T, P> {
     since: Millis,
+    /// From then on, nobody waits for its end.
+    long_at: Millis,
     payload: P,
     told: Option<Stop>,
     /// A later delivery of the same task, which waits for this run.
@@ -56,9 +59,15 @@ pub struct Pool<T, P = ()> {
     rules: Rules,
     /// How many more tasks may begin. It is 0 when the pool is stopping.
     left: u64,
+    is_draining: bool,
     lanes: Lanes<T, P>,
-    /// Tasks that wait for isolation. After a step, there is at most one in the whole process.
+    /// Tasks that wait for isolation, the oldest first. They have no places.
     suspects: Vec<Ready<T, P>>,
+    /// Whether the process begins nothing, so that the first suspect can run alone.
+    makes_room: bool,
+    isolation: Isolation,
+    /// The time of the last step.
+    stepped_at: Millis,
     claim: Option<Claim<T, P>>,
     /// Tasks that were alone, and whose settlements are not answered yet, with the time since when. If another task
     /// crashed the process now, they would be blamed.
@@ -81,8 +90,12 @@ impl<T, P: PartialEq> Pool<T, P> {
             id: process.join(),
             rules: Rules { concurrency, hold: rules.hold.max(concurrency), ..rules },
             left: rules.total.unwrap_or(u64::MAX),
+            is_draining: false,
             lanes: Lanes::new(),
             suspects: Vec::new(),
+            makes_room: false,
+            isolation: Isolation::default(),
+            stepped_at: Millis(0),
             claim: None,
             unsettled: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -117,9 +130,10 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// Takes the tasks of one message.
     pub fn delivered(&mut self, lane: LaneId, tasks: impl IntoIterator<Item = Delivery<T, P>>, now: Millis) {
         let mut count = 0;
-        for Delivery { id, token, care, payload, task } in tasks {
+        for Delivery { id, token, care, interruptions, expires_soon, payload, task } in tasks {
             count += 1;
-            let ready = Ready { lease: Lease { id, lane, token }, care, since: now, payload, task };
+            let lease = Lease { id, lane, token };
+            let ready = Ready { lease, care, interruptions, expires_soon, since: now, payload, task };
             match self.old_run(id, lane) {
                 Some(old) => {
                     // The new delivery proves that the old lease is over, even if we have not heard of it yet.
@@ -138,9 +152,9 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// is one. Returns `None` if the verdict must not be reported, because the lease is over.
     pub fn finished(&mut self, lease: Lease, succeeded: bool, now: Millis) -> Option<Lease> {
         let run = self.running.remove(&lease)?;
+        self.isolation.ended(run.long_at);
         let took_us = now.since(run.since).0.saturating_mul(1_000);
-        let before = self.estimate_us.unwrap_or(0).max(took_us);
-        self.estimate_us = Some(before - (before - took_us).div_ceil(ESTIMATE_INERTIA));
+        self.estimate_us = Some(estimate_after(self.estimate_us, took_us));
         if self.claim.take_if(|claim| claim.lease == lease).is_some() {
             self.unsettled.insert(lease, None);
         }
@@ -208,6 +222,7 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// Begins no more tasks, and tells the running handlers that the worker is stopping.
     pub fn drain(&mut self) {
         self.left = 0;
+        self.is_draining = true;
         for (lease, run) in self.running.iter_mut().filter(|(_, run)| run.told.is_none()) {
             run.told = Some(Stop::Stopping);
             self.actions.push(Action::Tell { lease: *lease, stop: Stop::Stopping });
@@ -216,8 +231,9 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Decides what to do now.
     pub fn step(&mut self, process: &mut Process, now: Millis) -> Vec<Action<T>> {
+        self.stepped_at = now;
         self.expire(now);
-        self.choose_suspect(process);
+        self.choose_suspect(process, now);
         self.publish(process);
         let waits = self.begin(process, now);
         if self.left == 0 {
@@ -241,6 +257,8 @@ impl<T, P: PartialEq> Pool<T, P> {
             self.lanes.oldest().map(|since| since + READY_WAIT_MAX),
             self.lanes.dries_at(),
             self.overdue.first().map(|(at, _)| *at),
+            self.isolation.timer(self.stepped_at),
+            self.suspects.first().filter(|_| !self.makes_room).map(|first| first.since + SUSPECT_HOLD_MAX),
             asked.flatten().min().map(|since| *since + ANSWER_WAIT_MAX),
         ];
         timers.into_iter().flatten().min()
@@ -264,6 +282,35 @@ impl<T, P: PartialEq> Pool<T, P> {
         process.set_claimant(self.id, false);
         process.set_isolator(self.id, false);
         process.set_waiting(self.id, false);
+        process.set_suspecting(self.id, false);
+        process.set_objecting(self.id, false);
+    }
+
+    /// Changes the number of places, which may be 0. Runs beyond it go on.
+    pub(crate) fn resize(&mut self, concurrency: u32, hold: u32) {
+        self.rules = Rules { concurrency, hold: hold.max(concurrency), ..self.rules };
+    }
+
+    /// Returns the microseconds between the ends of two runs, if all places are taken.
+    pub(crate) fn interval_us(&self) -> Option<u64> {
+        self.estimate_us?.checked_div(self.rules.concurrency.into())
+    }
+
+    pub(crate) fn set_share(&mut self, lane: LaneId, share: Share) {
+        self.lanes.set_share(lane, share);
+    }
+
+    /// Takes over a handler that another pool has begun. It may have been running for long.
+    pub(crate) fn adopt(&mut self, lease: Lease, payload: P, told: Option<Stop>, now: Millis) {
+        self.enter(lease, payload, Duration(0), now);
+        if let Some(stop) = told {
+            self.revoked(lease, stop, now);
+        }
+    }
+
+    /// Notes that a task which we have begun has not run, and so does not count for the total.
+    pub(crate) fn refund(&mut self) {
+        self.left = self.left.saturating_add(u64::from(!self.is_draining));
     }
 
     /// Returns the run of this task whose result may still count.
@@ -276,8 +323,15 @@ impl<T, P: PartialEq> Pool<T, P> {
     fn admit(&mut self, ready: Ready<T, P>) {
         if !self.lanes.has(ready.lease.lane) {
             self.actions.push(Action::GiveBack(ready.lease));
-        } else if ready.care == Care::Isolate {
-            self.suspects.push(ready);
+        } else if ready.is_suspect() {
+            match self.isolation.met(ready.lease.id, ready.interruptions, ready.since) {
+                Waited::NotYet => {
+                    self.actions.push(Action::Suspect(ready.lease));
+                    self.suspects.push(ready);
+                }
+                Waited::AWhile if !ready.expires_soon => self.suspects.push(ready),
+                Waited::AWhile | Waited::TooLong => self.lanes.push(ready),
+            }
         } else {
             self.lanes.push(ready);
         }
@@ -324,11 +378,26 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.unsettled.retain(|_, since| !is_late(*since));
     }
 
-    /// Keeps one suspect if the process has none yet, and gives back the others. Other workers can run them meanwhile.
-    fn choose_suspect(&mut self, process: &Process) {
+    /// Decides whether the process makes room for a suspect, and gives back those that other workers may run sooner.
+    fn choose_suspect(&mut self, process: &mut Process, now: Millis) {
+        // A long suspect stays alone only until another task wants to begin.
+        if let Some(claim) = self.claim.as_mut().filter(|_| self.isolation.has_long_run(now)) {
+            claim.isolated = false;
+        }
+        self.isolation.set_isolated(self.runs_isolated(), now);
+        process.set_objecting(self.id, self.isolation.objects(now));
+
         let is_taken = process.isolator.is_some_and(|pool| pool != self.id) || self.runs_isolated();
-        let kept = self.suspects.len().min(usize::from(!is_taken));
-        self.actions.extend(self.suspects.drain(kept..).map(|suspect| Action::GiveBack(suspect.lease)));
+        let could_isolate = !self.suspects.is_empty() && self.rules.concurrency > 0;
+        self.makes_room = could_isolate && !is_taken && process.objecting.is_empty();
+        let unwanted = if is_taken {
+            0..self.suspects.len()
+        } else if self.makes_room {
+            1..self.suspects.len()
+        } else {
+            0..self.suspects.partition_point(|suspect| suspect.since + SUSPECT_HOLD_MAX <= now)
+        };
+        self.actions.extend(self.suspects.drain(unwanted).map(|suspect| Action::GiveBack(suspect.lease)));
     }
 
     fn runs_isolated(&self) -> bool {
@@ -336,7 +405,9 @@ impl<T, P: PartialEq> Pool<T, P> {
     }
 
     fn publish(&mut self, process: &mut Process) {
-        process.set_isolator(self.id, !self.suspects.is_empty() || self.runs_isolated());
+        self.makes_room &= !self.suspects.is_empty();
+        process.set_suspecting(self.id, !self.suspects.is_empty());
+        process.set_isolator(self.id, self.makes_room || self.runs_isolated());
         process.set_claimant(self.id, self.claim.is_some() || !self.unsettled.is_empty());
         process.count(self.counted, self.running.len());
         self.counted = self.running.len();
@@ -350,9 +421,11 @@ impl<T, P: PartialEq> Pool<T, P> {
             && let Some(claim) = self.claim.as_mut().filter(|claim| claim.asked.is_none())
             && let Some(ready) = claim.ready.take()
         {
-            self.run(ready, now);
+            let long_after = grown(LONG_RUN, ready.interruptions);
+            self.run(ready, long_after, now);
         }
-        let places = self.rules.concurrency as usize - self.running.len();
+
+        let places = (self.rules.concurrency as usize).saturating_sub(self.running.len());
         let could_begin =
             places.min(self.lanes.ready()).min(usize::try_from(self.left).unwrap_or(usize::MAX));
         let others_wait = process.waiting.iter().any(|pool| *pool != self.id);
@@ -361,7 +434,8 @@ impl<T, P: PartialEq> Pool<T, P> {
         }
         if let Some(claim) = &mut self.claim {
             let is_in_the_way = (could_begin > 0 || others_wait) && process.isolator.is_none();
-            if is_in_the_way && claim.ready.is_none() && claim.asked.is_none() {
+            // A worker that is stopping may soon be killed, which is not the fault of its last task.
+            if (is_in_the_way || self.is_draining) && claim.ready.is_none() && claim.asked.is_none() {
                 claim.asked = Some(now);
                 self.actions.push(Action::Alone { lease: claim.lease, alone: false });
             }
@@ -372,27 +446,38 @@ impl<T, P: PartialEq> Pool<T, P> {
         let would_be_alone = is_idle && could_begin == 1 && !others_wait;
         let claimed = if process.isolator.is_some() {
             if is_idle { self.suspects.pop() } else { None }
-        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care == Care::Confirm) {
+        } else if would_be_alone && self.lanes.peek().is_some_and(|next| next.care != Care::Ordinary) {
             self.lanes.pop()
         } else {
             for _ in 0..if self.unsettled.is_empty() { could_begin } else { 0 } {
                 let ready = self.lanes.pop().expect("the ready tasks were counted");
-                self.run(ready, now);
+                if ready.care == Care::Isolate {
+                    self.actions.push(Action::Beside(ready.lease));
+                }
+                self.run(ready, LONG_RUN, now);
             }
             None
         };
         if let Some(ready) = claimed {
-            let (lease, isolated) = (ready.lease, ready.care == Care::Isolate);
+            let (lease, isolated) = (ready.lease, ready.is_suspect());
             self.claim = Some(Claim { lease, isolated, ready: Some(ready), asked: Some(now) });
+            self.isolation.set_isolated(isolated, now);
             self.actions.push(Action::Alone { lease, alone: true });
         }
         false
     }
 
-    fn run(&mut self, Ready { lease, payload, task, .. }: Ready<T, P>, now: Millis) {
+    fn run(&mut self, Ready { lease, payload, task, .. }: Ready<T, P>, long_after: Duration, now: Millis) {
         self.left -= 1;
-        self.running.insert(lease, Run { since: now, payload, told: None, twin: None, twin_paused: false });
+        self.enter(lease, payload, long_after, now);
         self.actions.push(Action::Begin { lease, task });
+    }
+
+    fn enter(&mut self, lease: Lease, payload: P, long_after: Duration, now: Millis) {
+        let long_at = now + long_after;
+        self.isolation.begun(long_at);
+        let run = Run { since: now, long_at, payload, told: None, twin: None, twin_paused: false };
+        self.running.insert(lease, run);
     }
 
     /// Returns how many tasks wait for a place, for isolation, or for the answer to `alone`.
@@ -405,9 +490,17 @@ impl<T, P: PartialEq> Pool<T, P> {
     fn free(&self) -> u32 {
         let (places, hold) = (u64::from(self.rules.concurrency), u64::from(self.rules.hold));
         let ahead = self.estimate_us.map_or(0, |took_us| places * AHEAD_US / took_us.max(1));
-        let free = hold.min(places + ahead).saturating_sub(self.held() as u64);
+        // Suspects are first in their queue. If they took places, the tasks behind them would never come.
+        let wanted = places + ahead + self.suspects.len() as u64;
+        let free = hold.min(wanted).saturating_sub(self.held() as u64);
         u32::try_from(free.min(self.left.saturating_sub(self.waiting() as u64))).expect("at most `hold`")
     }
+}
+
+/// Returns how long a handler is expected to take after another run. That rises at once, and falls slowly.
+pub(crate) fn estimate_after(estimate_us: Option<u64>, took_us: u64) -> u64 {
+    let before = estimate_us.unwrap_or(0).max(took_us);
+    before - (before - took_us).div_ceil(ESTIMATE_INERTIA)
 }
 
 /// Returns the range of all leases of one task.

@@ -13,10 +13,14 @@ pub struct Process {
     pub(crate) running: usize,
     /// The pool with a task of which the server may believe that it runs alone. Other pools begin nothing.
     pub(crate) claimant: Option<PoolId>,
-    /// The pool that holds a task which needs isolation. No pool begins another task, or asks for one.
+    /// The pool that isolates a task, or waits to do so. No pool begins another task, or asks for one.
     pub(crate) isolator: Option<PoolId>,
     /// The pools that would begin a task if the claimant took its word back.
     pub(crate) waiting: BTreeSet<PoolId>,
+    /// The pools that object to isolation for now; see `isolation.rs`.
+    pub(crate) objecting: BTreeSet<PoolId>,
+    /// The pools that hold suspects. They must hear when the objections begin or end.
+    suspecting: BTreeSet<PoolId>,
     changed: bool,
 }
 
@@ -45,6 +49,19 @@ impl Process {
 
     pub(crate) fn set_isolator(&mut self, pool: PoolId, isolates: bool) {
         self.changed |= set(&mut self.isolator, pool, isolates);
+    }
+
+    pub(crate) fn set_objecting(&mut self, pool: PoolId, objects: bool) {
+        let is_news = if objects { self.objecting.insert(pool) } else { self.objecting.remove(&pool) };
+        self.changed |= is_news && !self.suspecting.is_empty();
+    }
+
+    pub(crate) fn set_suspecting(&mut self, pool: PoolId, has_suspects: bool) {
+        if has_suspects {
+            self.suspecting.insert(pool);
+        } else {
+            self.suspecting.remove(&pool);
+        }
     }
 
     pub(crate) fn set_waiting(&mut self, pool: PoolId, waits: bool) {

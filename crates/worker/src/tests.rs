@@ -4,7 +4,7 @@ mod world;
 
 use z4_types::{Millis, TaskId, Token};
 
-use crate::Action::{Abandon, Alone, Begin, Credit, GiveBack, Tell};
+use crate::Action::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
 use crate::Care::{Confirm, Isolate, Ordinary};
 use crate::*;
 
@@ -30,6 +30,9 @@ struct Worker {
     now: Millis,
     /// The credit that the last step has given.
     credit: u32,
+    /// How often the next suspects were interrupted.
+    interruptions: u32,
+    expires_soon: bool,
 }
 
 impl Worker {
@@ -38,7 +41,8 @@ impl Worker {
         let mut pool = Pool::new(Rules { concurrency, hold: 100, total }, &mut process);
         pool.add_lane(Share::default());
         pool.connected(LANE);
-        let mut worker = Self { process, pool, now: Millis(0), credit: 0 };
+        let mut worker =
+            Self { process, pool, now: Millis(0), credit: 0, interruptions: 2, expires_soon: false };
         worker.step();
         worker
     }
@@ -60,6 +64,8 @@ impl Worker {
             id: lease(token).id,
             token: Token(token),
             care,
+            interruptions: if care == Isolate { self.interruptions } else { 0 },
+            expires_soon: self.expires_soon,
             payload: 0,
             task: (),
         };
@@ -143,14 +149,84 @@ fn p13_nothing_begins_until_a_task_that_was_alone_is_settled() {
 fn p13_a_suspect_waits_until_it_is_alone_and_only_one_is_kept() {
     let mut worker = Worker::new(4, None);
     worker.deliver(&[(10, Ordinary)]);
-    assert_eq!(worker.deliver(&[(20, Isolate), (30, Isolate), (40, Ordinary)]), [GiveBack(lease(30))]);
-    assert_eq!((worker.at(60_000), worker.credit), (vec![GiveBack(lease(40))], 0));
+    assert_eq!(
+        worker.deliver(&[(20, Isolate), (30, Isolate), (40, Ordinary)]),
+        [Suspect(lease(20)), Suspect(lease(30)), GiveBack(lease(30))]
+    );
+    assert_eq!((worker.at(1_999), worker.credit), (vec![GiveBack(lease(40))], 0));
     worker.finish(10, true);
     assert_eq!(worker.step(), [alone(20, true)]);
     assert_eq!((worker.answer(20), worker.credit), (vec![begin(20)], 0));
     worker.finish(20, true);
     worker.step();
     assert_eq!(worker.credit, 4);
+}
+
+#[test]
+fn healthy_tasks_do_not_wait_for_a_suspect_behind_a_long_run() {
+    let mut worker = Worker::new(2, None);
+    worker.deliver(&[(10, Ordinary)]);
+    worker.now = Millis(500);
+    worker.deliver(&[(20, Isolate)]);
+    assert_eq!(worker.pool.timer(), Some(Millis(2_000)));
+    assert_eq!((worker.at(2_000), worker.credit), (vec![], 1), "the suspect has no place");
+    assert_eq!(worker.deliver(&[(30, Ordinary)]), [begin(30)]);
+    worker.finish(30, true);
+
+    assert_eq!(worker.at(2_500), [GiveBack(lease(20))], "another worker may be idle");
+    assert_eq!(worker.deliver(&[(21, Isolate)]), []);
+    worker.finish(10, true);
+    assert_eq!(worker.step(), [alone(21, true)]);
+}
+
+#[test]
+fn a_suspect_does_not_wait_until_it_has_expired() {
+    let mut worker = Worker { expires_soon: true, ..Worker::new(2, None) };
+    worker.deliver(&[(10, Ordinary)]);
+    assert_eq!(worker.deliver(&[(20, Isolate)]), [Suspect(lease(20))]);
+    assert_eq!(worker.at(2_000), [GiveBack(lease(20))]);
+    assert_eq!(worker.deliver(&[(21, Isolate)]), [Beside(lease(21)), begin(21)]);
+}
+
+#[test]
+fn a_suspect_that_is_never_alone_runs_beside_others_but_later_after_each_crash() {
+    for (interruptions, wait) in [(2, 60_000), (3, 240_000)] {
+        let mut worker = Worker { interruptions, ..Worker::new(2, None) };
+        worker.deliver(&[(10, Ordinary)]);
+        worker.deliver(&[(20, Isolate)]);
+        worker.at(wait - 2_000);
+        assert_eq!(worker.deliver(&[(21, Isolate)]), []);
+        worker.at(wait);
+        assert_eq!(worker.deliver(&[(22, Isolate)]), [Beside(lease(22)), begin(22)]);
+    }
+}
+
+#[test]
+fn a_long_suspect_gets_neighbours_but_later_after_each_crash() {
+    for (interruptions, wait) in [(2, 2_000), (4, 32_000)] {
+        let mut worker = Worker { interruptions, ..Worker::new(2, None) };
+        worker.deliver(&[(10, Isolate)]);
+        worker.answer(10);
+        worker.at(wait - 1);
+        assert_eq!(worker.deliver(&[(20, Ordinary)]), []);
+        assert_eq!(worker.at(wait), [alone(10, false)]);
+        assert_eq!(worker.answer(10), [begin(20)]);
+    }
+}
+
+#[test]
+fn healthy_tasks_get_a_turn_between_two_suspects() {
+    let mut worker = Worker::new(2, None);
+    worker.deliver(&[(10, Isolate)]);
+    worker.answer(10);
+    worker.now = Millis(1_000);
+    worker.finish(10, true);
+    worker.pool.settled(lease(10));
+    assert_eq!(worker.deliver(&[(20, Isolate), (30, Ordinary)]), [Suspect(lease(20)), begin(30)]);
+
+    worker.finish(30, true);
+    assert_eq!(worker.pool.timer(), Some(Millis(1_500)));
+    assert_eq!(worker.at(1_500), [alone(20, true)]);
 }
 
 #[test]
@@ -199,7 +275,15 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
     for (succeeded, payload) in [(true, 0), (false, 0), (true, 1)] {
         let mut worker = Worker::new(2, None);
         worker.deliver(&[(10, Ordinary)]);
-        let twin = Delivery { id: TaskId(1), token: Token(11), care: Ordinary, payload, task: () };
+        let twin = Delivery {
+            id: TaskId(1),
+            token: Token(11),
+            care: Ordinary,
+            interruptions: 0,
+            expires_soon: false,
+            payload,
+            task: (),
+        };
         worker.pool.delivered(LANE, [twin], worker.now);
         assert_eq!(worker.at(60_000), [Tell { lease: lease(10), stop: Stop::LeaseLost }]);
         let expected = if succeeded && payload == 0 { (Some(11), vec![]) } else { (None, vec![begin(11)]) };
@@ -223,4 +307,13 @@ fn draining_gives_back_what_waits_and_tells_what_runs() {
     worker.pool.drain();
     assert_eq!(worker.step(), [Tell { lease: lease(10), stop: Stop::Stopping }, GiveBack(lease(20))]);
     assert_eq!(worker.finish(10, false), Some(10));
+}
+
+#[test]
+fn p13_a_task_is_not_blamed_if_its_worker_is_killed_while_it_drains() {
+    let mut worker = Worker::new(1, None);
+    worker.deliver(&[(10, Confirm)]);
+    worker.answer(10);
+    worker.pool.drain();
+    assert_eq!(worker.step().last(), Some(&alone(10, false)));
 }

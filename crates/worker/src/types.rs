@@ -66,6 +66,10 @@ pub struct Delivery<T, P = ()> {
     pub token: Token,
     /// How it must be begun.
     pub care: Care,
+    /// How often in a row its lease has ended without a report.
+    pub interruptions: u32,
+    /// Whether its TTL ends too soon to wait for isolation.
+    pub expires_soon: bool,
     /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
     pub payload: P,
     /// What the handler gets.
@@ -100,6 +104,12 @@ impl fmt::Display for Stop {
     }
 }
 
+/// What a worker's log says after [`Action::Suspect`], behind the id of the task.
+pub const SUSPECT_WARNING: &str = "was interrupted several times in a row. To see whether it crashes its worker, it waits \
+    for a chance to run alone. Other tasks may be held up briefly";
+/// What a worker's log says after [`Action::Beside`], behind the id of the task.
+pub const BESIDE_WARNING: &str = "has found no chance to run alone, so it now runs beside other tasks";
+
 /// What the driver of a pool has to do. Messages to one lane must be sent in the order of their actions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action<T> {
@@ -121,6 +131,11 @@ pub enum Action<T> {
         /// Whether it is the only one that runs in the process.
         alone: bool,
     },
+    /// Log that this task waits to run alone. It is said once for each suspect.
+    Suspect(Lease),
+    /// Log that a suspect begins beside others after all. Extend its lease with `alone`, and take that back in the same
+    /// batch, because only that starts its time limit.
+    Beside(Lease),
     /// Ask for more tasks.
     Credit {
         /// Where to ask.

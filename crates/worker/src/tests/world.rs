@@ -127,7 +127,8 @@ impl World {
         for action in pool.step(&mut self.process, Millis(self.now)) {
             match action {
                 Action::Begin { lease, task: (care, takes) } => {
-                    assert!(care != Care::Isolate || self.alone.contains(&lease.token), "not isolated");
+                    let must_be_alone = care == Care::Isolate && self.now < isolation_wait(2).0;
+                    assert!(!must_be_alone || self.alone.contains(&lease.token), "not isolated");
                     self.running.insert(lease.token);
                     self.queue(at, lease.lane).begun += 1;
                     self.after(takes, at, Event::Finish(lease));
@@ -135,6 +136,7 @@ impl World {
                 Action::GiveBack(Lease { lane, .. })
                 | Action::Alone { lease: Lease { lane, .. }, .. }
                 | Action::Credit { lane, .. } => self.send(at, lane, Event::Hear(action)),
+                Action::Suspect(_) | Action::Beside(_) => {}
                 Action::Tell { .. } | Action::Abandon(_) => panic!("nothing was revoked"),
             }
         }
@@ -173,7 +175,15 @@ impl World {
             self.numbers += 1;
             let token = Token(self.numbers);
             self.leased.insert(token, task);
-            tasks.push(Delivery { id: TaskId(token.0.into()), token, care: task.0, payload: (), task });
+            tasks.push(Delivery {
+                id: TaskId(token.0.into()),
+                token,
+                care: task.0,
+                interruptions: 2,
+                expires_soon: false,
+                payload: (),
+                task,
+            });
         }
         if !tasks.is_empty() {
             self.send(pool, lane, Event::Deliver(lane, tasks));
@@ -233,7 +243,7 @@ fn queue() -> impl Strategy<Value = (Share, u64, Vec<Job>)> {
         Care::Confirm,
         Care::Isolate,
     ]);
-    let jobs = prop::collection::vec((care, prop::sample::select(vec![0, 1, 30, 500])), 0..20);
+    let jobs = prop::collection::vec((care, prop::sample::select(vec![0, 1, 30, 500, 3_000])), 0..20);
     ((0..2u32, 1..4u32).prop_map(|(rank, weight)| Share { rank, weight }), 1..150u64, jobs)
 }
 

@@ -1,0 +1,210 @@
+//! The host's side of a worker that has no rules of its own (ADR-0054).
+//!
+//! Such a worker only runs what it is told to. A [`Dispatcher`] stands between it and the leaders of its queues:
+//!
+//! ```text
+//!           Instruction                                         Request
+//!   worker <─────────── Dispatcher ── handler ── pool ── lane ─────────> leader
+//!          ───────────>                                       <─────────
+//!     finished, progress                                 delivered, answered
+//! ```
+//! Like a pool, it does no I/O. Its driver tells it what has happened, calls [`Dispatcher::step`], and carries out the
+//! [`Effects`]. The drivers are `z4-service` and the simulator.
+//!
+//! A dispatcher lives as long as one stream, and a handler may run much longer. So each run has a [`Ticket`], with
+//! which the next dispatcher [adopts](Dispatcher::adopt) it.
+//!
+//! # Invariants
+//! - Each run ends with one of `Confirmed`, `Lost` and `Abandon`, unless the stream ends first.
+//! - Nothing begins while a leader may believe that an adopted run is alone, for at most three seconds.
+//! - Nothing that a worker says makes a dispatcher panic.
+//!
+//! # Not here
+//! - Patterns, rights, and credit for bytes: the driver sees to these.
+
+mod handler;
+mod lane;
+#[cfg(test)]
+mod tests;
+mod types;
+
+use std::collections::BTreeMap;
+
+use z4_types::{Duration, Millis, QueueName, Token};
+
+use crate::{Process, Share, Stop};
+use handler::{Handler, Runs};
+pub use types::{
+    Answer, Arrived, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request,
+    RunId, Setback, Ticket, Verdict,
+};
+
+/// Runs the rules for one stream of a worker. `T` is a task, and `O` the outcome of a run.
+#[derive(Debug)]
+pub struct Dispatcher<T, O> {
+    process: Process,
+    handlers: BTreeMap<HandlerId, Handler<T, O>>,
+    runs: Runs,
+    /// Set while we take back that adopted runs are alone. Nothing begins until then.
+    held_until: Option<Millis>,
+    effects: Effects<T, O>,
+}
+
+/// What the worker says.
+impl<T, O: Clone> Dispatcher<T, O> {
+    /// Creates the dispatcher for a worker's stream. `epoch` counts the streams of that worker from 1.
+    #[must_use]
+    pub fn new(epoch: u32) -> Self {
+        Self {
+            process: Process::default(),
+            handlers: BTreeMap::new(),
+            runs: Runs::new(epoch),
+            held_until: None,
+            effects: Effects::default(),
+        }
+    }
+
+    /// Adds a handler, or changes its rules.
+    pub fn set_handler(&mut self, id: HandlerId, rules: HandlerRules) {
+        let handler = self.handlers.entry(id).or_insert_with(|| Handler::new(id, rules, &mut self.process));
+        handler.set_rules(rules);
+    }
+
+    /// Sets the queues of a handler. Runs from other queues go on.
+    pub fn set_queues(&mut self, id: HandlerId, queues: &BTreeMap<QueueName, Share>, now: Millis) {
+        self.with(id, |handler, _| handler.set_queues(queues, now));
+    }
+
+    /// Takes over a run from an earlier stream, before the first step. Its handler was `told` to stop, or not.
+    pub fn adopt(&mut self, run: RunId, ticket: &Ticket, told: Option<Stop>, now: Millis) {
+        // The outcome still counts if the worker no longer has the handler.
+        if !self.handlers.contains_key(&ticket.handler) {
+            self.set_handler(ticket.handler, HandlerRules::DRAINING);
+        }
+        let handler = self.handlers.get_mut(&ticket.handler).expect("it was just added");
+        handler.adopt(&mut self.runs, run, ticket, told, now);
+
+        if ticket.was_alone {
+            self.held_until = Some(now + lane::OUTAGE_MAX);
+        }
+    }
+
+    /// Notes that the handler of a run has been called.
+    pub fn begun(&mut self, run: RunId) {
+        let Some((id, lease)) = self.runs.get(run) else { return };
+        self.with(id, |handler, _| handler.lane(lease).begun(lease.token));
+    }
+
+    /// Notes how far a run has got.
+    pub fn progress(&mut self, run: RunId, text: String) {
+        let Some((id, lease)) = self.runs.get(run) else { return };
+        self.with(id, |handler, _| handler.lane(lease).progress(lease.token, text));
+    }
+
+    /// Notes that a run has ended.
+    pub fn finished(&mut self, run: RunId, finished: Finished<O>, now: Millis) {
+        match self.runs.remove(run) {
+            Some((id, lease)) => {
+                self.with(id, |handler, effects| handler.finished(lease, finished, now, effects))
+            }
+            None => self.effects.instructions.push(Instruction::Lost(run)),
+        }
+    }
+
+    /// Notes that the stream has ended. From now on, the dispatcher only stores outcomes and gives back the tasks that
+    /// have not begun. All else is left to the next one, which may be at work already.
+    pub fn close(&mut self) {
+        self.handlers.values_mut().for_each(Handler::close);
+    }
+}
+
+/// What the leaders say. A lane that has left is ignored.
+impl<T, O: Clone> Dispatcher<T, O> {
+    /// Notes that a [`Request::Open`] has succeeded, and how long its leases last.
+    pub fn opened(&mut self, key: LaneKey, lease: Duration) {
+        self.with(key.handler, |handler, _| handler.opened(key.lane, lease));
+    }
+
+    /// Notes that a [`Request::Open`] has failed, or that its consumer has ended.
+    pub fn disconnected(&mut self, key: LaneKey, setback: Setback, now: Millis) {
+        self.with(key.handler, |handler, _| handler.disconnected(key.lane, setback, now));
+    }
+
+    /// Takes the tasks of one delivery.
+    pub fn delivered(&mut self, key: LaneKey, tasks: Vec<Arrived<T>>, now: Millis) {
+        self.with(key.handler, |handler, _| handler.delivered(key.lane, tasks, now));
+    }
+
+    /// Notes that a leader has ended a lease.
+    pub fn revoked(&mut self, key: LaneKey, token: Token, stop: Stop, now: Millis) {
+        self.with(key.handler, |handler, _| handler.revoked(key.lane, token, stop, now));
+    }
+
+    /// Notes that a queue was paused.
+    pub fn paused(&mut self, key: LaneKey) {
+        self.with(key.handler, |handler, effects| handler.paused(key.lane, effects));
+    }
+
+    /// Takes the answers to a [`Request::Settle`], in its order. After a setback, the batch is sent again.
+    pub fn answered(&mut self, key: LaneKey, answers: Result<Vec<Answer>, Setback>, now: Millis) {
+        self.with(key.handler, |handler, effects| handler.answered(key.lane, answers, now, effects));
+    }
+}
+
+impl<T, O: Clone> Dispatcher<T, O> {
+    /// Decides what to do now. Call it after any of the other calls, and at [`Dispatcher::timer`].
+    pub fn step(&mut self, now: Millis) -> Effects<T, O> {
+        let is_over =
+            |until: &mut Millis| *until <= now || !self.handlers.values().any(Handler::may_be_alone);
+        let mut concerns_all = self.held_until.take_if(is_over).is_some();
+        let may_begin = self.held_until.is_none();
+
+        loop {
+            self.handlers.retain(|_, handler| {
+                if concerns_all || handler.is_due(now) {
+                    handler.step(&mut self.process, &mut self.runs, may_begin, now, &mut self.effects);
+                }
+                !handler.has_ended()
+            });
+            concerns_all = self.process.take_changed();
+            if !concerns_all {
+                return std::mem::take(&mut self.effects);
+            }
+        }
+    }
+
+    /// Returns when the next step is needed, if nothing happens before.
+    #[must_use]
+    pub fn timer(&self) -> Option<Millis> {
+        self.handlers.values().filter_map(Handler::timer).chain(self.held_until).min()
+    }
+
+    /// Returns a queue whose leader has been out of reach for so long that the worker should try another host. This
+    /// looks at all lanes, so ask about once a second.
+    #[must_use]
+    pub fn unreachable(&self, now: Millis) -> Option<&QueueName> {
+        let lanes = || self.handlers.values().flat_map(Handler::lanes);
+        let none_works = lanes().all(|lane| !lane.is_open());
+        lanes().find(|lane| lane.is_unreachable(none_works, now)).map(|lane| &lane.queue)
+    }
+
+    /// Returns whether all settlements were answered.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.handlers.values().flat_map(Handler::lanes).all(lane::Lane::is_settled)
+    }
+
+    /// Returns the size of the tasks that wait here, as of the last step.
+    #[must_use]
+    pub fn waiting_bytes(&self) -> usize {
+        self.handlers.values().map(Handler::waiting_bytes).sum()
+    }
+
+    /// Changes a handler, if it exists, and makes it due for a step.
+    fn with(&mut self, id: HandlerId, change: impl FnOnce(&mut Handler<T, O>, &mut Effects<T, O>)) {
+        if let Some(handler) = self.handlers.get_mut(&id) {
+            handler.wake();
+            change(handler, &mut self.effects);
+        }
+    }
+}

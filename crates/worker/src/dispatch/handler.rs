@@ -1,0 +1,443 @@
+//! One handler of a worker: a pool with its lanes. This turns the pool's actions into requests and instructions.
+
+use std::collections::BTreeMap;
+
+use z4_types::{Duration, Millis, QueueName, Token};
+
+use super::lane::{Lane, Pending, Running};
+use super::types::{
+    Answer, Arrived, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request,
+    RunId, Setback, Ticket, Verdict,
+};
+use crate::pool::estimate_after;
+use crate::{
+    Action, BESIDE_WARNING, Care, LaneId, Lease, Pool, Process, READY_WAIT_MAX, SUSPECT_WARNING, Share, Stop,
+};
+
+/// Beyond its places, a buffered handler gets as many runs as it finishes in this many microseconds.
+const BUFFER_US: u64 = 5_000;
+/// So many interruptions of a task do not count for a forking handler.
+const INTERRUPTIONS_EXCUSED: u32 = 2;
+/// The number of a run has the epoch above so many bits. With [`EPOCHS`] that makes the 53 bits of JavaScript.
+const RUN_BITS: u32 = 36;
+const EPOCHS: u32 = 1 << 17;
+
+/// The runs of all handlers that have not finished.
+#[derive(Debug)]
+pub(super) struct Runs {
+    leases: BTreeMap<RunId, (HandlerId, Lease)>,
+    next: u64,
+    /// Whether the worker may have had another stream.
+    is_back: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// It has not been told its queues.
+    New,
+    Opening,
+    Ready,
+    /// The stream is over.
+    Closed,
+    Ended,
+}
+
+#[derive(Debug)]
+pub(super) struct Handler<T, O> {
+    id: HandlerId,
+    rules: HandlerRules,
+    phase: Phase,
+    pool: Pool<T, u64>,
+    /// Invariant: a lane stays while the pool has a task of it.
+    lanes: BTreeMap<LaneId, Lane<O>>,
+    /// Invariant: names exactly the `lanes`.
+    by_queue: BTreeMap<QueueName, LaneId>,
+    /// How long the handler takes by the worker's clock, in microseconds. The pool's estimate includes the network.
+    estimate_us: Option<u64>,
+    /// Until then, a task that needs care may wait in the pool.
+    careful_until: Millis,
+    /// Each step leaves these two behind, so that a thousand idle handlers cost next to nothing.
+    due_at: Option<Millis>,
+    waiting_bytes: usize,
+}
+
+impl Runs {
+    /// Each stream has numbers of its own, because the worker may still mention a run that was abandoned.
+    pub(super) fn new(epoch: u32) -> Self {
+        let next = u64::from(epoch.saturating_sub(1) % EPOCHS) << RUN_BITS;
+        Self { leases: BTreeMap::new(), next, is_back: epoch > 1 }
+    }
+
+    pub(super) fn get(&self, run: RunId) -> Option<(HandlerId, Lease)> {
+        self.leases.get(&run).copied()
+    }
+
+    pub(super) fn remove(&mut self, run: RunId) -> Option<(HandlerId, Lease)> {
+        self.leases.remove(&run)
+    }
+
+    fn add(&mut self, handler: HandlerId, lease: Lease) -> RunId {
+        self.next += 1;
+        while self.leases.contains_key(&RunId(self.next)) {
+            self.next += 1;
+        }
+        self.leases.insert(RunId(self.next), (handler, lease));
+        RunId(self.next)
+    }
+}
+
+/// What the worker says.
+impl<T, O: Clone> Handler<T, O> {
+    pub(super) fn new(id: HandlerId, rules: HandlerRules, process: &mut Process) -> Self {
+        Self {
+            id,
+            rules,
+            phase: Phase::New,
+            pool: Pool::new(rules.size, process),
+            lanes: BTreeMap::new(),
+            by_queue: BTreeMap::new(),
+            estimate_us: None,
+            careful_until: Millis(0),
+            due_at: None,
+            waiting_bytes: 0,
+        }
+    }
+
+    pub(super) fn set_rules(&mut self, rules: HandlerRules) {
+        self.rules = HandlerRules { is_draining: self.rules.is_draining || rules.is_draining, ..rules };
+        if self.rules.is_draining {
+            self.pool.drain();
+        }
+        self.wake();
+    }
+
+    pub(super) fn set_queues(&mut self, queues: &BTreeMap<QueueName, Share>, now: Millis) {
+        if self.phase == Phase::New {
+            self.phase = Phase::Opening;
+        }
+        for (queue, share) in queues {
+            let lane = self.lane_of(queue, now);
+            self.pool.set_share(lane, *share);
+        }
+        self.want(|queue| queues.contains_key(queue));
+    }
+
+    pub(super) fn adopt(
+        &mut self,
+        runs: &mut Runs,
+        run: RunId,
+        ticket: &Ticket,
+        told: Option<Stop>,
+        now: Millis,
+    ) {
+        let lease = Lease { id: ticket.id, lane: self.lane_of(&ticket.queue, now), token: ticket.token };
+        let lane = self.lane(lease);
+        if runs.get(run).is_some() || lane.running.contains_key(&lease) {
+            return;
+        }
+
+        lane.running.insert(lease, Running { run, is_adopted: true });
+        if told.is_none() {
+            lane.adopt(lease, ticket, now);
+        }
+        runs.leases.insert(run, (self.id, lease));
+        self.pool.adopt(lease, ticket.payload_hash, told, now);
+    }
+
+    pub(super) fn finished(
+        &mut self,
+        lease: Lease,
+        finished: Finished<O>,
+        now: Millis,
+        effects: &mut Effects<T, O>,
+    ) {
+        let Finished { ending, run_micros, outcome, bytes } = finished;
+        let Running { run, is_adopted } =
+            self.lane(lease).running.remove(&lease).expect("a run is in its lane");
+
+        if ending == Ending::Unstarted {
+            self.estimate_us = None;
+            self.pool.refund();
+        } else if run_micros > 0 {
+            self.estimate_us = Some(estimate_after(self.estimate_us, run_micros));
+        } else {
+            // The worker has not measured it, so we judge by how often a run ends.
+            self.estimate_us =
+                self.pool.interval_us().map(|each| each * u64::from(self.rules.size.concurrency));
+        }
+
+        let Some(lease) = self.pool.finished(lease, ending == Ending::Done, now) else {
+            return effects.instructions.push(Instruction::Lost(run));
+        };
+        let verdict = Verdict::Outcome(outcome);
+        self.lane(lease).end(Pending {
+            lease,
+            verdict,
+            run: Some((run, ending)),
+            bytes,
+            is_in_doubt: is_adopted,
+        });
+    }
+
+    pub(super) fn close(&mut self) {
+        self.phase = Phase::Closed;
+        self.set_rules(HandlerRules::DRAINING);
+    }
+
+    /// Returns the lane of a queue, which is added if there is none.
+    fn lane_of(&mut self, queue: &QueueName, now: Millis) -> LaneId {
+        *self.by_queue.entry(queue.clone()).or_insert_with(|| {
+            let lane = self.pool.add_lane(Share::default());
+            self.lanes.insert(lane, Lane::new(LaneKey { handler: self.id, lane }, queue.clone(), now));
+            lane
+        })
+    }
+
+    /// Takes tasks only from the queues that are wanted, and gives back those of the others.
+    fn want(&mut self, is_wanted: impl Fn(&QueueName) -> bool) {
+        for (id, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.is_wanted != is_wanted(&lane.queue)) {
+            lane.is_wanted = !lane.is_wanted;
+            if lane.takes_credit() {
+                self.pool.connected(*id);
+            } else if !lane.is_wanted {
+                self.pool.disconnected(*id);
+                self.pool.paused(*id);
+            }
+        }
+    }
+}
+
+/// What the leaders say.
+impl<T, O: Clone> Handler<T, O> {
+    pub(super) fn opened(&mut self, id: LaneId, lease_duration: Duration) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        lane.opened(lease_duration);
+        if lane.takes_credit() {
+            self.pool.connected(id);
+        }
+    }
+
+    pub(super) fn disconnected(&mut self, id: LaneId, setback: Setback, now: Millis) {
+        self.lanes.entry(id).and_modify(|lane| lane.disconnected(setback, now));
+        self.pool.disconnected(id);
+    }
+
+    pub(super) fn delivered(&mut self, id: LaneId, mut tasks: Vec<Arrived<T>>, now: Millis) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        // Only a forged ticket can have named a lease before it was given.
+        tasks.retain(|Arrived { delivery, .. }| {
+            !lane.running.contains_key(&Lease { id: delivery.id, lane: id, token: delivery.token })
+        });
+
+        if tasks.iter().any(|task| task.delivery.care != Care::Ordinary) {
+            self.careful_until = now + READY_WAIT_MAX;
+        }
+        let excused = if self.rules.is_forking { INTERRUPTIONS_EXCUSED } else { 0 };
+        for task in &mut tasks {
+            task.delivery.interruptions = task.delivery.interruptions.saturating_sub(excused);
+            lane.hold(task, now);
+        }
+        self.pool.delivered(id, tasks.into_iter().map(|task| task.delivery), now);
+        if !lane.is_wanted {
+            self.pool.paused(id);
+        }
+    }
+
+    pub(super) fn revoked(&mut self, id: LaneId, token: Token, stop: Stop, now: Millis) {
+        // If we no longer hold it, its last verdict gets an answer of its own.
+        if let Some(lease) = self.lanes.get_mut(&id).and_then(|lane| lane.forget(token)) {
+            self.pool.revoked(lease, stop, now);
+        }
+    }
+
+    pub(super) fn paused(&mut self, id: LaneId, effects: &mut Effects<T, O>) {
+        let Some(lane) = self.lanes.get(&id) else { return };
+        self.pool.paused(id);
+        effects.instructions.extend(lane.running.values().map(|running| Instruction::Paused(running.run)));
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        id: LaneId,
+        answers: Result<Vec<Answer>, Setback>,
+        now: Millis,
+        effects: &mut Effects<T, O>,
+    ) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let answers = match answers {
+            Ok(answers) => answers,
+            Err(setback) => return lane.not_answered(setback, now),
+        };
+        let (batch, took) = lane.answered(now);
+        self.pool.round_trip(id, took);
+
+        for (pending, answer) in batch.into_iter().zip(answers) {
+            let lease = pending.lease;
+            match (&pending.verdict, answer) {
+                (Verdict::Outcome(_) | Verdict::GiveBack, _) => {
+                    self.pool.settled(lease);
+                    effects.instructions.extend(fate(&pending, answer));
+                }
+                (_, Answer::LeaseLost) => self.revoked(id, lease.token, Stop::LeaseLost, now),
+                (_, Answer::NotFound) => self.revoked(id, lease.token, Stop::Cancelled, now),
+                (Verdict::Alone(_), Answer::Accepted) => self.pool.alone_answered(lease),
+                (Verdict::Extend(_), Answer::Accepted) => self.lane(lease).extended(lease.token),
+            }
+        }
+    }
+}
+
+impl<T, O: Clone> Handler<T, O> {
+    pub(super) fn step(
+        &mut self,
+        process: &mut Process,
+        runs: &mut Runs,
+        may_begin: bool,
+        now: Millis,
+        effects: &mut Effects<T, O>,
+    ) {
+        // A run can come back unstarted, so the total is reached only when all have finished.
+        self.rules.is_draining |= self.pool.is_closing() && self.pool.held() == 0;
+        if self.rules.is_draining {
+            self.want(|_| false);
+        }
+
+        self.pool.resize(if may_begin { self.places(now) } else { 0 }, self.rules.size.hold);
+        for action in self.pool.step(process, now) {
+            self.carry_out(action, runs, effects);
+        }
+        self.step_lanes(runs.is_back, now, &mut effects.requests);
+
+        if self.rules.is_draining && self.lanes.is_empty() {
+            self.phase = Phase::Ended;
+            self.pool.leave(process);
+            effects.instructions.push(Instruction::Ended(self.id));
+        } else if self.phase == Phase::Opening && self.lanes().all(Lane::is_open) {
+            self.phase = Phase::Ready;
+            effects.instructions.push(Instruction::Ready(self.id));
+        }
+
+        self.due_at = self.lanes().filter_map(|lane| lane.timer(now)).chain(self.pool.timer()).min();
+        self.waiting_bytes = self.lanes().map(|lane| lane.waiting_bytes).sum();
+    }
+
+    /// Returns how many runs the worker may have.
+    fn places(&self, now: Millis) -> u32 {
+        let HandlerRules { size, is_buffered, .. } = self.rules;
+
+        // With one place, each task runs alone. The pool would not see that if it began several.
+        let must_see_alone = size.concurrency == 1 && now < self.careful_until;
+        let took_us = self.estimate_us.filter(|_| is_buffered && !must_see_alone);
+        let rounds_ahead = took_us.map_or(0, |took_us| BUFFER_US / took_us.max(1));
+        let wanted = size.concurrency.saturating_mul(1 + rounds_ahead as u32);
+
+        // The other half is for the tasks that are on their way from the leader.
+        wanted.min(size.hold / 2).max(size.concurrency)
+    }
+
+    fn carry_out(&mut self, action: Action<T>, runs: &mut Runs, effects: &mut Effects<T, O>) {
+        let instructions = &mut effects.instructions;
+        match action {
+            Action::Begin { lease, task } => {
+                let run = runs.add(self.id, lease);
+                instructions.push(Instruction::Begin(run, self.lane(lease).begin(lease, run), task));
+            }
+            Action::GiveBack(lease) => self.lane(lease).end(Pending::new(lease, Verdict::GiveBack)),
+            Action::Alone { lease, alone } => self.lane(lease).say_alone(lease, alone),
+            Action::Suspect(lease) => {
+                instructions.push(Instruction::Warning(format!("task {} {SUSPECT_WARNING}", lease.id)));
+            }
+            Action::Beside(lease) => {
+                if !self.rules.is_forking {
+                    instructions.push(Instruction::Warning(format!("task {} {BESIDE_WARNING}", lease.id)));
+                }
+                self.lane(lease).say_alone(lease, true);
+                self.lane(lease).say_alone(lease, false);
+            }
+            Action::Credit { lane, tasks } => {
+                self.lanes.entry(lane).and_modify(|lane| lane.credit += tasks);
+            }
+            // The worker knows best that it is stopping.
+            Action::Tell { stop: Stop::Stopping, .. } => {}
+            Action::Tell { lease, stop } => {
+                // A twin can show that the lease is over before its leader says so.
+                let lane = self.lane(lease);
+                lane.forget(lease.token);
+                instructions
+                    .extend(lane.running.get(&lease).map(|running| Instruction::Stop(running.run, stop)));
+            }
+            Action::Abandon(lease) => {
+                if let Some(Running { run, .. }) = self.lane(lease).running.remove(&lease) {
+                    runs.remove(run);
+                    instructions.push(Instruction::Abandon(run));
+                }
+            }
+        }
+    }
+
+    /// Lets each lane make its requests, and removes those that are not needed any more.
+    fn step_lanes(&mut self, is_back: bool, now: Millis, requests: &mut Vec<(LaneKey, Request<O>)>) {
+        let is_closed = self.phase == Phase::Closed;
+        self.lanes.retain(|id, lane| {
+            let key = LaneKey { handler: self.id, lane: *id };
+            if !lane.is_wanted && lane.is_idle() {
+                self.pool.remove_lane(*id);
+                self.by_queue.remove(&lane.queue);
+                requests.push((key, Request::Leave));
+                return false;
+            }
+
+            lane.sweep(now);
+            requests.extend(lane.send(is_closed, now).map(|request| (key, request)));
+            if !is_closed {
+                requests.extend(lane.connect(is_back, now).map(|request| (key, request)));
+            }
+            true
+        });
+    }
+
+    pub(super) fn lane(&mut self, lease: Lease) -> &mut Lane<O> {
+        self.lanes.get_mut(&lease.lane).expect("a lane stays until its tasks have ended")
+    }
+
+    pub(super) fn lanes(&self) -> impl Iterator<Item = &Lane<O>> {
+        self.lanes.values()
+    }
+
+    pub(super) fn wake(&mut self) {
+        self.due_at = Some(Millis(0));
+    }
+
+    pub(super) fn is_due(&self, now: Millis) -> bool {
+        self.due_at.is_some_and(|at| at <= now)
+    }
+
+    pub(super) fn timer(&self) -> Option<Millis> {
+        self.due_at
+    }
+
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.phase == Phase::Ended
+    }
+
+    pub(super) fn may_be_alone(&self) -> bool {
+        self.lanes().any(Lane::may_be_alone)
+    }
+}
+
+/// Returns what the worker is told about an outcome that has got this answer.
+fn fate<T, O>(pending: &Pending<O>, answer: Answer) -> Option<Instruction<T>> {
+    let (run, ending) = pending.run?;
+
+    // A repeated outcome finds its own effect: after an ack the task has ended, and after the others the lease.
+    let has_counted = match answer {
+        Answer::Accepted => true,
+        Answer::NotFound => pending.is_in_doubt,
+        Answer::LeaseLost => pending.is_in_doubt && ending != Ending::Done,
+    };
+    Some(if has_counted { Instruction::Confirmed(run) } else { Instruction::Lost(run) })
+}

@@ -1,0 +1,414 @@
+//! One queue of one handler: its consumer, its leases, and the verdicts that its leader has not answered yet.
+//!
+//! One batch of verdicts is in flight at a time, and it is repeated until it is answered. That keeps their order, and
+//! under load it makes the batches large. Verdicts do not need the consumer, so they also go out while that is closed.
+//!
+//! # Invariants
+//! - A lease is in `held` until it is revoked or its last verdict is in the outbox.
+//! - A task with a time limit is not extended before it has begun, because the leader takes that for its beginning.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use z4_types::limits::{LEASE_MS_DEFAULT, SETTLE_BATCH_MAX};
+use z4_types::{Duration, Millis, QueueName, Token};
+
+use super::types::{Arrived, Ending, LaneKey, Request, RunId, Setback, Ticket, Verdict};
+use crate::{BEGUN_AFTER, Care, Lease};
+
+/// The largest batch. It is a tenth of what a leader takes, so that it is answered soon.
+const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
+const RETRY_PAUSE: Duration = Duration(50);
+/// Leases are looked through at most so often, however many there are.
+const SWEEP_PAUSE: Duration = Duration(20);
+/// A lane that matters may be without a leader for this long. An election takes less.
+pub(super) const OUTAGE_MAX: Duration = Duration(3_000);
+/// The same for an idle lane beside others that work. If its shard is down for all hosts, moving on only disturbs them.
+const IDLE_OUTAGE_MAX: Duration = Duration(30_000);
+/// The same for an answer to verdicts, which may also wait for a slow disk.
+const ANSWER_OUTAGE_MAX: Duration = Duration(8_000);
+
+/// The state of a lane's consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Link {
+    ClosedUntil(Millis),
+    Opening,
+    Open,
+    /// It keeps its leases, but can get no more tasks.
+    Drained,
+}
+
+/// A lease that is valid, as far as we know.
+#[derive(Debug)]
+struct Held {
+    lease: Lease,
+    since: Millis,
+    payload_hash: u64,
+    /// The size of its task, while that waits here.
+    bytes: usize,
+    has_time_limit: bool,
+    was_alone: bool,
+    /// `Millis::NEVER` while it must not be extended.
+    extend_at: Millis,
+    /// Whether an extension is in the outbox. There is at most one, however long the leader is silent.
+    is_extending: bool,
+    /// The latest progress that is not in the outbox.
+    progress: Option<String>,
+}
+
+/// A verdict that was not answered yet.
+#[derive(Debug)]
+pub(super) struct Pending<O> {
+    pub(super) lease: Lease,
+    pub(super) verdict: Verdict<O>,
+    /// The run whose outcome this is.
+    pub(super) run: Option<(RunId, Ending)>,
+    pub(super) bytes: usize,
+    /// Whether it may have taken effect already, through us or through an earlier host.
+    pub(super) is_in_doubt: bool,
+}
+
+/// A run that has not finished.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Running {
+    pub(super) run: RunId,
+    pub(super) is_adopted: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Lane<O> {
+    key: LaneKey,
+    pub(super) queue: QueueName,
+    /// Whether the handler wants tasks from this queue. If not, the lane leaves when it is idle.
+    pub(super) is_wanted: bool,
+    /// Credit that the pool has given, and the leader has not got yet.
+    pub(super) credit: u32,
+    /// These may have lost their leases.
+    pub(super) running: BTreeMap<Lease, Running>,
+    /// Invariant: the sum of `bytes` in `held`.
+    pub(super) waiting_bytes: usize,
+
+    link: Link,
+    was_open: bool,
+    /// Since when we have tried in vain to reach a leader for the consumer.
+    down_since: Option<Millis>,
+
+    lease_duration: Duration,
+    held: BTreeMap<Token, Held>,
+    /// When to look for leases that need an extension.
+    sweep_at: Millis,
+
+    /// The oldest first. The first `in_flight` of them were sent at `sent_at`.
+    outbox: VecDeque<Pending<O>>,
+    in_flight: usize,
+    sent_at: Millis,
+    /// Since when no leader has answered them.
+    unanswered_since: Option<Millis>,
+    send_at: Millis,
+}
+
+impl<O> Pending<O> {
+    pub(super) fn new(lease: Lease, verdict: Verdict<O>) -> Self {
+        Self { lease, verdict, run: None, bytes: 0, is_in_doubt: false }
+    }
+
+    pub(super) fn ends_lease(&self) -> bool {
+        matches!(self.verdict, Verdict::Outcome(_) | Verdict::GiveBack)
+    }
+}
+
+/// The consumer.
+impl<O: Clone> Lane<O> {
+    pub(super) fn new(key: LaneKey, queue: QueueName, now: Millis) -> Self {
+        Self {
+            key,
+            queue,
+            is_wanted: false,
+            credit: 0,
+            running: BTreeMap::new(),
+            waiting_bytes: 0,
+            link: Link::ClosedUntil(now),
+            was_open: false,
+            down_since: Some(now),
+            lease_duration: Duration(LEASE_MS_DEFAULT),
+            held: BTreeMap::new(),
+            sweep_at: Millis::NEVER,
+            outbox: VecDeque::new(),
+            in_flight: 0,
+            sent_at: now,
+            unanswered_since: None,
+            send_at: now,
+        }
+    }
+
+    pub(super) fn opened(&mut self, lease_duration: Duration) {
+        self.link = Link::Open;
+        self.was_open = true;
+        self.down_since = None;
+        self.lease_duration = lease_duration;
+
+        // The refusals tell us which leases have ended while nobody listened.
+        for held in self.held.values_mut().filter(|held| held.extend_at != Millis::NEVER) {
+            held.extend_at = Millis(0);
+            self.sweep_at = Millis(0);
+        }
+    }
+
+    pub(super) fn disconnected(&mut self, setback: Setback, now: Millis) {
+        self.link = Link::ClosedUntil(now + pause_after(setback));
+        self.credit = 0;
+        self.down_since = (setback == Setback::Outage).then(|| self.down_since.unwrap_or(now));
+    }
+
+    /// Opens or drains the consumer, and passes on credit. `is_back` says whether the worker had a stream before.
+    pub(super) fn connect(&mut self, is_back: bool, now: Millis) -> Option<Request<O>> {
+        let must_open = match self.link {
+            Link::ClosedUntil(at) => at <= now,
+            Link::Drained => self.is_wanted,
+            Link::Opening | Link::Open => false,
+        };
+        if must_open {
+            self.link = Link::Opening;
+            let unanswered = self.outbox.iter().map(|pending| pending.lease.token);
+            let held =
+                (is_back || self.was_open).then(|| self.held.keys().copied().chain(unanswered).collect());
+            return Some(Request::Open { queue: self.queue.clone(), held });
+        }
+
+        if self.link == Link::Open && !self.is_wanted {
+            self.link = Link::Drained;
+            self.credit = 0;
+            return Some(Request::Drain);
+        }
+
+        // A leader that does not take our verdicts gets no more credit. That bounds the outbox.
+        let keeps_up = self.outbox.len() < 2 * BATCH_MAX && self.send_at <= now;
+        (self.credit > 0 && keeps_up).then(|| Request::Credit(std::mem::take(&mut self.credit)))
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        matches!(self.link, Link::Open | Link::Drained)
+    }
+
+    pub(super) fn takes_credit(&self) -> bool {
+        self.link == Link::Open && self.is_wanted
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.held.is_empty() && self.running.is_empty() && self.is_settled()
+    }
+
+    pub(super) fn is_unreachable(&self, none_works: bool, now: Millis) -> bool {
+        // If it has never worked here, the worker may have come from a host where it did not work either.
+        let is_urgent = none_works || (self.was_open && !self.is_idle());
+        let limit = if is_urgent { OUTAGE_MAX } else { IDLE_OUTAGE_MAX };
+        self.down_since.is_some_and(|since| since + limit <= now)
+            || self.unanswered_since.is_some_and(|since| since + limit.max(ANSWER_OUTAGE_MAX) <= now)
+    }
+
+    /// Returns when the lane has something to do after `now`.
+    pub(super) fn timer(&self, now: Millis) -> Option<Millis> {
+        let open_at = if let Link::ClosedUntil(at) = self.link { at } else { Millis::NEVER };
+        [open_at, self.sweep_at, self.send_at]
+            .into_iter()
+            .filter(|at| now < *at && *at != Millis::NEVER)
+            .min()
+    }
+}
+
+/// The leases.
+impl<O: Clone> Lane<O> {
+    pub(super) fn hold<T>(&mut self, task: &Arrived<T>, now: Millis) {
+        let Arrived { delivery, has_time_limit, bytes } = task;
+        let lease = Lease { id: delivery.id, lane: self.key.lane, token: delivery.token };
+        let mut held = Held { bytes: *bytes, ..Held::new(lease, delivery.payload, *has_time_limit, now) };
+
+        // The time limit of a suspect has not started, and the leader does not renew its lease for us.
+        if !has_time_limit || delivery.care == Care::Isolate {
+            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+        }
+        self.insert(held);
+    }
+
+    pub(super) fn adopt(&mut self, lease: Lease, ticket: &Ticket, now: Millis) {
+        let mut held = Held::new(lease, ticket.payload_hash, ticket.has_time_limit, now);
+        if !ticket.has_time_limit {
+            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+        }
+        self.insert(held);
+
+        if ticket.was_alone {
+            self.say_alone(lease, false);
+        }
+    }
+
+    /// Notes that a task goes to the worker, and returns its ticket.
+    pub(super) fn begin(&mut self, lease: Lease, run: RunId) -> Ticket {
+        self.running.insert(lease, Running { run, is_adopted: false });
+
+        // The lease is missing only if a forged ticket had the same token.
+        let held = self.held.entry(lease.token).or_insert_with(|| Held::new(lease, 0, false, Millis(0)));
+        self.waiting_bytes -= std::mem::take(&mut held.bytes);
+        Ticket {
+            handler: self.key.handler,
+            queue: self.queue.clone(),
+            id: lease.id,
+            token: lease.token,
+            payload_hash: held.payload_hash,
+            has_time_limit: held.has_time_limit,
+            was_alone: held.was_alone,
+        }
+    }
+
+    /// Notes that the handler was called. The leader hears of it only if the task is not over in a moment.
+    pub(super) fn begun(&mut self, token: Token) {
+        if let Some(held) = self.held.get_mut(&token).filter(|held| held.extend_at == Millis::NEVER) {
+            held.extend_at = held.since + BEGUN_AFTER;
+            self.sweep_at = self.sweep_at.min(held.extend_at);
+        }
+    }
+
+    pub(super) fn progress(&mut self, token: Token, text: String) {
+        if let Some(held) = self.held.get_mut(&token) {
+            held.progress = Some(text);
+            self.outbox.extend(held.extension());
+        }
+    }
+
+    /// Notes that an extension was answered or need not be waited for, and sends the progress that has come since.
+    pub(super) fn extended(&mut self, token: Token) {
+        let Some(held) = self.held.get_mut(&token) else { return };
+        held.is_extending = false;
+        if held.progress.is_some() {
+            self.outbox.extend(held.extension());
+        }
+    }
+
+    pub(super) fn say_alone(&mut self, lease: Lease, is_alone: bool) {
+        self.held.entry(lease.token).and_modify(|held| held.was_alone |= is_alone);
+        self.outbox.push_back(Pending::new(lease, Verdict::Alone(is_alone)));
+    }
+
+    /// Extends the leases of which half is over.
+    pub(super) fn sweep(&mut self, now: Millis) {
+        if now < self.sweep_at {
+            return;
+        }
+        for held in self.held.values_mut().filter(|held| held.extend_at <= now) {
+            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+            self.outbox.extend(held.extension());
+        }
+        let next = self.held.values().map(|held| held.extend_at).min();
+        self.sweep_at = next.unwrap_or(Millis::NEVER).max(now + SWEEP_PAUSE);
+    }
+
+    /// Ends a lease with its last verdict.
+    pub(super) fn end(&mut self, last: Pending<O>) {
+        // The last progress of a failed attempt says how far it has got.
+        self.extended(last.lease.token);
+        self.forget(last.lease.token);
+        self.outbox.push_back(last);
+    }
+
+    /// Forgets a lease, and returns it if it was held.
+    pub(super) fn forget(&mut self, token: Token) -> Option<Lease> {
+        let held = self.held.remove(&token)?;
+        self.waiting_bytes -= held.bytes;
+        Some(held.lease)
+    }
+
+    fn insert(&mut self, held: Held) {
+        self.waiting_bytes += held.bytes;
+        self.sweep_at = self.sweep_at.min(held.extend_at);
+        if let Some(forged) = self.held.insert(held.lease.token, held) {
+            self.waiting_bytes -= forged.bytes;
+        }
+    }
+}
+
+/// The outbox.
+impl<O: Clone> Lane<O> {
+    /// Returns the next batch, if one can be sent. With `only_ends`, the verdicts that extend a lease are dropped.
+    pub(super) fn send(&mut self, only_ends: bool, now: Millis) -> Option<Request<O>> {
+        if self.in_flight > 0 || now < self.send_at {
+            return None;
+        }
+        if only_ends {
+            self.outbox.retain(Pending::ends_lease);
+        }
+
+        let mut batch = Vec::with_capacity(self.outbox.len().min(BATCH_MAX));
+        let mut bytes = 0;
+        for pending in &self.outbox {
+            // `alone` may be taken back at once, and the two must take effect together.
+            let is_full = batch.len() >= BATCH_MAX || bytes >= BATCH_BYTES_MAX;
+            if is_full && !matches!(batch.last(), Some((_, Verdict::Alone(true)))) {
+                break;
+            }
+            bytes += pending.bytes;
+            batch.push((pending.lease, pending.verdict.clone()));
+        }
+        if batch.is_empty() {
+            return None;
+        }
+
+        self.in_flight = batch.len();
+        self.sent_at = now;
+        self.unanswered_since.get_or_insert(now);
+        Some(Request::Settle(batch))
+    }
+
+    /// Notes that the batch was answered. Returns it, and how long that has taken.
+    pub(super) fn answered(&mut self, now: Millis) -> (Vec<Pending<O>>, Duration) {
+        self.unanswered_since = None;
+        let count = std::mem::take(&mut self.in_flight);
+        (self.outbox.drain(..count).collect(), now.since(self.sent_at))
+    }
+
+    pub(super) fn not_answered(&mut self, setback: Setback, now: Millis) {
+        let count = std::mem::take(&mut self.in_flight);
+        self.send_at = now + pause_after(setback);
+        match setback {
+            Setback::Outage => self.outbox.range_mut(..count).for_each(|pending| pending.is_in_doubt = true),
+            Setback::Refused(_) => self.unanswered_since = None,
+        }
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.outbox.is_empty()
+    }
+
+    /// Returns whether the leader has yet to hear that a task is not alone.
+    pub(super) fn may_be_alone(&self) -> bool {
+        self.outbox.iter().any(|pending| matches!(pending.verdict, Verdict::Alone(false)))
+    }
+}
+
+impl Held {
+    fn new(lease: Lease, payload_hash: u64, has_time_limit: bool, since: Millis) -> Self {
+        Self {
+            lease,
+            since,
+            payload_hash,
+            bytes: 0,
+            has_time_limit,
+            was_alone: false,
+            extend_at: Millis::NEVER,
+            is_extending: false,
+            progress: None,
+        }
+    }
+
+    fn extension<O>(&mut self) -> Option<Pending<O>> {
+        let was_extending = std::mem::replace(&mut self.is_extending, true);
+        (!was_extending).then(|| Pending::new(self.lease, Verdict::Extend(self.progress.take())))
+    }
+}
+
+fn pause_after(setback: Setback) -> Duration {
+    match setback {
+        Setback::Outage => RETRY_PAUSE,
+        Setback::Refused(pause) => pause.max(RETRY_PAUSE),
+    }
+}

@@ -1,0 +1,190 @@
+//! The values that a dispatcher and its driver exchange.
+
+use z4_types::{Duration, QueueName, TaskId, Token};
+
+use crate::{Delivery, LaneId, Lease, Rules, Stop};
+
+/// Names a handler within its worker, which chooses the number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HandlerId(pub u32);
+
+/// Names a run within its worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RunId(pub u64);
+
+/// Names one queue of one handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LaneKey {
+    /// The handler.
+    pub handler: HandlerId,
+    /// The lane within its pool.
+    pub lane: LaneId,
+}
+
+/// How a handler wants to get tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HandlerRules {
+    /// Its size. Here the concurrency may be 0, and the total counts only when the handler is added.
+    pub size: Rules,
+    /// Whether it takes more runs than it has places, while they are very short.
+    pub is_buffered: bool,
+    /// Whether its tasks run in child processes, so that they can hardly crash the worker.
+    pub is_forking: bool,
+    /// Whether it ends when its runs have ended. This cannot be taken back.
+    pub is_draining: bool,
+}
+
+impl HandlerRules {
+    /// The rules of a handler that only finishes what it has.
+    pub const DRAINING: Self = Self {
+        size: Rules { concurrency: 0, hold: 0, total: None },
+        is_buffered: false,
+        is_forking: false,
+        is_draining: true,
+    };
+}
+
+/// What a dispatcher needs to adopt a run. The worker keeps it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ticket {
+    /// The handler that runs the task.
+    pub handler: HandlerId,
+    /// The queue of the task.
+    pub queue: QueueName,
+    /// The task.
+    pub id: TaskId,
+    /// The token of its lease.
+    pub token: Token,
+    /// A hash of its payload, to compare it with a twin.
+    pub payload_hash: u64,
+    /// Whether the attempt has a time limit.
+    pub has_time_limit: bool,
+    /// Whether its leader was told that it runs alone.
+    pub was_alone: bool,
+}
+
+/// A task that a leader has delivered.
+#[derive(Debug)]
+pub struct Arrived<T> {
+    /// The task, with a hash in place of its payload.
+    pub delivery: Delivery<T, u64>,
+    /// Whether the attempt has a time limit.
+    pub has_time_limit: bool,
+    /// How much memory it takes.
+    pub bytes: usize,
+}
+
+/// How a run has ended, as far as the rules care.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The task is done.
+    Done,
+    /// The task has failed, or was given back after it had begun.
+    NotDone,
+    /// The handler was not called.
+    Unstarted,
+}
+
+/// What a worker says about a run that has ended.
+#[derive(Debug, Clone)]
+pub struct Finished<O> {
+    /// How it has ended.
+    pub ending: Ending,
+    /// How long the handler ran, in microseconds. 0: not known.
+    pub run_micros: u64,
+    /// What the leader gets.
+    pub outcome: O,
+    /// The size of `outcome`.
+    pub bytes: usize,
+}
+
+/// What a leader is told about a lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict<O> {
+    /// The outcome of its run.
+    Outcome(O),
+    /// It is released as unstarted.
+    GiveBack,
+    /// It is extended, perhaps with progress.
+    Extend(Option<String>),
+    /// It is extended, and runs alone or not.
+    Alone(bool),
+}
+
+/// A leader's answer to one verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Answer {
+    /// It has taken effect.
+    Accepted,
+    /// The lease was over.
+    LeaseLost,
+    /// The task has ended.
+    NotFound,
+}
+
+/// Why a request has failed, so that it is made again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Setback {
+    /// No leader has answered. Another host might reach one.
+    Outage,
+    /// It was refused, and should not be repeated for this long.
+    Refused(Duration),
+}
+
+/// What the driver has to ask of the leader of a lane's queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request<O> {
+    /// Open a managed consumer, in place of the one that the lane may have. Then call `opened` or `disconnected`.
+    Open {
+        /// The queue.
+        queue: QueueName,
+        /// The leases that we know, if the leader may have others for this consumer.
+        held: Option<Vec<Token>>,
+    },
+    /// Ask for so many more tasks.
+    Credit(u32),
+    /// Ask for no more tasks.
+    Drain,
+    /// Send these verdicts as one batch, and call `answered`. A lane has one batch in flight at most.
+    Settle(Vec<(Lease, Verdict<O>)>),
+    /// Say goodbye, and forget the lane with all that it still waits for.
+    Leave,
+}
+
+/// What the worker has to be told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Instruction<T> {
+    /// All queues of the handler are open.
+    Ready(HandlerId),
+    /// Run a task.
+    Begin(RunId, Ticket, T),
+    /// Tell a run to stop.
+    Stop(RunId, Stop),
+    /// Give a run back if its handler has not been called, because its queue was paused.
+    Paused(RunId),
+    /// Forget a run that has ignored its time limit.
+    Abandon(RunId),
+    /// The outcome of a run is stored.
+    Confirmed(RunId),
+    /// The outcome of a run does not count.
+    Lost(RunId),
+    /// The handler has ended.
+    Ended(HandlerId),
+    /// Log this.
+    Warning(String),
+}
+
+/// What the driver has to do after a step. Both lists are in order.
+#[derive(Debug)]
+pub struct Effects<T, O> {
+    /// For the leaders.
+    pub requests: Vec<(LaneKey, Request<O>)>,
+    /// For the worker.
+    pub instructions: Vec<Instruction<T>>,
+}
+
+impl<T, O> Default for Effects<T, O> {
+    fn default() -> Self {
+        Self { requests: Vec::new(), instructions: Vec::new() }
+    }
+}
