@@ -18,6 +18,7 @@ mod link;
 mod queue;
 mod raw;
 mod schedule;
+mod stored;
 mod transfer;
 mod update;
 
@@ -30,6 +31,7 @@ pub(crate) use item::{
 };
 pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawReport, RawSettlement, RawVerdict};
 pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_time};
+pub(crate) use stored::Stored;
 pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 
 use crate::Fault;
@@ -71,10 +73,21 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
     out.into()
 }
 
+/// Reads the result of [`encode_create`].
+pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, Malformed> {
+    match Raw::read(&encoded[size_of::<u32>()..])? {
+        Raw::Create(create) => Ok(create),
+        _ => Err(Malformed("not a create")),
+    }
+}
+
 /// Returns whether an encoded command is a step of something that involves another shard.
 #[must_use]
 pub fn involves_other_shard(encoded: &[u8]) -> bool {
-    matches!(encoded.get(size_of::<u32>()), Some(&(raw::MOVE | raw::LINK)))
+    matches!(
+        encoded.get(size_of::<u32>()),
+        Some(&(raw::MOVE | raw::LINK | raw::OFFER | raw::FORGET_OUTGOING | raw::BATCH))
+    )
 }
 
 /// Decodes a command if it is one with which an operator changes existing tasks.
@@ -334,6 +347,28 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             out.push(raw::MOVE);
             step.write(out);
         }
+        Command::Offer(offer) => {
+            out.push(raw::OFFER);
+            offer.put(out);
+        }
+        Command::ForgetOutgoing(bucket, rows) => {
+            out.push(raw::FORGET_OUTGOING);
+            bucket.put(out);
+            rows.put(out);
+        }
+        Command::SendBack(tasks) => {
+            out.push(raw::SEND_BACK);
+            tasks.put(out);
+        }
+        Command::OpenBatch(open) => {
+            out.push(raw::OPEN_BATCH);
+            open.put(out);
+        }
+        Command::Batch(id, step) => {
+            out.push(raw::BATCH);
+            id.put(out);
+            step.put(out);
+        }
         Command::Link(step) => {
             out.push(raw::LINK);
             step.write(out);
@@ -366,6 +401,13 @@ fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
             out.push(raw::ACK_WITH);
             put_len(out, result.len());
             out.extend_from_slice(result);
+        }
+        Verdict::AckThen { result, follow_ups } => {
+            out.push(raw::FOLLOW_UPS);
+            framed(out, |out| follow_ups.put(out));
+            let ack =
+                if result.is_empty() { Verdict::Ack } else { Verdict::AckWith { result: result.clone() } };
+            put_verdict(out, &ack);
         }
         Verdict::NackDead { reason } => {
             out.push(raw::NACK_DEAD);

@@ -58,6 +58,11 @@ pub(crate) struct RawAfter<'a> {
 }
 
 impl<'a> RawAfter<'a> {
+    /// Returns the ids that its edges have. See [`OnFailure::awaited`].
+    pub(crate) fn awaited(self) -> impl Iterator<Item = TaskId> + use<'a> {
+        self.ids().map(move |id| self.on_failure.awaited(id))
+    }
+
     pub(crate) fn ids(self) -> impl ExactSizeIterator<Item = TaskId> + use<'a> {
         self.ids.as_chunks().0.iter().map(|id| TaskId(u128::from_le_bytes(*id)))
     }
@@ -163,6 +168,13 @@ impl<'a> Item<'a> {
     /// Returns the type of the task, if it has one.
     pub(crate) fn task_type(&self) -> Option<&'a str> {
         self.pairs().find(|(name, _)| *name == z4_types::TYPE_LABEL).map(|(_, value)| value)
+    }
+
+    /// Returns the batch that the task joins.
+    #[inline]
+    pub(crate) fn batch(&self) -> Option<TaskId> {
+        let (_, id) = self.raw_pairs().find(|(name, _)| *name == z4_types::labels::BATCH.as_bytes())?;
+        std::str::from_utf8(id).ok()?.parse().ok()
     }
 
     /// Returns whether the metadata has this pair. It compares bytes, so it is faster than [`Self::pairs`].
@@ -393,12 +405,14 @@ pub(crate) fn put_item(out: &mut Vec<u8>, task: &NewTask) {
 
 const CANCEL: u8 = 1;
 const RUN: u8 = 2;
+const WAIT: u8 = 3;
 
 /// Returns the byte that stands for an `on_failure` policy.
 pub(crate) fn on_failure_byte(on_failure: OnFailure) -> u8 {
     match on_failure {
         OnFailure::Cancel => CANCEL,
         OnFailure::Run => RUN,
+        OnFailure::Wait => WAIT,
     }
 }
 
@@ -407,6 +421,7 @@ pub(crate) fn read_on_failure(byte: u8) -> Result<OnFailure, Malformed> {
     match byte {
         CANCEL => Ok(OnFailure::Cancel),
         RUN => Ok(OnFailure::Run),
+        WAIT => Ok(OnFailure::Wait),
         _ => Err(Malformed("unknown on_failure")),
     }
 }

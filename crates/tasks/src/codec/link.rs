@@ -128,7 +128,7 @@ fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[Notice]) {
     notices.iter().for_each(|notice| notice.write(out));
 }
 
-fn read_list<T, List: FromIterator<T>>(
+pub(super) fn read_list<T, List: FromIterator<T>>(
     reader: &mut Reader<'_>,
     read: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
 ) -> Result<List, Malformed> {
@@ -139,6 +139,6 @@ fn read_task(reader: &mut Reader<'_>) -> Result<TaskId, Malformed> {
     reader.u128("task id").map(TaskId)
 }
 
-fn read_bucket(reader: &mut Reader<'_>) -> Result<BucketId, Malformed> {
+pub(super) fn read_bucket(reader: &mut Reader<'_>) -> Result<BucketId, Malformed> {
     BucketId::new(reader.u16("bucket")?).ok_or(Malformed("unknown bucket"))
 }

@@ -1,16 +1,18 @@
 //! Commands as the state machine reads them: in place, without allocating memory.
 
-use z4_types::{Duration, Malformed, QueueName, Reader, RequestId, TaskId, Token};
+use z4_types::{BucketId, Duration, Malformed, QueueName, Reader, RequestId, TaskId, Token};
 
 use super::item::{ITEM_BYTES_MIN, Item, read_key};
 use bytes::Bytes;
 
-use super::{link, queue, schedule, update};
+use super::{Stored, link, queue, schedule, update};
 use crate::Cause;
+use crate::batch::{BatchStep, OpenBatch};
 use crate::command::{
-    Command, Fire, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule, SetGroup, SetQueue,
-    SetSchedule, Settlement, Target, UpdateTask, Verdict,
+    Command, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule, SetGroup,
+    SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
 };
+use crate::hand_over::{Offer, RowId};
 use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
 use crate::settings::Policies;
@@ -42,6 +44,11 @@ pub(super) const LINK: u8 = 27;
 pub(super) const CREATE_LINKED: u8 = 28;
 pub(super) const IMPORT: u8 = 29;
 pub(super) const PURGE_IF: u8 = 30;
+pub(super) const OFFER: u8 = 31;
+pub(super) const FORGET_OUTGOING: u8 = 32;
+pub(super) const SEND_BACK: u8 = 33;
+pub(super) const OPEN_BATCH: u8 = 34;
+pub(super) const BATCH: u8 = 35;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -62,6 +69,8 @@ pub(super) const SILENT: u8 = 16;
 // The parts of a report. They come before the verdict, in this order.
 pub(super) const RUN_TIME: u8 = 17;
 pub(super) const OUTPUT: u8 = 18;
+/// Comes between the report and an ack.
+pub(super) const FOLLOW_UPS: u8 = 19;
 
 /// The smallest size of a [`Settlement`] in bytes: task id, lease token and verdict.
 const SETTLEMENT_BYTES_MIN: usize = 25;
@@ -96,6 +105,11 @@ pub(crate) enum Raw<'a> {
     Link(LinkStep),
     CreateLinked(Standings, RawCreate<'a>),
     Import(Box<crate::command::Import>),
+    Offer(Box<Offer>),
+    ForgetOutgoing(BucketId, Vec<RowId>),
+    SendBack(Vec<(Target, QueueName)>),
+    OpenBatch(Box<OpenBatch>),
+    Batch(TaskId, BatchStep),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -127,6 +141,8 @@ pub(crate) struct RawSettlement<'a> {
     pub(crate) token: Token,
     pub(crate) verdict: RawVerdict<'a>,
     pub(crate) report: RawReport<'a>,
+    /// The encoded follow-ups of an ack. Empty if there are none.
+    follow_ups: &'a [u8],
 }
 
 /// A [`Report`] whose texts are slices of the log entry.
@@ -249,6 +265,15 @@ impl<'a> RawSettlement<'a> {
             kind = reader.u8("verdict")?;
         }
 
+        let mut follow_ups = &[][..];
+        if kind == FOLLOW_UPS {
+            follow_ups = reader.long_bytes("follow-ups")?;
+            kind = reader.u8("verdict")?;
+            if !matches!(kind, ACK | ACK_WITH) {
+                return Err(Malformed("follow-ups without an ack"));
+            }
+        }
+
         let verdict = match kind {
             ACK => RawVerdict::Ack { result: None },
             ACK_WITH => {
@@ -289,11 +314,24 @@ impl<'a> RawSettlement<'a> {
             NACK_DEAD => RawVerdict::NackDead { reason: reader.long_text("reason")? },
             _ => return Err(Malformed("unknown verdict")),
         };
-        Ok(Self { id, token, verdict, report })
+        Ok(Self { id, token, verdict, report, follow_ups })
     }
 
-    fn to_settlement(self) -> Settlement {
+    #[inline]
+    pub(crate) fn follow_ups(&self) -> Result<Vec<FollowUp>, Malformed> {
+        if self.follow_ups.is_empty() {
+            Ok(Vec::new())
+        } else {
+            Stored::read_all(Reader::new(self.follow_ups))
+        }
+    }
+
+    fn to_settlement(self) -> Result<Settlement, Malformed> {
         let verdict = match self.verdict {
+            RawVerdict::Ack { result } if !self.follow_ups.is_empty() => Verdict::AckThen {
+                result: Bytes::copy_from_slice(result.unwrap_or_default()),
+                follow_ups: self.follow_ups()?,
+            },
             RawVerdict::Ack { result: None } => Verdict::Ack,
             RawVerdict::Ack { result: Some(result) } => {
                 Verdict::AckWith { result: Bytes::copy_from_slice(result) }
@@ -319,7 +357,7 @@ impl<'a> RawSettlement<'a> {
         let RawReport { run_micros, cause, stack_trace, log } = self.report;
         let output = Output { cause, stack_trace: stack_trace.to_owned(), log: log.to_owned() };
         let output = (output != Output::default()).then(|| Box::new(output));
-        Settlement { id: self.id, token: self.token, verdict, report: Report { run_micros, output } }
+        Ok(Settlement { id: self.id, token: self.token, verdict, report: Report { run_micros, output } })
     }
 }
 
@@ -386,6 +424,13 @@ impl<'a> Raw<'a> {
             RUN_SCHEDULE => schedule::read_run(reader).map(|run| Self::RunSchedule(Box::new(run))),
             FIRE => schedule::read_fire(reader).map(|fire| Self::Fire(Box::new(fire))),
             MOVE => MoveStep::read(reader).map(|step| Self::Move(Box::new(step))),
+            OFFER => Offer::read_all(reader).map(|offer| Self::Offer(Box::new(offer))),
+            FORGET_OUTGOING => {
+                Stored::read_all(reader).map(|(bucket, rows)| Self::ForgetOutgoing(bucket, rows))
+            }
+            SEND_BACK => Stored::read_all(reader).map(Self::SendBack),
+            OPEN_BATCH => OpenBatch::read_all(reader).map(|open| Self::OpenBatch(Box::new(open))),
+            BATCH => Stored::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
             LINK => LinkStep::read(reader).map(Self::Link),
             IMPORT => crate::command::Import::read(reader).map(|import| Self::Import(Box::new(import))),
             CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
@@ -424,7 +469,7 @@ impl<'a> Raw<'a> {
             Self::Settle(mut list) => {
                 let mut settlements = Vec::with_capacity(list.len());
                 while let Some(settlement) = list.next_settlement()? {
-                    settlements.push(settlement.to_settlement());
+                    settlements.push(settlement.to_settlement()?);
                 }
                 Command::Settle(settlements)
             }
@@ -480,6 +525,11 @@ impl<'a> Raw<'a> {
             Self::RunSchedule(run) => Command::RunSchedule(*run),
             Self::Fire(fire) => Command::Fire(*fire),
             Self::Move(step) => Command::Move(step),
+            Self::Offer(offer) => Command::Offer(offer),
+            Self::ForgetOutgoing(bucket, rows) => Command::ForgetOutgoing(bucket, rows),
+            Self::SendBack(tasks) => Command::SendBack(tasks),
+            Self::OpenBatch(open) => Command::OpenBatch(open),
+            Self::Batch(id, step) => Command::Batch(id, step),
             Self::Link(step) => Command::Link(step),
         })
     }

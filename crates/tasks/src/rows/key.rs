@@ -6,9 +6,14 @@
 //!
 //! For most keys there is a function that creates them and one that reads their fields.
 
+mod hand_over;
 mod link;
 mod schedule;
 
+pub(crate) use hand_over::{
+    Callback, batch, callback, finished_batch, member, moving, next_target, of_queue, of_task, outgoing,
+    outgoing_id, part, read_outgoing, receipt,
+};
 pub(crate) use link::{NOTICES, link_floor, linked_edge, notice, read_linked_edge};
 pub(crate) use schedule::{
     Waits, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,
@@ -27,7 +32,7 @@ pub(crate) const POLICIES: [u8; 1] = *b"O";
 pub(crate) const MOVE: [u8; 1] = *b"J";
 
 /// The first letters of all storage keys that belong to a bucket.
-pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZabdfhimnorstuvw";
+pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZabcdefghijkmnopqrstuvwx";
 
 /// Storage keys start with a letter for the kind of row, and the bucket. Returns the range of keys for one letter
 /// and bucket: the first possible key, and the first one after the range.
@@ -58,6 +63,8 @@ pub(crate) enum Scope {
     Purged = 5,
     /// Not a request: the id is that of a dead task that was deleted.
     Dead = 6,
+    /// The request has opened a batch (`batch.rs`).
+    Opened = 7,
 }
 
 /// Builds a storage key of fixed length from its parts.
@@ -479,6 +486,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Ma
         [4] => Scope::Expired,
         [5] => Scope::Purged,
         [6] => Scope::Dead,
+        [7] => Scope::Opened,
         _ => return Err(Malformed("unknown request scope")),
     };
     Ok((Millis(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))

@@ -1,0 +1,61 @@
+//! Checks outgoing rows and batches against the tasks and the counters of their queues.
+
+use std::collections::BTreeMap;
+
+use z4_types::{TaskId, TaskState};
+
+use super::rows;
+use crate::bucket::Bucket;
+use crate::codec::Stored as _;
+use crate::outgoing::Outgoing;
+use crate::rows::{State, key};
+use crate::{BatchCounts, Fault, Part, QueueStats, Read, RowId};
+
+impl Bucket {
+    pub(super) fn check_jobs(&self, store: &dyn Read, states: &BTreeMap<TaskId, State>) -> Result<(), Fault> {
+        let require = |holds: bool, what: &str| if holds { Ok(()) } else { Err(Fault::corrupt(what)) };
+        let phase = |task| states.get(&task).map_or(TaskState::Waiting, |state: &State| state.phase);
+        let mut parts = BTreeMap::<TaskId, BatchCounts>::new();
+
+        let mut moving = 0;
+        for (row, value) in rows(store, b'p', self.id)? {
+            let content = Outgoing::from_row(&value)?.content;
+            if let Some(task) = content.dead_task() {
+                let is_indexed = RowId::load(store, &key::moving(task))? == Some(key::read_outgoing(&row)?);
+                require(
+                    is_indexed && phase(task) == TaskState::Dead,
+                    "an outgoing row does not fit its task",
+                )?;
+                moving += 1;
+            }
+            if let Some(batch) = content.batch() {
+                parts.entry(batch).or_default().open += 1;
+            }
+        }
+        require(moving == rows(store, b'q', self.id)?.len(), "a moving task has no outgoing row")?;
+
+        for (row, value) in rows(store, b'g', self.id)? {
+            let task = key::read_id(&row)?;
+            let is_open = store.get(&key::body(task))?.is_some() && !phase(task).is_finished();
+            require(is_open, "a finished task is still in its batch")?;
+            *parts.entry(TaskId::from_row(&value)?).or_default().of_state(phase(task)) += 1;
+        }
+        for (row, value) in rows(store, b'e', self.id)? {
+            let stored = BatchCounts { succeeded: 0, cancelled: 0, ..Part::from_row(&value)?.counts };
+            let counted = parts.remove(&key::read_by_queue(&row, 3)?).unwrap_or_default();
+            require(stored == counted, &format!("a part has {stored:?}, but its tasks are {counted:?}"))?;
+        }
+
+        let mut counted = BTreeMap::<u32, QueueStats>::new();
+        for letter in QueueStats::JOB_LETTERS {
+            for (row, value) in rows(store, letter, self.id)? {
+                counted.entry(key::read_queue(&row)?).or_default().count_job_row(letter, &value);
+            }
+        }
+        for (number, queue) in self.queues.iter() {
+            let expected = queue.stats.without_jobs().plus(&counted.remove(&number).unwrap_or_default());
+            require(queue.stats == expected, "a queue has miscounted its outgoing rows or batches")?;
+        }
+        require(counted.is_empty(), "outgoing rows or batches have no queue")
+    }
+}

@@ -1,0 +1,196 @@
+//! The bytes of hand-overs and batches, in commands and in rows (`docs/FORMATS.md`, "Hand-overs and batches").
+//!
+//! These are small or rare, so they are decoded into owned values, field by field. A row begins with a version.
+
+use z4_types::{BucketId, Malformed, Millis, QueueName, Reader, RequestId, TaskId, put_len, put_long_text};
+
+use super::queue::read_flag;
+use super::raw::{owned_queue, queue_name};
+use super::{Item, put_item, put_queue, update};
+use crate::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
+use crate::command::{FollowUp, NewTask, Target};
+use crate::hand_over::{Offer, Receipt, RowId, Source};
+use crate::outgoing::{Content, Outgoing};
+use crate::{Fault, Read, Store};
+
+const ROW_VERSION: u8 = 1;
+
+/// A value that can be a field of a command, or a row.
+pub(crate) trait Stored: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
+
+    /// Reads a value that takes all remaining bytes.
+    fn read_all(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+        let value = Self::read(&mut reader)?;
+        reader.end("bytes behind a value").map(|()| value)
+    }
+
+    fn to_row(&self) -> Vec<u8> {
+        let mut value = vec![ROW_VERSION];
+        self.put(&mut value);
+        value
+    }
+
+    fn from_row(value: &[u8]) -> Result<Self, Malformed> {
+        Self::read_all(Reader::new(
+            value.strip_prefix(&[ROW_VERSION]).ok_or(Malformed("unknown row version"))?,
+        ))
+    }
+
+    fn save(&self, store: &mut dyn Store, key: &[u8]) {
+        store.put(key, &self.to_row());
+    }
+
+    fn load(store: &dyn Read, key: &[u8]) -> Result<Option<Self>, Fault> {
+        Ok(store.get(key)?.map(|value| Self::from_row(&value)).transpose()?)
+    }
+
+    /// Returns a row and deletes it.
+    fn take(store: &mut dyn Store, key: &[u8]) -> Result<Option<Self>, Fault> {
+        Ok(Self::load(store, key)?.inspect(|_| store.delete(key)))
+    }
+
+    /// Returns the first `limit` rows of a range, with their keys.
+    fn scan(store: &dyn Read, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Self)>, Fault> {
+        let mut rows = Vec::new();
+        if limit > 0 && from < to {
+            store.scan(from, Some(to), &mut |key, value| {
+                rows.push(Self::from_row(value).map(|value| (key.to_vec(), value)));
+                rows.len() < limit
+            })?;
+        }
+        Ok(rows.into_iter().collect::<Result<_, _>>()?)
+    }
+}
+
+/// Implements [`Stored`] by an expression for each direction.
+macro_rules! plain {
+    ($($type:ty: |$value:ident, $out:ident| $put:expr, |$reader:ident| $read:expr;)*) => {$(
+        impl Stored for $type {
+            fn put(&self, $out: &mut Vec<u8>) {
+                let $value = self;
+                $put
+            }
+
+            fn read($reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+                $read
+            }
+        }
+    )*};
+}
+
+/// Implements [`Stored`] for structs: their fields, in this order.
+macro_rules! structs {
+    ($($type:ty { $($field:ident),* })*) => {$(
+        plain! {
+            $type: |value, out| { $(value.$field.put(out);)* }, |reader| Ok(Self { $($field: Stored::read(reader)?),* });
+        }
+    )*};
+}
+
+/// Implements [`Stored`] for enums: the number of the variant, and its fields.
+macro_rules! enums {
+    ($($type:ty { $($number:literal $variant:ident $(($inner:ident))? $({ $($field:ident),* })?,)* })*) => {$(
+        plain! {
+            $type: |value, out| match value {
+                $(Self::$variant $(($inner))? $({ $($field),* })? => {
+                    out.push($number);
+                    $($inner.put(out);)?
+                    $($($field.put(out);)*)?
+                })*
+            }, |reader| match reader.u8("variant")? {
+                $($number => {
+                    $(let $inner = Stored::read(reader)?;)?
+                    Ok(Self::$variant $(($inner))? $({ $($field: Stored::read(reader)?),* })?)
+                })*
+                _ => Err(Malformed("unknown variant")),
+            };
+        }
+    )*};
+}
+
+structs! {
+    FollowUp { queue, task }
+    RowId { number, tag }
+    Offer { source, version, queue, rows }
+    Receipt { version, rows }
+    Outgoing { to, since, content }
+    OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }
+    Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
+    BatchCounts { open, succeeded, dead, cancelled }
+    Part { counts, revision, sweep, sweep_from, is_cancelled }
+}
+
+enums! {
+    Source {
+        1 Bucket(bucket),
+        2 Outbox(id),
+    }
+    Content {
+        1 New(task),
+        2 DeadLetter(task),
+        3 SentBack(task),
+    }
+    BatchStep {
+        1 Join(queue),
+        2 Close,
+        3 Cancel,
+        4 Retry,
+        5 Ended { revision, counts },
+        6 Archive,
+        7 OpenPart(bucket),
+        8 Sweep { bucket, number, cancels },
+        9 DropPart(bucket),
+    }
+}
+
+plain! {
+    bool: |value, out| out.push((*value).into()), |reader| read_flag(reader, "flag");
+    u64: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u64("number");
+    u128: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u128("id");
+    Millis: |value, out| value.0.put(out), |reader| reader.u64("time").map(Self);
+    TaskId: |value, out| value.0.put(out), |reader| reader.u128("task id").map(Self);
+    RequestId: |value, out| value.0.put(out), |reader| reader.u128("request").map(Self);
+    String: |value, out| put_long_text(out, value), |reader| reader.long_text("text").map(str::to_owned);
+    QueueName: |value, out| put_queue(out, value), |reader| queue_name(reader).map(owned_queue);
+    NewTask: |value, out| put_item(out, value), |reader| Item::read(reader).map(Item::to_new_task);
+    Box<NewTask>: |value, out| put_item(out, value), |reader| NewTask::read(reader).map(Self::new);
+    Target: |value, out| update::put_target(out, value), |reader| update::read_target(reader);
+    BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| super::link::read_bucket(reader);
+}
+
+impl<T: Stored> Stored for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_some().put(out);
+        if let Some(value) = self {
+            value.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        bool::read(reader)?.then(|| T::read(reader)).transpose()
+    }
+}
+
+impl<T: Stored> Stored for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_len(out, self.len());
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        super::link::read_list(reader, T::read)
+    }
+}
+
+impl<A: Stored, B: Stored> Stored for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok((A::read(reader)?, B::read(reader)?))
+    }
+}
