@@ -1,0 +1,223 @@
+//! Batches: any number of tasks in any queues, with counts and callbacks.
+//!
+//! # The problem
+//! A callback must come when no task of the batch is open. But the tasks are in several shards, their handlers add
+//! more, and a dead one can be redriven at any time. So "my tasks have ended" is never a shard's last word.
+//!
+//! # Our solution
+//! Each bucket counts its own tasks of the batch, in a *part* (`batch/part.rs`). The batch itself is in the bucket of
+//! its *home* queue, and lists the queues (`batch/home.rs`). The leader of the home reads all parts, and then reads
+//! them again. If none has changed, they all had these counts at the moment between the two rounds.
+//! ```text
+//! part a   open 0 ───── a handler of b adds a task ──▶ open 1     differs: look again later
+//! part b                                ack ─▶ open 0 ─────▶ open 0
+//! ```
+//! [`Batch::next_steps`] says what that leader must do.
+//!
+//! # Invariants
+//! - A queue's bucket has its part before the home lists the queue, and that happens before it has a task.
+//! - The counts of a part change in the same entry as its tasks.
+//!
+//! Sources: ADR-0058; Mattern, "Algorithms for distributed termination detection" (1987).
+
+mod home;
+mod part;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId, labels};
+
+use crate::command::{FollowUp, NewTask};
+pub(crate) use home::oldest_unclosed;
+pub use home::{batch, batches, batches_in};
+pub use part::batch_part;
+
+/// A batch, as its home knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// It has the form of a task id of the home, but no task has it.
+    pub id: TaskId,
+    /// What it is for.
+    pub description: String,
+    /// The home, and then the other queues that may have tasks of it.
+    pub queues: Vec<QueueName>,
+    /// Whether its creator has added all tasks.
+    pub is_closed: bool,
+    /// Whether it was cancelled as a whole. Invariant: then it is closed.
+    pub is_cancelled: bool,
+    /// Whether all its tasks have once been seen to have ended.
+    pub has_ended: bool,
+    /// How often it was retried or cancelled. Each part is swept once for each time.
+    pub sweeps: u64,
+    /// When it had neither open nor dead tasks, and its final counts.
+    pub finished: Option<(Millis, BatchCounts)>,
+}
+
+/// The tasks of a batch by their state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchCounts {
+    /// Waiting, blocked, leased, or on their way to their queue.
+    pub open: u64,
+    /// Acked.
+    pub succeeded: u64,
+    /// Dead now.
+    pub dead: u64,
+    /// Cancelled, purged, expired or lost.
+    pub cancelled: u64,
+}
+
+/// What one bucket knows about a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Its tasks of the batch.
+    pub counts: BatchCounts,
+    /// Grows with each change of the counts.
+    pub(crate) revision: u64,
+    /// The number of the last sweep that has begun here.
+    pub(crate) sweep: u64,
+    /// The task with which that sweep goes on. `None`: it is complete.
+    pub(crate) sweep_from: Option<TaskId>,
+    /// Whether tasks that still arrive are cancelled.
+    pub(crate) is_cancelled: bool,
+}
+
+/// The parts of a batch. `None`: a salvage or a restore has lost that part, or the batch has finished.
+pub type Parts = BTreeMap<BucketId, Option<Part>>;
+
+/// Opens a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenBatch {
+    /// Its home.
+    pub queue: QueueName,
+    /// Makes the command safe to repeat.
+    pub request: Option<RequestId>,
+    /// What it is for.
+    pub description: String,
+    /// Created when all tasks have succeeded.
+    pub on_success: Option<FollowUp>,
+    /// Created when for the first time all tasks have ended.
+    pub on_end: Option<FollowUp>,
+    /// Its first tasks.
+    pub tasks: Vec<FollowUp>,
+    /// Whether these are all.
+    pub is_closed: bool,
+}
+
+/// A change of a batch at its home, or of one of its parts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BatchStep {
+    /// Lists a queue whose bucket has its part.
+    Join(QueueName),
+    /// Lets the callbacks come.
+    Close,
+    /// Asks for a sweep that cancels its tasks.
+    Cancel,
+    /// Asks for a sweep that redrives its dead tasks.
+    Retry,
+    /// Says that no task was open. It is ignored if the batch has got more queues or sweeps since.
+    Ended {
+        /// The sum of its numbers of queues and sweeps at that time.
+        revision: u64,
+        /// The sum of all parts.
+        counts: BatchCounts,
+    },
+    /// Moves a finished batch whose parts are dropped out of the leader's sight.
+    Archive,
+    /// Creates the part in this bucket, unless it exists.
+    OpenPart(BucketId),
+    /// Cancels or redrives the next tasks of a part.
+    Sweep {
+        /// The bucket of the part.
+        bucket: BucketId,
+        /// See [`Batch::sweeps`].
+        number: u64,
+        /// Whether it cancels.
+        cancels: bool,
+    },
+    /// Deletes a part of a finished batch.
+    DropPart(BucketId),
+}
+
+impl BatchStep {
+    /// Returns the bucket that this step of the batch `id` changes.
+    #[must_use]
+    pub fn bucket(&self, id: TaskId) -> BucketId {
+        match self {
+            Self::OpenPart(bucket) | Self::Sweep { bucket, .. } | Self::DropPart(bucket) => *bucket,
+            _ => id.bucket(),
+        }
+    }
+}
+
+impl Batch {
+    /// Returns the buckets of its parts.
+    #[must_use]
+    pub fn buckets(&self) -> BTreeSet<BucketId> {
+        self.queues.iter().map(BucketId::of).collect()
+    }
+
+    /// Returns whether no further queue can join.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.queues.len() >= z4_types::limits::QUEUES_PER_BATCH_MAX
+    }
+
+    /// Returns what the leader of its home must propose, given all its parts. Before [`BatchStep::Ended`], it must read
+    /// the parts again, and find them unchanged.
+    #[must_use]
+    pub fn next_steps(&self, parts: &Parts) -> Vec<BatchStep> {
+        let existing = parts.iter().filter_map(|(bucket, part)| Some((*bucket, part.as_ref()?)));
+        if self.finished.is_some() {
+            let drops = Vec::from_iter(existing.map(|(bucket, _)| BatchStep::DropPart(bucket)));
+            return if drops.is_empty() { vec![BatchStep::Archive] } else { drops };
+        }
+
+        let unswept = existing.filter(|(_, part)| part.sweep < self.sweeps || part.sweep_from.is_some());
+        let sweep =
+            |(bucket, _)| BatchStep::Sweep { bucket, number: self.sweeps, cancels: self.is_cancelled };
+        let mut steps = Vec::from_iter(unswept.map(sweep));
+
+        let counts = BatchCounts::of(parts);
+        let has_ended = self.is_closed && steps.is_empty() && counts.open == 0;
+        let is_news = !self.has_ended || counts.dead == 0;
+        if has_ended && is_news {
+            steps.push(BatchStep::Ended { revision: self.revision(), counts });
+        }
+        steps
+    }
+
+    fn revision(&self) -> u64 {
+        self.queues.len() as u64 + self.sweeps
+    }
+}
+
+impl BatchCounts {
+    /// Returns the sum of the parts. A lost one counts as a cancelled task, so that the batch cannot succeed.
+    #[must_use]
+    pub fn of(parts: &Parts) -> Self {
+        let mut sum = Self::default();
+        for part in parts.values() {
+            let counts = part.as_ref().map_or(Self { cancelled: 1, ..Self::default() }, |part| part.counts);
+            sum.open += counts.open;
+            sum.succeeded += counts.succeeded;
+            sum.dead += counts.dead;
+            sum.cancelled += counts.cancelled;
+        }
+        sum
+    }
+
+    /// Returns the number of all tasks.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        [self.open, self.succeeded, self.dead, self.cancelled].into_iter().fold(0, u64::saturating_add)
+    }
+}
+
+impl NewTask {
+    /// Returns the batch that the task joins.
+    #[must_use]
+    pub fn batch(&self) -> Option<TaskId> {
+        labels::get(&self.metadata, labels::BATCH)?.parse().ok()
+    }
+}

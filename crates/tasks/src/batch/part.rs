@@ -1,0 +1,160 @@
+//! The part of a batch in one bucket: its counts, and the sweeps that cancel or retry its tasks.
+//!
+//! Each open or dead task of a batch has a small row that names the batch. So an ack need not read the task's labels,
+//! and changing them changes nothing here. In a queue without such rows, the end of a task costs one comparison.
+
+use z4_types::{BucketId, Duration, TaskId, TaskState};
+
+use super::{BatchCounts, Part};
+use crate::bucket::Bucket;
+use crate::codec::Stored as _;
+use crate::command::Target;
+use crate::queue::decrease;
+use crate::rows::{Meta, key};
+use crate::{Fault, Read, Store};
+
+/// At how many tasks a step of a sweep looks. This takes a few milliseconds.
+const SWEPT_PER_STEP: usize = 1_000;
+
+/// Returns the part that a batch has in a bucket.
+///
+/// # Errors
+/// If storage fails.
+pub fn batch_part(store: &dyn Read, bucket: BucketId, batch: TaskId) -> Result<Option<Part>, Fault> {
+    Part::load(store, &key::part(bucket, batch))
+}
+
+impl BatchCounts {
+    pub(crate) fn of_state(&mut self, state: TaskState) -> &mut u64 {
+        match state {
+            TaskState::Waiting | TaskState::Blocked | TaskState::Leased => &mut self.open,
+            TaskState::Done => &mut self.succeeded,
+            TaskState::Dead => &mut self.dead,
+            TaskState::Cancelled | TaskState::Expired => &mut self.cancelled,
+        }
+    }
+}
+
+impl Bucket {
+    pub(super) fn open_part(&mut self, store: &mut dyn Store, batch: TaskId) -> Result<(), Fault> {
+        if batch_part(store, self.id, batch)?.is_none() {
+            Part::default().save(store, &key::part(self.id, batch));
+            // The bucket may have no queue yet. It has rows now, so its counters must be stored.
+            self.meta.next_counter = self.meta.next_counter.max(Meta::NEW.next_counter + 1);
+        }
+        Ok(())
+    }
+
+    pub(super) fn drop_part(&self, store: &mut dyn Store, batch: TaskId) -> Result<(), Fault> {
+        Part::take(store, &key::part(self.id, batch)).map(drop)
+    }
+
+    /// Counts a new task in its batch, unless that has finished. One that `is_back` was counted as cancelled.
+    pub(crate) fn join_batch(
+        &mut self,
+        store: &mut dyn Store,
+        task: TaskId,
+        batch: TaskId,
+        is_back: bool,
+    ) -> Result<(), Fault> {
+        let Some(found) = self.find(store, task)?.filter(|found| !found.state.phase.is_finished()) else {
+            return Ok(());
+        };
+        let count = |counts: &mut BatchCounts| {
+            *counts.of_state(found.state.phase) += 1;
+            counts.cancelled = counts.cancelled.saturating_sub(is_back.into());
+        };
+        let Some(part) = self.count_in_part(store, batch, count)? else { return Ok(()) };
+
+        if is_back {
+            batch.save(store, &key::member(task));
+        } else {
+            store.insert(&key::member(task), &batch.to_row());
+        }
+        self.queue_mut(task.queue())?.stats.in_batches += 1;
+        if part.is_cancelled {
+            self.cancel_one(store, task, &found)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the batch of an open or dead task.
+    #[inline]
+    pub(crate) fn batch_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<TaskId>, Fault> {
+        if self.queue(task.queue())?.stats.in_batches == 0 {
+            return Ok(None);
+        }
+        TaskId::load(store, &key::member(task))
+    }
+
+    /// Counts that a task dies, is redriven or finishes.
+    #[inline]
+    pub(crate) fn count_in_batch(
+        &mut self,
+        store: &mut dyn Store,
+        task: TaskId,
+        from: TaskState,
+        to: TaskState,
+    ) -> Result<(), Fault> {
+        let Some(batch) = self.batch_of(store, task)? else { return Ok(()) };
+        self.count_in_part(store, batch, |counts| {
+            *counts.of_state(from) = counts.of_state(from).saturating_sub(1);
+            *counts.of_state(to) += 1;
+        })?;
+
+        if to.is_finished() {
+            store.delete(&key::member(task));
+            decrease(&mut self.queue_mut(task.queue())?.stats.in_batches, "batch member")?;
+        }
+        Ok(())
+    }
+
+    /// Changes the counts of a part, if it exists, and returns it.
+    pub(crate) fn count_in_part(
+        &self,
+        store: &mut dyn Store,
+        batch: TaskId,
+        change: impl FnOnce(&mut BatchCounts),
+    ) -> Result<Option<Part>, Fault> {
+        let Some(mut part) = batch_part(store, self.id, batch)? else { return Ok(None) };
+        change(&mut part.counts);
+        part.revision += 1;
+        part.save(store, &key::part(self.id, batch));
+        Ok(Some(part))
+    }
+
+    pub(super) fn sweep(
+        &mut self,
+        store: &mut dyn Store,
+        batch: TaskId,
+        number: u64,
+        cancels: bool,
+    ) -> Result<(), Fault> {
+        let Some(mut part) = batch_part(store, self.id, batch)? else { return Ok(()) };
+        let [start, end] = key::span(b'g', self.id);
+        let from = match part.sweep_from {
+            _ if number > part.sweep => start.to_vec(),
+            Some(task) => key::member(task),
+            None => return Ok(()),
+        };
+        part.sweep = part.sweep.max(number);
+        part.is_cancelled |= cancels;
+
+        // The rows of all batches are mixed. A small one need not walk through the rest when it is done.
+        let has_work = part.counts.dead > 0 || (part.is_cancelled && part.counts.open > 0);
+        let members = TaskId::scan(store, &from, &end, if has_work { SWEPT_PER_STEP + 1 } else { 0 })?;
+        part.sweep_from = members.get(SWEPT_PER_STEP).map(|(row, _)| key::read_id(row)).transpose()?;
+        part.save(store, &key::part(self.id, batch));
+
+        for (row, _) in members.iter().take(SWEPT_PER_STEP).filter(|(_, of)| *of == batch) {
+            let task = Target::id(key::read_id(row)?, None);
+            // A redrive refuses the tasks that are not dead, as it should.
+            if part.is_cancelled {
+                drop(self.cancel_if(store, &task)?);
+            } else {
+                drop(self.redrive(store, &task, Duration(0))?);
+            }
+        }
+        Ok(())
+    }
+}
