@@ -17,6 +17,9 @@
 //! The ending also has a bound: the next unused task id. A dead task can be redriven and end again. Only successors
 //! that were created before the bound belong to this ending.
 //!
+//! A successor with the policy `Wait` does not care about deaths. Its edge comes from the *final end* of the task, which
+//! has an id of its own ([`final_end`]), and gets its ending only when the task finishes (ADR-0058).
+//!
 //! # Invariants
 //! - A blocked task has at least one edge that leads to it, and counts them. Other tasks have none.
 //! - The predecessor of an edge is open, or it has an ending whose bound is above the successor, or it is in
@@ -32,11 +35,11 @@
 
 use std::collections::BTreeSet;
 
-use z4_types::{BucketId, Millis, PlantedBug, TaskId, TaskState};
+use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
-use crate::command::OnFailure;
+use crate::command::{NewTask, OnFailure};
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
 use crate::link::{Standing, Standings};
@@ -51,6 +54,45 @@ const EDGES_PER_ENTRY: u32 = 64;
 
 /// How many of the tasks that a blocked task waits for are named when somebody asks why it does not run.
 pub const BLOCKERS_SHOWN_MAX: usize = 8;
+
+/// The highest bit of the time in an id. No task has it before the year 6429.
+const FINAL_END: u128 = 1 << 127;
+
+/// Returns the id that stands for the final end of a task in edges, links and notices.
+pub(crate) fn final_end(task: TaskId) -> TaskId {
+    TaskId(task.0 | FINAL_END)
+}
+
+/// Returns the task that an id of [`NewTask::awaited`] is about.
+#[must_use]
+pub fn task_of(awaited: TaskId) -> TaskId {
+    TaskId(awaited.0 & !FINAL_END)
+}
+
+impl OnFailure {
+    /// Returns what a task with this policy waits for: the next end of its predecessor, or the final one.
+    pub(crate) fn awaited(self, predecessor: TaskId) -> TaskId {
+        if self == Self::Wait { final_end(predecessor) } else { predecessor }
+    }
+}
+
+impl NewTask {
+    /// Returns the ids under which the tasks in `after` are linked. They have the same queues as these.
+    pub fn awaited(&self) -> impl Iterator<Item = TaskId> {
+        self.after.iter().map(|id| self.on_failure.awaited(*id))
+    }
+}
+
+/// Returns whether there is an edge from this id.
+pub(crate) fn is_awaited(store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+    let mut is_awaited = false;
+    let (from, to) = key::edges(id);
+    store.scan(&from, Some(&to), &mut |_, _| {
+        is_awaited = true;
+        false
+    })?;
+    Ok(is_awaited)
+}
 
 /// How a task has ended, from the view of the tasks that wait for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,8 +144,8 @@ impl Bucket {
     /// `known_open` collects the tasks that this command has found open. Each lookup can read a payload, and all tasks
     /// of a batch may wait for the same ones.
     pub(crate) fn blockers(
-        &self,
-        store: &dyn Store,
+        &mut self,
+        store: &mut dyn Store,
         item: &Item<'_>,
         replaced: Option<TaskId>,
         standings: &Standings,
@@ -113,13 +155,14 @@ impl Bucket {
         let Some(after) = &item.after else { return Ok(Ok(open)) };
         // A predecessor that is named twice has only one edge.
         let mut seen = BTreeSet::new();
-        for id in after.ids().filter(|id| seen.insert(*id)) {
+        for task in after.ids().filter(|task| seen.insert(after.on_failure.awaited(*task))) {
+            let id = after.on_failure.awaited(task);
             if id.bucket() != self.id {
                 match standings.get(&id) {
-                    None => return Ok(Err(Refusal::AfterElsewhere(id))),
-                    Some(Standing::Unknown) => return Ok(Err(Refusal::AfterUnknown(id))),
-                    Some(Standing::Failed) if after.on_failure == OnFailure::Cancel => {
-                        return Ok(Err(Refusal::AfterFailed(id)));
+                    None => return Ok(Err(Refusal::AfterElsewhere(task))),
+                    Some(Standing::Unknown) => return Ok(Err(Refusal::AfterUnknown(task))),
+                    Some(Standing::Failed) if after.on_failure != OnFailure::Run => {
+                        return Ok(Err(Refusal::AfterFailed(task)));
                     }
                     Some(Standing::Failed | Standing::Done) => {}
                     Some(Standing::Open(link)) => open.push(Blocker { id, link: Some(*link) }),
@@ -127,17 +170,17 @@ impl Bucket {
                 continue;
             }
             if id.counter() >= self.meta.next_counter {
-                return Ok(Err(Refusal::AfterFuture(id)));
+                return Ok(Err(Refusal::AfterFuture(task)));
             }
-            if known_open.contains(&id) && replaced != Some(id) {
+            if known_open.contains(&id) && replaced != Some(task) {
                 open.push(Blocker { id, link: None });
                 continue;
             }
-            let Some(phase) = self.phase(store, id)? else {
-                return Ok(Err(Refusal::AfterUnknown(id)));
+            let Some(phase) = self.phase_for_follower(store, id)? else {
+                return Ok(Err(Refusal::AfterUnknown(task)));
             };
             match phase {
-                _ if replaced == Some(id) => {}
+                _ if replaced == Some(task) => {}
                 TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
                 TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
                     known_open.insert(id);
@@ -147,16 +190,38 @@ impl Bucket {
                 TaskState::Done => continue,
                 TaskState::Dead | TaskState::Cancelled | TaskState::Expired => {}
             }
-            if after.on_failure == OnFailure::Cancel {
-                return Ok(Err(Refusal::AfterFailed(id)));
+            if after.on_failure != OnFailure::Run {
+                return Ok(Err(Refusal::AfterFailed(task)));
             }
         }
         Ok(Ok(open))
     }
 
-    /// Returns the state of a task, also if it has ended and is no longer stored.
+    /// Returns the state of a task, also if it has ended and is no longer stored. For its final end, a dead task is still
+    /// waiting.
     pub(crate) fn phase(&self, store: &dyn Store, id: TaskId) -> Result<Option<TaskState>, Fault> {
+        let task = task_of(id);
+        if task != id && self.version >= ClusterVersion::SECOND {
+            let phase = self.phase(store, task)?;
+            let can_be_redriven = phase == Some(TaskState::Dead)
+                && self.find(store, task)?.is_some()
+                && self.refuse_if_moving(store, task)?.is_none();
+            return Ok(if can_be_redriven { Some(TaskState::Waiting) } else { phase });
+        }
         self.find(store, id)?.map_or_else(|| self.ending(store, id), |found| Ok(Some(found.state.phase)))
+    }
+
+    /// Does the same as [`Bucket::phase`] for a new follower, which may need the task's result.
+    pub(crate) fn phase_for_follower(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+    ) -> Result<Option<TaskState>, Fault> {
+        let phase = self.phase(store, id)?;
+        if phase == Some(TaskState::Done) && id == final_end(id) {
+            self.keep_result(store, task_of(id))?;
+        }
+        Ok(phase)
     }
 
     /// Adds the rows of a new task that has to wait for others: its state, and an edge from each of the others.
@@ -188,7 +253,7 @@ impl Bucket {
     /// Removes the edges from other tasks to a blocked task, because it no longer waits for them.
     pub(crate) fn unblock(&mut self, store: &mut dyn Store, id: TaskId, state: &State) -> Result<(), Fault> {
         decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
-        for predecessor in blockers_of(store, id)? {
+        for predecessor in edges_to(store, id, usize::MAX)? {
             self.remove_edge(store, predecessor, id)?;
         }
         Ok(())
@@ -228,13 +293,7 @@ impl Bucket {
     }
 
     fn add_ending(&mut self, store: &mut dyn Store, id: TaskId, ending: Ending) -> Result<(), Fault> {
-        let mut is_awaited = false;
-        let (from, to) = key::edges(id);
-        store.scan(&from, Some(&to), &mut |_, _| {
-            is_awaited = true;
-            false
-        })?;
-        if is_awaited {
+        if is_awaited(store, id)? {
             // Tasks that are created from now on do not belong to this ending: a dead task can be redriven and end
             // again. The bound has no time, so that the endings of a task stay in order if the clock is set back.
             let bound = TaskId::new(Millis(0), id.queue(), self.meta.next_counter);
@@ -338,8 +397,8 @@ impl Bucket {
                 "there is an edge from task {predecessor} to task {id}, which is not blocked"
             ))
         })?;
-        if ending == Ending::Failed && on_failure == OnFailure::Cancel {
-            let reason = StoredText::PredecessorFailed(predecessor);
+        if ending == Ending::Failed && on_failure != OnFailure::Run {
+            let reason = StoredText::PredecessorFailed(task_of(predecessor));
             self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
             self.queue_mut(found.state.queue)?.stats.cancelled += 1;
             return Ok(());
@@ -392,10 +451,15 @@ pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, F
 
 /// Returns the first `limit` tasks of [`blockers_of`], without looking for the others.
 pub(crate) fn first_blockers(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
+    Ok(edges_to(store, id, limit)?.into_iter().map(task_of).collect())
+}
+
+/// Returns where the first `limit` edges to a blocked task come from.
+fn edges_to(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
     let value =
         store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
     let item = read_body(&value)?;
-    let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.ids()).collect();
+    let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.awaited()).collect();
     drop(value);
     let (mut open, mut seen) = (Vec::with_capacity(named.len()), BTreeSet::new());
     for predecessor in named {

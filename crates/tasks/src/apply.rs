@@ -196,6 +196,24 @@ impl Machine {
             Raw::Fire(fire) => self.one(store, of(&fire.queue), |bucket, store| {
                 bucket.fire(store, &fire).map(Outcome::SlotFired)
             })?,
+            Raw::Offer(offer) => self.one(store, of(&offer.queue), |bucket, store| {
+                bucket.take_offer(store, *offer).map(|taken| Outcome::Taken(Box::new(taken)))
+            })?,
+            Raw::ForgetOutgoing(id, rows) => self.one(store, id, |bucket, store| {
+                bucket.forget_outgoing(store, &rows).map(|()| Outcome::Changed(Ok(())))
+            })?,
+            Raw::SendBack(tasks) => {
+                let send = |(target, to)| {
+                    self.element(store, holder(&target), |bucket, store| bucket.send_back(store, &target, to))
+                };
+                Outcome::Cancelled(tasks.into_iter().map(send).collect::<Result<_, _>>()?)
+            }
+            Raw::OpenBatch(open) => self.one(store, of(&open.queue), |bucket, store| {
+                bucket.open_batch(store, *open).map(Outcome::BatchOpened)
+            })?,
+            Raw::Batch(id, step) => self.one(store, step.bucket(id), |bucket, store| {
+                bucket.batch_step(store, id, step).map(Outcome::Changed)
+            })?,
             Raw::Advance { limit } => self.advance(store, limit)?,
             Raw::SetPolicies(policies) => self.set_policies(store, *policies)?,
             Raw::Move(_) => unreachable!("steps are applied at the end of their entry"),
@@ -227,13 +245,19 @@ impl Machine {
         let mut results = Vec::with_capacity(list.len());
         while let Some(element) = next(&mut list)? {
             let (id, run) = to(element);
-            results.push(if self.serves(id) {
-                self.within(store, id, run)?
-            } else {
-                Err(Refusal::BucketMoved(id))
-            });
+            results.push(self.element(store, id, run)?);
         }
         Ok(results)
+    }
+
+    /// Runs one element of a list, if this shard serves its bucket.
+    fn element<R>(
+        &mut self,
+        store: &mut dyn Store,
+        id: BucketId,
+        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Result<R, Refusal>, Fault>,
+    ) -> Result<Result<R, Refusal>, Fault> {
+        if self.serves(id) { self.within(store, id, run) } else { Ok(Err(Refusal::BucketMoved(id))) }
     }
 
     /// Returns the buckets that have rows in this shard, by number.

@@ -164,6 +164,8 @@ pub(crate) struct Bucket {
     pub(crate) endings: Cell<Option<bool>>,
     /// Whether the current log entry has added notices for other buckets (see `link`).
     pub(crate) has_new_notices: bool,
+    /// Whether the last log entry that used this bucket has added outgoing rows, or changed a batch.
+    pub(crate) has_new_jobs: bool,
     /// Where to find the key of an ended task that becomes free first.
     pub(crate) key_ends: Cell<Head>,
     /// The schedules of the queues in this bucket.
@@ -231,6 +233,7 @@ impl Bucket {
             streams: Streams::default(),
             endings: Cell::new(None),
             has_new_notices: false,
+            has_new_jobs: false,
             key_ends: Cell::new(Head::UNKNOWN),
             slots: Slots::open(id, store)?,
             chunks: Chunks::new(),
@@ -310,6 +313,7 @@ impl Bucket {
         self.chunks.begin(unused_from);
         self.tallies.clear();
         self.news.clear();
+        self.has_new_jobs = false;
     }
 
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that

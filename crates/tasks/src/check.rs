@@ -15,6 +15,7 @@ macro_rules! ensure {
 mod after;
 mod events;
 mod groups;
+mod hand_over;
 mod recent;
 mod schedules;
 
@@ -139,6 +140,7 @@ impl Bucket {
             }
         }
         ensure!(dates.is_empty(), "{} rows by date without a task", dates.len());
+        self.check_jobs(store, &state_rows).map_err(|fault| fault.what)?;
         self.check_recent(store, &state_rows)?;
         self.check_attempts(store, &state_rows)?;
         let mut counted = vec![QueueStats::default(); self.queues.given_out() as usize];
@@ -211,6 +213,7 @@ impl Bucket {
             ensure!(state.token.0 == 0 || tokens.insert(state.token), "token {} is used twice", state.token);
             ensure!(state.failures <= state.deliveries, "task {id} failed more often than it was delivered");
             groups.task(self, id, &item, &state, row.is_some())?;
+            edges.open.insert(crate::after::final_end(id), !state.phase.is_finished());
             edges.open.insert(id, !state.phase.is_finished() && state.phase != TaskState::Dead);
             ensure!(
                 state.phase == TaskState::Blocked || state.blockers == 0,

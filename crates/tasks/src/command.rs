@@ -15,13 +15,16 @@ mod schedule;
 pub(crate) use purge::{IN_GROUPS, KEYS, LEASED, WALK};
 pub use purge::{Purge, PurgeCursor};
 pub use schedule::{
-    Fire, Firing, PauseSchedule, RunSchedule, SCHEDULE_KEY, SLOT_KEY, SetSchedule, check_schedule_name,
+    Fire, Firing, PauseSchedule, RunSchedule, SCHEDULE_KEY, SET_KEY, SLOT_KEY, SetSchedule,
+    check_schedule_name,
 };
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Priority, QueueName, RequestId, TaskId, Token};
+use z4_types::{BucketId, Duration, Priority, QueueName, RequestId, TaskId, Token};
 
+use crate::batch::{BatchStep, OpenBatch};
+use crate::hand_over::{Offer, RowId};
 use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
 use crate::settings::{Patch, Policies};
@@ -41,6 +44,13 @@ pub enum Verdict {
     AckWith {
         /// The result of the task, as bytes that z4 does not interpret. At most `RESULT_BYTES_MAX`.
         result: Bytes,
+    },
+    /// The task is done, and further tasks are created. Needs cluster version 2.
+    AckThen {
+        /// As in `AckWith`. Empty: there is none.
+        result: Bytes,
+        /// The tasks to create.
+        follow_ups: Vec<FollowUp>,
     },
     /// The task has failed. It is tried again, or it is dead if it has no attempts left.
     Nack {
@@ -104,6 +114,15 @@ pub enum Verdict {
         /// `PROGRESS_BYTES_MAX` bytes.
         progress: String,
     },
+}
+
+/// A task that is created by a hand-over, after an ack or for a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FollowUp {
+    /// The queue that gets the task.
+    pub queue: QueueName,
+    /// The task.
+    pub task: NewTask,
 }
 
 /// Whether a [`SetQueue`] or [`SetSchedule`] may create something, change something, or both.
@@ -369,4 +388,14 @@ pub enum Command {
         /// The tasks to create.
         tasks: Vec<NewTask>,
     },
+    /// Creates tasks from the rows of a source. This and the following ones need cluster version 2.
+    Offer(Box<Offer>),
+    /// Deletes outgoing rows of a bucket, because their tasks were created.
+    ForgetOutgoing(BucketId, Vec<RowId>),
+    /// Moves each of these dead letters to the queue that is listed with it.
+    SendBack(Vec<(Target, QueueName)>),
+    /// Opens a batch.
+    OpenBatch(Box<OpenBatch>),
+    /// Changes the batch with this id.
+    Batch(TaskId, BatchStep),
 }

@@ -43,6 +43,12 @@ impl Bucket {
         if !was_created || self.queues.get(id.queue()).is_none() {
             return Ok(None);
         }
+        // The id of a batch looks like that of a task that was done.
+        let stats = &self.queue(id.queue())?.stats;
+        if stats.batches + stats.finished_batches > 0 && crate::batch(store, id)?.is_some() {
+            return Ok(None);
+        }
+
         for (scope, phase) in FAILED {
             if let EarlierRequest::Answered(_) = self.recall(store, scope, RequestId(id.0))? {
                 return Ok(Some(phase));

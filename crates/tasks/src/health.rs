@@ -66,6 +66,10 @@ pub struct Troubles {
     pub skip: Option<Skip>,
     /// The queue's `max_backlog`, if it has been reached.
     pub full_at: Option<u64>,
+    /// Since when an outgoing row has been waiting, and for which queue, if that is too long.
+    pub outgoing: Option<(Millis, z4_types::QueueName)>,
+    /// A batch that should have been closed by now.
+    pub open_batch: Option<TaskId>,
 }
 
 /// Attempts that fail too often.

@@ -15,7 +15,7 @@
 //!   push 3 ──────────────────────────▶ b gets the payload of push 3
 //! ```
 //! If *a* fails, is released or loses its lease, it is not tried again, because *b* has newer data. *b* is then due
-//! when *a* would have been, so the back-off still applies.
+//! when *a* would have been, so the back-off still applies. *Debounce* does the same, and also postpones *b*.
 //!
 //! # Invariants
 //! - The row of a key names the open task that has it. If this task is leased, the row can also name one task that
@@ -25,7 +25,7 @@
 //! # Caveats
 //! - A task whose TTL or lease has ended keeps its key until an Advance or a lease command notices that.
 
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState};
+use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
 use crate::apply::Debounced;
 use crate::bucket::Bucket;
@@ -133,11 +133,15 @@ impl Bucket {
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("the row of a key has task {id}, which does not exist")))?;
         let leased_until = self.time().wall_at(found.state.at);
+        let debounce_waits = self.version >= ClusterVersion::SECOND;
         Ok(match (found.state.phase, asked.on_conflict, next) {
             (TaskState::Dead, ..) => Claim::From(id),
             (_, OnConflict::Keep, next) => Claim::Kept(next.unwrap_or(id)),
             (_, OnConflict::Coalesce, Some(next)) => Claim::Coalesced(next),
             (TaskState::Leased, OnConflict::Coalesce, None) => Claim::Behind(id, leased_until),
+            (TaskState::Leased, OnConflict::Debounce, next) if debounce_waits => {
+                next.map_or(Claim::Behind(id, leased_until), Claim::Debounced)
+            }
             (TaskState::Leased, ..) => {
                 Claim::Refused(Refusal::KeyLeased { key: key(), id, until: leased_until })
             }

@@ -87,6 +87,7 @@
 //! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.
 //! - What is remembered of each attempt: `attempts.rs`. Which finished tasks stay: `recent.rs`, `retention.rs`.
 //! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
+//! - Follow-ups and dead letters get to their queues by `hand_over.rs`. Tasks can be counted together: `batch.rs`.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -101,6 +102,7 @@ mod after;
 mod apply;
 mod attempt;
 mod attempts;
+mod batch;
 mod breaker;
 mod bucket;
 mod cached_map;
@@ -112,6 +114,7 @@ mod codec;
 pub mod command;
 mod config;
 mod copy;
+mod dead_letters;
 mod dedup;
 mod due;
 mod etags;
@@ -120,6 +123,7 @@ mod events;
 mod fair;
 mod gone;
 mod groups;
+mod hand_over;
 mod head;
 mod health;
 mod index;
@@ -129,6 +133,7 @@ mod lost;
 mod machine;
 mod news;
 pub mod outcome;
+mod outgoing;
 mod owner;
 mod paused;
 mod pending;
@@ -156,9 +161,12 @@ mod task;
 mod tests;
 mod transfer;
 
-pub use after::BLOCKERS_SHOWN_MAX;
+pub use after::{BLOCKERS_SHOWN_MAX, task_of};
 pub use attempt::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 pub use attempts::attempts;
+pub use batch::{
+    Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts, batch, batch_part, batches, batches_in,
+};
 pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,
@@ -167,11 +175,14 @@ pub use codec::{
 pub use command::Invalid;
 pub use config::QueueConfig;
 pub use copy::Chunk;
+pub use dead_letters::DEAD_LETTER_MOVES_MAX;
 pub use event::{Event, EventKind};
+pub use hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow, Taken};
 pub use health::{CommonError, Failing, Outcomes, Share, Skip, Troubles};
 pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
 pub use news::{News, Revocation, TaskEnd};
+pub use outgoing::outgoing;
 pub use owner::Owner;
 pub use paused::Paused;
 pub use reads::{
@@ -182,7 +193,7 @@ pub use reads::{
     buckets_with_followers, by_key, coming_due, events, explain, explain_queue, export, export_by_id,
     failures, followers, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
     list, list_newest, open_with_key, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes,
-    result, schedule, schedule_count, schedule_history, schedules, schedules_in,
+    result, schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
 };
 pub use regroup::{Outline, Regrouping};
 pub use salvage::{Surroundings, lost_tasks, salvage};

@@ -17,7 +17,7 @@ pub enum Outcome {
     Leased(Leased),
     /// Answer to `Settle`: the result for each settlement.
     Settled(Vec<Result<Settled, Refusal>>),
-    /// Answer to `Cancel`, `CancelIf` and `PurgeIf`: the result for each task.
+    /// Answer to `Cancel`, `CancelIf`, `PurgeIf` and `SendBack`: the result for each task.
     Cancelled(Vec<Result<(), Refusal>>),
     /// Answer to `Advance`.
     Advanced {
@@ -65,6 +65,12 @@ pub enum Outcome {
     LinksTooOld,
     /// Answer to any command about a single bucket that this shard does not serve. Nothing was done.
     BucketMoved(BucketId),
+    /// Answer to `Offer`.
+    Taken(Box<crate::Taken>),
+    /// Answer to `OpenBatch`: the id of the batch.
+    BatchOpened(Result<TaskId, Refusal>),
+    /// Answer to `Batch` and `ForgetOutgoing`.
+    Changed(Result<(), Refusal>),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
@@ -186,6 +192,9 @@ pub struct Pick {
     pub max_attempts: Option<u32>,
     /// The size of the payload in bytes.
     pub payload_bytes: u32,
+    /// Whether its TTL leaves no time to wait for a chance to run alone.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub expires_soon: bool,
 }
 
 /// What a settlement has done.
@@ -412,8 +421,8 @@ pub enum Refusal {
     /// The disk is nearly full, and the result of a task would need space. The host refuses this, not the state
     /// machine.
     #[error(
-        "the disk is full, so the result of task {0} cannot be stored; ack it without a result, or try \
-         again when there is space"
+        "the disk is full, so the result of task {0} cannot be stored; ack it without a result or \
+         follow-ups, or try again when there is space"
     )]
     NoRoomForResult(TaskId),
     /// The queue cannot be deleted yet. Tasks of this queue have ended, and some tasks that waited for them still
@@ -500,4 +509,33 @@ pub enum Refusal {
         /// The token that the caller sent.
         token: Token,
     },
+    /// The follow-ups of an ack cannot be accepted for this reason, so its attempt has failed.
+    #[error("{0}")]
+    FollowUpsRefused(String),
+    /// The dead task cannot be redriven or changed, because its copy may exist already.
+    #[error("task {id} is on its way to queue {to}; wait until it is there, or cancel it")]
+    TaskMoving {
+        /// The dead task.
+        id: TaskId,
+        /// The queue that it moves to.
+        to: QueueName,
+    },
+    /// The queue cannot be deleted, because it has outgoing rows or unfinished batches.
+    #[error(
+        "queue {0} still has unfinished batches, or follow-ups on their way to other queues; cancel the batches, \
+         and see `z4t status` if it stays so"
+    )]
+    QueueHasJobs(QueueName),
+    /// The batch does not exist.
+    #[error("batch {0} does not exist: it was never opened, or it has finished and is no longer kept")]
+    BatchNotFound(TaskId),
+    /// The batch cannot be changed any more.
+    #[error("batch {0} has finished or was cancelled; open a new one")]
+    BatchFinished(TaskId),
+    /// The batch has reached its limit of queues.
+    #[error("batch {0} has tasks in as many queues as it can; use groups instead, or several batches")]
+    BatchTooWide(TaskId),
+    /// The queue has reached its limit of batches.
+    #[error("queue {0} has as many unfinished batches as it can; close or cancel some (`z4t batch list`)")]
+    TooManyBatches(QueueName),
 }

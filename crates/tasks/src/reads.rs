@@ -39,7 +39,7 @@ pub use leases::{Lease, holder_of, leases, leases_in};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list, list_newest};
 pub use scan::{Details, Scan, ScanPosition, ScannedTask};
-pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in};
+pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set};
 pub use setup::{Setup, SetupLine};
 pub use survey::{QueueReading, is_open};
 
@@ -404,7 +404,7 @@ fn next_bucket(store: &dyn Read, bucket: BucketId) -> Result<Option<BucketId>, F
     Ok(next.transpose()?)
 }
 
-fn queue_number(store: &dyn Read, name: &QueueName) -> Result<Option<u32>, Fault> {
+pub(crate) fn queue_number(store: &dyn Read, name: &QueueName) -> Result<Option<u32>, Fault> {
     let value = store.get(&key::name(name))?;
     Ok(value.map(|value| rows::read_queue_id(&value)).transpose()?)
 }

@@ -19,9 +19,10 @@
 
 use std::fmt::Display;
 
-use z4_types::{Millis, TaskId, TaskState};
+use z4_types::limits::AWAITED_RESULT_MS;
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
 
-use crate::after::Ending;
+use crate::after::{Ending, final_end, is_awaited};
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
 use crate::head::{First, Head, locate};
@@ -133,15 +134,17 @@ impl Bucket {
             let has_died = state.phase == TaskState::Dead && phase == TaskState::Expired;
             self.remember_failed(store, id, if has_died { TaskState::Dead } else { phase });
         }
-        if state.phase != TaskState::Dead {
-            // Tasks that wait for it were told when it died.
-            let ending = if phase == TaskState::Done { Ending::Done } else { Ending::Failed };
-            self.record_end(store, id, state.queue, ending)?;
-        }
+        self.record_finish(store, id, state.phase, phase)?;
         self.free_key(store, id, state, true)?;
 
-        let effective = &self.queue(state.queue)?.effective;
-        let is_retained = state.keep.0 > 0 || effective.retention.age.0 > 0;
+        let queue = self.queue(state.queue)?;
+        let effective = &queue.effective;
+        let has_no_retention = state.keep.0 == 0 && effective.keeps_recent;
+        let is_result_awaited =
+            result.is_some() && queue.stats.awaited > 0 && is_awaited(store, final_end(id))?;
+        let keep =
+            if is_result_awaited && has_no_retention { Duration(AWAITED_RESULT_MS) } else { state.keep };
+        let is_retained = keep.0 > 0 || effective.retention.age.0 > 0;
         let is_recent = !is_retained && effective.keeps_recent && self.policies.recent_bytes > 0;
         if !is_retained && !is_recent {
             return self.remove(store, id, found);
@@ -155,11 +158,11 @@ impl Bucket {
         self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
         self.ended += 1;
 
-        let mut ended = state.ended(phase, self.time().wall, result);
+        let mut ended = State { keep, ..state.ended(phase, self.time().wall, result) };
         if is_recent {
             self.add_recent(store, id, &mut ended, texts.bytes())?;
-        } else if state.keep.0 > 0 {
-            let until = (ended.at + state.keep).min(Millis::MAX_NAMEABLE);
+        } else if keep.0 > 0 {
+            let until = (ended.at + keep).min(Millis::MAX_NAMEABLE);
             self.set_ttl(store, id, &mut ended, until);
         }
         self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
@@ -174,6 +177,45 @@ impl Bucket {
             store.insert(&key::result(id), &self.buffer);
         }
         Ok(())
+    }
+
+    /// Tells the followers and the batch of a task that it finishes.
+    #[inline]
+    pub(crate) fn record_finish(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        from: TaskState,
+        to: TaskState,
+    ) -> Result<(), Fault> {
+        let ending = if to == TaskState::Done { Ending::Done } else { Ending::Failed };
+        if from == TaskState::Dead {
+            // The followers that do not wait for a retry were told when it died.
+            self.stop_moving(store, id)?;
+        } else {
+            self.record_end(store, id, id.queue(), ending)?;
+        }
+        if self.version >= ClusterVersion::SECOND {
+            self.record_end(store, final_end(id), id.queue(), ending)?;
+        }
+        self.count_in_batch(store, id, from, to)
+    }
+
+    /// Keeps the result of a recent task for longer, because a follower has come after its end.
+    pub(crate) fn keep_result(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+        let is_at_risk = |state: &State| state.result_bytes.is_some() && state.history.recent_row.is_some();
+        let Some(recent) = self.find(store, id)?.map(|found| found.state).filter(is_at_risk) else {
+            return Ok(());
+        };
+        let texts = self.texts(store, id)?;
+        self.remove_from_indexes(store, id, &recent)?;
+
+        let mut kept = State { keep: Duration(AWAITED_RESULT_MS), ..recent };
+        kept.history.recent_row = None;
+        let until = (kept.at + kept.keep).min(Millis::MAX_NAMEABLE);
+        self.set_ttl(store, id, &mut kept, until);
+        self.write_state(store, id, Some(&recent), &kept, texts.as_texts());
+        self.add_retained(store, id, &kept)
     }
 
     /// Adds a task to the index of finished tasks.

@@ -16,13 +16,14 @@
 //! - The groups of such a bucket forget whose turn it was, how much of their rate they have used, and their slowdowns.
 //! - This runs on one replica only, and the others copy the result. So it may change without a cluster version.
 
+mod hand_over;
 mod queues;
 mod rest;
 mod tasks;
 mod traces;
 
 use z4_machine::DamagedRows;
-use z4_types::{BucketId, BucketSet, Losses, Millis, Time};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Losses, Millis, Time};
 
 use crate::bucket::Bucket;
 use crate::rows::{Meta, QueueRecord, Remembered, key, read_time, write_policies, write_time};
@@ -33,7 +34,7 @@ use traces::Traces;
 pub use traces::lost_tasks;
 
 /// The kinds of rows that can be computed from other rows, by the letter in their keys (FORMATS.md).
-const DERIVED: &[u8] = b"EFGHLSUWXdfiru";
+const DERIVED: &[u8] = b"EFGHLSUWXdfiqru";
 
 /// What the registry knows about a shard. It stands in for rows that are lost.
 #[derive(Debug, Clone)]
@@ -92,6 +93,9 @@ pub fn salvage(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Resul
             "",
             "a push of the last minutes may create its task again if it is repeated",
         );
+    }
+    if shard.version >= ClusterVersion::SECOND && b"cegkpx".iter().any(|letter| rows.has_gap_in(&[*letter])) {
+        losses.add("steps", "", "", "batches may be lost, and tasks on their way to a queue lost or doubled");
     }
     if [b"A", b"a", b"o"].iter().any(|letter| rows.has_gap_in(*letter)) {
         losses.add("links", "", "", "tasks that wait for tasks of other queues are linked to them again");
@@ -156,9 +160,11 @@ fn rebuild(
 
     let mut bucket = Bucket::open(id, rows, shard.time, &shard.policies, &shard.standard)?;
     bucket.begin(shard.time, Vec::new());
+    bucket.version = shard.version;
     rest::index_requests(rows, &bucket)?;
     tasks::index_all(rows, &mut bucket, traces, floor, losses)?;
     rest::index_schedules(rows, &mut bucket, losses)?;
+    hand_over::count_again(rows, &mut bucket)?;
     queues::balance(&mut bucket, &counted, losses)?;
 
     bucket.write_lines(rows);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{Duration, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
-use crate::command::NewTask;
+use crate::command::{NewTask, SET_KEY};
 use crate::paused::Paused;
 
 /// What happens when a schedule should create a task, but its last task has not finished. A dead task counts as
@@ -62,6 +62,14 @@ pub struct Schedule {
     pub jitter: Duration,
     /// The task to create each time. It cannot have a due time or a request id.
     pub template: NewTask,
+}
+
+impl Schedule {
+    /// Returns the set in which the schedule was declared.
+    #[must_use]
+    pub fn set(&self) -> Option<&str> {
+        self.template.metadata.iter().find(|(key, _)| key == SET_KEY).map(|(_, set)| set.as_str())
+    }
 }
 
 /// What a schedule has done so far: how many tasks it created, how many it skipped.
@@ -268,6 +276,11 @@ pub struct SchedulePatch {
 }
 
 impl SchedulePatch {
+    /// Makes the schedule a member of a set. The patch must replace the metadata of its task.
+    pub fn join_set(&mut self, set: &str) {
+        label_with_set(self.template.get_or_insert_with(|| Box::new(NewTask::empty())), set);
+    }
+
     /// Returns the definition of the schedule after this change. `before` is the definition before the change, or
     /// `None` if the schedule is new. The leader must set the `anchor` of the result.
     #[must_use]
@@ -322,8 +335,19 @@ impl SchedulePatch {
                 }
             }
         }
+
+        // A schedule stays in its set when somebody replaces its labels.
+        if let Some(kept) = before.and_then(Schedule::set).filter(|_| schedule.set().is_none()) {
+            label_with_set(&mut schedule.template, kept);
+        }
         schedule
     }
+}
+
+fn label_with_set(task: &mut NewTask, set: &str) {
+    task.metadata.retain(|(key, _)| key != SET_KEY);
+    task.metadata.push((SET_KEY.to_owned(), set.to_owned()));
+    task.metadata.sort();
 }
 
 fn set<T: Clone>(field: &mut T, value: &Option<T>) {

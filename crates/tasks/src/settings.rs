@@ -31,7 +31,7 @@ pub use group::{GroupFields, GroupPatch, GroupSettings, SetGroup};
 pub use policies::Policies;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Priority};
+use z4_types::{Duration, Priority, QueueName};
 
 use crate::codec::{Malformed, Reader, put_len, put_long_text, put_u32, put_u64};
 use crate::command::Retry;
@@ -179,6 +179,8 @@ settings! {
     17 TIME_LIMIT time_limit: Duration,
     /// How long dead tasks are kept.
     18 DEAD_RETENTION dead_retention: Duration,
+    /// The queue to which dead tasks move.
+    19 DEAD_LETTER_QUEUE dead_letter_queue: QueueName => #[serde(with = "z4_types::Since::<2>")],
 }
 
 impl Settings {
@@ -215,6 +217,12 @@ impl Fields {
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    /// Returns the fields that are not in `other`.
+    #[must_use]
+    pub fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
     }
 
     /// Returns the field with this name, which is the name of the field in [`Settings`].
@@ -302,6 +310,16 @@ impl Value for Priority {
     }
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         reader.u8("settings priority").map(Self)
+    }
+}
+
+impl Value for QueueName {
+    fn put(&self, out: &mut Vec<u8>) {
+        crate::codec::Stored::put(self, out);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        crate::codec::Stored::read(reader)
     }
 }
 

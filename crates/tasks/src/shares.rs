@@ -177,6 +177,8 @@ fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
         }
         Some(Command::Import(import)) => (&import.queue, import.tasks.iter().map(|(task, _)| task).collect()),
         Some(Command::SetQueue(set)) if set.mode != SetMode::Update => (&set.queue, Vec::new()),
+        Some(Command::Offer(offer)) => (&offer.queue, offer.rows.iter().map(|(_, task)| task).collect()),
+        Some(Command::OpenBatch(open)) => (&open.queue, Vec::new()),
         Some(Command::SetSchedule(set)) => (&set.queue, Vec::new()),
         _ => return false,
     };

@@ -44,13 +44,30 @@ pub struct QueueStats {
     /// How many of the `finished` tasks are kept only by default, without a retention.
     #[serde(with = "z4_types::Since::<2>")]
     pub recent: u64,
+    /// Follow-ups, callbacks and dead tasks that are now on their way to another queue.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub outgoing: u64,
+    /// The size of their rows.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub outgoing_bytes: u64,
+    /// Open and dead tasks that belong to a batch.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub in_batches: u64,
+    /// Unfinished batches whose home is this queue.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub batches: u64,
+    /// Finished batches that are still kept.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub finished_batches: u64,
 }
 
 impl QueueStats {
     /// How many counters a queue has.
-    pub(crate) const COUNTERS: usize = 16;
+    pub(crate) const COUNTERS: usize = 21;
     /// How many of them cluster version 1 knows.
     pub(crate) const FIRST_COUNTERS: usize = 15;
+    /// The kinds of rows that the counters of outgoing rows and batches stand for.
+    pub(crate) const JOB_LETTERS: [u8; 4] = *b"cgjp";
 
     /// Returns the counters in the order in which they are stored.
     pub(crate) fn counters(&self) -> [u64; Self::COUNTERS] {
@@ -71,6 +88,11 @@ impl QueueStats {
             awaited,
             bytes,
             recent,
+            outgoing,
+            outgoing_bytes,
+            in_batches,
+            batches,
+            finished_batches,
         } = *self;
         [
             waiting,
@@ -89,6 +111,11 @@ impl QueueStats {
             awaited,
             bytes,
             recent,
+            outgoing,
+            outgoing_bytes,
+            in_batches,
+            batches,
+            finished_batches,
         ]
     }
 
@@ -110,6 +137,11 @@ impl QueueStats {
             awaited,
             bytes,
             recent,
+            outgoing,
+            outgoing_bytes,
+            in_batches,
+            batches,
+            finished_batches,
         ] = counters;
         Self {
             waiting,
@@ -128,6 +160,34 @@ impl QueueStats {
             awaited,
             bytes,
             recent,
+            outgoing,
+            outgoing_bytes,
+            in_batches,
+            batches,
+            finished_batches,
+        }
+    }
+
+    /// Returns whether the leader has outgoing rows to send or batches to watch.
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.outgoing > 0 || self.batches > 0
+    }
+
+    /// Returns the counters without those of outgoing rows and batches.
+    pub(crate) fn without_jobs(self) -> Self {
+        Self { outgoing: 0, outgoing_bytes: 0, in_batches: 0, batches: 0, finished_batches: 0, ..self }
+    }
+
+    /// Counts a row with one of the [`QueueStats::JOB_LETTERS`].
+    pub(crate) fn count_job_row(&mut self, letter: u8, value: &[u8]) {
+        match letter {
+            b'c' => self.batches += 1,
+            b'g' => self.in_batches += 1,
+            b'j' => self.finished_batches += 1,
+            _ => {
+                self.outgoing += 1;
+                self.outgoing_bytes += value.len() as u64;
+            }
         }
     }
 

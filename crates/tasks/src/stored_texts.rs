@@ -29,6 +29,16 @@ pub(crate) enum StoredText<'a> {
     BacklogFull { queue: &'a QueueName, limit: u64 },
     /// Why a schedule has created no task: the shard has this many groups.
     TooManyGroups(usize),
+    /// The last error of a task that has arrived by a hand-over while this key was taken.
+    KeyWasTaken(&'a str),
+    /// Why an ack with follow-ups has failed its attempt.
+    TooManyOutgoing,
+    /// Why an ack has failed whose follow-up names this batch.
+    NotInBatch(TaskId),
+    /// The last error of a dead letter that is on its way back.
+    SentBack,
+    /// The last error of a dead task whose copy exists in another queue.
+    Moved { to: &'a QueueName, error: &'a str },
 }
 
 impl fmt::Display for StoredText<'_> {
@@ -38,6 +48,15 @@ impl fmt::Display for StoredText<'_> {
             Self::LeaseExpired { consumer } => write!(f, "lease expired (consumer {consumer})"),
             Self::ConsumerLost { consumer } => write!(f, "consumer lost (consumer {consumer})"),
             Self::PredecessorFailed(id) => write!(f, "task {id}, which it came after, has failed"),
+            Self::KeyWasTaken(key) => write!(f, "its key {key} was taken when it arrived"),
+            Self::TooManyOutgoing => {
+                write!(f, "too many follow-ups wait to leave this queue; see `z4t status`")
+            }
+            Self::NotInBatch(id) => {
+                write!(f, "a follow-up cannot join batch {id}, because this task is not in it")
+            }
+            Self::SentBack => write!(f, "sent back"),
+            Self::Moved { to, error } => write!(f, "moved to queue {to}: {error}"),
             Self::BreakerAuthor => write!(f, "z4 (circuit breaker)"),
             Self::BreakerTripped { failed, ended, span: Duration(ms), reason } => {
                 write!(f, "{failed} of {ended} deliveries failed within {ms}ms; the last one: {reason}")

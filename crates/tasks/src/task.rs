@@ -62,8 +62,8 @@ pub enum OnConflict {
     /// The existing task is cancelled, and the new one created. Refused while the existing task is leased.
     Replace,
     /// The existing task gets the payload, metadata and due time of the new one, and no new task is created. The
-    /// due time can only become later, never earlier. A dead task is replaced. Refused while the existing task is
-    /// leased, because its consumer would not see the change.
+    /// due time can only become later, never earlier. A dead task is replaced. If the existing task is leased, the
+    /// new one waits behind it, as with `Coalesce`. Cluster version 1 refuses it then.
     Debounce,
     /// At most one task with this key runs, and one more waits. If the existing task is waiting, it gets the
     /// payload and metadata of the new one. If the existing task is leased, the new one is created, and waits until
@@ -81,6 +81,9 @@ pub enum OnFailure {
     Cancel,
     /// The waiting task runs anyway, as soon as all the tasks that it waits for have ended.
     Run,
+    /// The waiting task goes on waiting while the other one is dead, because that can be redriven. Otherwise as
+    /// `Cancel`. Needs cluster version 2.
+    Wait,
 }
 
 /// A name for a task. Of all unfinished tasks of a queue, only one can have a given key.

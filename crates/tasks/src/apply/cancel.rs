@@ -18,7 +18,7 @@ impl Bucket {
     }
 
     /// Cancels a task that is named by its id or key. If the caller names an etag, the task must still have it.
-    pub(super) fn cancel_if(
+    pub(crate) fn cancel_if(
         &mut self,
         store: &mut dyn Store,
         target: &Target,
@@ -29,7 +29,12 @@ impl Bucket {
         }
     }
 
-    fn cancel_one(&mut self, store: &mut dyn Store, id: TaskId, found: &FoundTask) -> Result<(), Fault> {
+    pub(crate) fn cancel_one(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
         self.end(store, id, found, TaskState::Cancelled, None)?;
         self.queue_mut(found.state.queue)?.stats.cancelled += 1;
         Ok(())

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{Duration, Priority, TaskId, TaskState};
 
-use crate::after::Blocker;
+use crate::after::{Blocker, final_end};
 use crate::bucket::Bucket;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{OnFailure, Retry};
@@ -29,7 +29,7 @@ use crate::{Fault, Store};
 const REFUSED: TaskId = TaskId(0);
 
 impl Bucket {
-    pub(super) fn create(
+    pub(crate) fn create(
         &mut self,
         store: &mut dyn Store,
         command: RawCreate<'_>,
@@ -169,6 +169,7 @@ impl Bucket {
         }
         if let Some((id, found)) = replaced {
             known_open.remove(&id);
+            known_open.remove(&final_end(id));
             self.end(store, id, &found, TaskState::Cancelled, None)?;
             self.queue_mut(number)?.stats.cancelled += 1;
         }
@@ -277,6 +278,10 @@ impl Bucket {
         let name = item.key.map(|key| key.name);
         let facts = || Facts { key: name, ..Facts::placed(&state, item.group) };
         self.emit(store, queue, id, EventKind::Created, facts)?;
+
+        if let Some(batch) = item.batch() {
+            self.join_batch(store, id, batch, false)?;
+        }
         Ok(id)
     }
 

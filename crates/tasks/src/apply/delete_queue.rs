@@ -29,6 +29,9 @@ impl Bucket {
             // Other tasks still refer to this queue by its number, and a new queue could get the same number.
             return Ok(Err(Refusal::QueueAwaited(queue)));
         }
+        if record.stats.has_jobs() {
+            return Ok(Err(Refusal::QueueHasJobs(queue)));
+        }
         if let Some(schedule) = self.first_schedule(store, number)? {
             return Ok(Err(Refusal::QueueHasSchedules { queue, schedule }));
         }
@@ -36,6 +39,7 @@ impl Bucket {
             return Ok(Err(Refusal::KeysNotEmpty(queue)));
         }
 
+        self.trim_finished_batches(store, number, 0)?;
         // Nobody has asked for the recent tasks, so they go with their queue.
         while self.queue(number)?.stats.recent > 0 {
             self.evict_recent(store, number, false)?;

@@ -11,6 +11,7 @@ use crate::index::FoundTask;
 use crate::outcome::Settled;
 use crate::retry;
 use crate::rows::{State, Texts, key, read_body};
+use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
 /// When a failed task is tried again, if it has attempts left.
@@ -52,17 +53,9 @@ impl Bucket {
         self.remove_lease(store, leased)?;
         if matches!(next_try, NextTry::Never) || state.failures >= max_attempts {
             self.end_group_lease(leased)?;
-            (state.phase, state.at) = (TaskState::Dead, self.time().wall);
-            let kept = self.queue(state.queue)?.effective.dead_retention;
-            let until = kept.map_or(Millis::NEVER, |kept| (state.at + kept).min(Millis::MAX_NAMEABLE));
-            self.set_ttl(store, id, &mut state, until);
-            self.write_state(store, id, Some(leased), &state, texts);
-            self.count_dead(store, id, &state)?;
+            self.move_if_wanted(store, id)?;
             self.queue_mut(state.queue)?.deaths += 1;
-            self.tell_end(id, TaskState::Dead, None, || texts.last_error.to_owned());
-            self.record_end(store, id, state.queue, Ending::Failed)?;
-            let facts = || Facts::failed(&state, texts.last_error, None);
-            self.emit(store, state.queue, id, EventKind::Dead, facts)?;
+            self.die(store, id, Some(leased), state, texts)?;
             return Ok(Settled::Dead);
         }
         let facts = || Facts::failed(&state, texts.last_error, Some(due));
@@ -72,6 +65,48 @@ impl Bucket {
         }
         self.wait_out(&mut state, wait);
         self.wait_again(store, id, Some(leased), &mut state, due, texts).map(Settled::Retried)
+    }
+
+    /// Makes an open task that is not leased dead, without an attempt.
+    pub(crate) fn kill(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        reason: StoredText<'_>,
+    ) -> Result<(), Fault> {
+        let mut texts = if found.has_state { self.texts(store, id)? } else { Default::default() };
+        texts.last_error = reason.to_string();
+
+        self.remove_from_indexes(store, id, &found.state)?;
+        let state = State { ttl_at: Millis::NEVER, retry_at: Millis(0), blockers: 0, ..found.state };
+        self.die(store, id, found.has_state.then_some(&found.state), state, texts.as_texts())
+    }
+
+    /// Makes a task dead that has left the index of its state. `before` is its state row, if it has one.
+    fn die(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: Option<&State>,
+        mut state: State,
+        texts: Texts<'_>,
+    ) -> Result<(), Fault> {
+        self.count_in_batch(store, id, state.phase, TaskState::Dead)?;
+        (state.phase, state.at) = (TaskState::Dead, self.time().wall);
+
+        // A task on its way to another queue must neither succeed here after all, nor be deleted before it is there.
+        let stays = self.refuse_if_moving(store, id)?.is_none();
+        state.takes_late_ack &= stays;
+        let kept = self.queue(state.queue)?.effective.dead_retention.filter(|_| stays);
+        let until = kept.map_or(Millis::NEVER, |kept| (state.at + kept).min(Millis::MAX_NAMEABLE));
+        self.set_ttl(store, id, &mut state, until);
+        self.write_state(store, id, before, &state, texts);
+
+        self.count_dead(store, id, &state)?;
+        self.tell_end(id, TaskState::Dead, None, || texts.last_error.to_owned());
+        self.record_end(store, id, state.queue, Ending::Failed)?;
+        self.emit(store, state.queue, id, EventKind::Dead, || Facts::failed(&state, texts.last_error, None))
     }
 
     /// Notes in `state` that a task waits for this duration, no matter whether the wall clock is set meanwhile.

@@ -71,6 +71,7 @@ impl Bucket {
         {
             return Ok(Err(refusal));
         }
+        let was_cancelled = item.batch().is_some() && self.phase(store, id)? == Some(TaskState::Cancelled);
         let history =
             found.map(|found| self.remove_for_import(store, id, found)).transpose()?.unwrap_or_default();
         self.forget_ending(store, id)?;
@@ -99,6 +100,11 @@ impl Bucket {
         } else {
             (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
             self.block(store, id, &state, &blockers, task.on_failure)?;
+        }
+
+        // A cancel that is undone must not spoil the batch. Other imports only look like its tasks.
+        if let Some(batch) = item.batch().filter(|_| was_cancelled) {
+            self.join_batch(store, id, batch, true)?;
         }
         Ok(Ok(id.into()))
     }

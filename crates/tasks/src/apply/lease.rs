@@ -13,8 +13,8 @@
 //! - One command leases at most `LEASE_TASKS_MAX` tasks, and ends at most as many expired ones.
 
 use z4_types::limits::{
-    CONSUMER_NAME_BYTES_MAX, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX,
-    TIME_LIMIT_SLACK_MS,
+    CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN,
+    LEASE_TASKS_MAX, TIME_LIMIT_SLACK_MS,
 };
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
@@ -284,6 +284,7 @@ impl Bucket {
             has_time_limit: state.deadline != Millis::NEVER,
             max_attempts: state.policy.map(|(attempts, _)| attempts),
             payload_bytes: row.payload_bytes,
+            expires_soon: row.ttl_at <= self.time().wall + Duration(EXPIRES_SOON_MS),
         })
     }
 

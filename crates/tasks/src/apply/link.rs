@@ -59,7 +59,7 @@ impl Machine {
 
 impl Bucket {
     fn link(&mut self, store: &mut dyn Store, task: TaskId, to: BucketId) -> Result<Standing, Fault> {
-        match self.phase(store, task)? {
+        match self.phase_for_follower(store, task)? {
             None => return Ok(Standing::Unknown),
             Some(TaskState::Done) => return Ok(Standing::Done),
             Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => return Ok(Standing::Failed),

@@ -19,7 +19,6 @@
 use z4_types::limits::PURGE_TASKS_MAX;
 use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
-use crate::after::Ending;
 use crate::bucket::Bucket;
 use crate::chunks;
 use crate::codec::Malformed;
@@ -140,9 +139,7 @@ impl Bucket {
             self.revoke(store, id, &found.state, Revocation::Cancelled)?;
             self.tell_end(id, TaskState::Cancelled, None, String::new);
             self.free_key(store, id, &found.state, false)?;
-            if found.state.phase != TaskState::Dead {
-                self.record_end(store, id, queue, Ending::Failed)?;
-            }
+            self.record_finish(store, id, found.state.phase, TaskState::Cancelled)?;
             self.queue_mut(queue)?.stats.cancelled += 1;
             self.emit(store, queue, id, EventKind::Cancelled, || Facts::ended(&found.state))?;
         }

@@ -15,7 +15,7 @@ use crate::{Fault, Store};
 
 impl Bucket {
     /// Makes a dead task due again after `delay`, and returns that time.
-    pub(super) fn redrive(
+    pub(crate) fn redrive(
         &mut self,
         store: &mut dyn Store,
         target: &Target,
@@ -26,6 +26,11 @@ impl Bucket {
             Ok((id, _)) => return Ok(Err(Refusal::TaskNotDead(id))),
             Err(refusal) => return Ok(Err(refusal)),
         };
+        if let Some(refusal) = self.refuse_if_moving(store, id)? {
+            return Ok(Err(refusal));
+        }
+
+        self.count_in_batch(store, id, TaskState::Dead, TaskState::Waiting)?;
         let texts = self.texts(store, id)?;
         self.remove_from_indexes(store, id, &dead)?;
         let policy = self.policy_now(store, id, dead.queue)?;

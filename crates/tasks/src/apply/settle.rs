@@ -5,12 +5,12 @@
 //! ack can count even later (`no_report.rs`).
 
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{TaskState, cut};
+use z4_types::{TaskId, TaskState, cut};
 
 use super::fail::NextTry;
 use super::no_report::Unreported;
 use crate::bucket::Bucket;
-use crate::codec::{RawSettlement, RawVerdict};
+use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::index::state_row;
 use crate::outcome::{Refusal, Settled};
 use crate::rows::{State, key};
@@ -23,11 +23,37 @@ impl Bucket {
         settlement: RawSettlement<'_>,
     ) -> Result<Result<Settled, Refusal>, Fault> {
         let RawSettlement { id, verdict, report, .. } = settlement;
-        let mut state = match self.held(store, &settlement)? {
+        let state = match self.held(store, &settlement)? {
             Err(refusal) => return Ok(Err(refusal)),
             Ok(state) => state,
         };
 
+        let follow_ups = settlement.follow_ups()?;
+        if !follow_ups.is_empty()
+            && let Some(why) = self.refuse_follow_ups(store, id, &follow_ups)?
+        {
+            // A late ack has no attempt that could fail.
+            let reason = why.to_string();
+            if state.phase == TaskState::Leased {
+                let nack = RawVerdict::Nack { delay: None, slow_group: None, reason: &reason };
+                self.carry_out(store, id, state, nack, &report)?;
+            }
+            return Ok(Err(Refusal::FollowUpsRefused(reason)));
+        }
+        for follow_up in follow_ups {
+            self.send(store, state.queue, follow_up)?;
+        }
+        self.carry_out(store, id, state, verdict, &report).map(Ok)
+    }
+
+    fn carry_out(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut state: State,
+        verdict: RawVerdict<'_>,
+        report: &RawReport<'_>,
+    ) -> Result<Settled, Fault> {
         let reported = match verdict {
             RawVerdict::Ack { .. } => Some((AttemptOutcome::Succeeded, "")),
             RawVerdict::Nack { reason, .. } | RawVerdict::NackDead { reason } => {
@@ -36,10 +62,10 @@ impl Bucket {
             _ => None,
         };
         if let Some((outcome, error)) = reported {
-            self.end_attempt(store, id, &mut state, outcome, error, &report)?;
+            self.end_attempt(store, id, &mut state, outcome, error, report)?;
         }
 
-        let settled = match verdict {
+        match verdict {
             RawVerdict::Ack { result } => self.ack(store, id, &state, result),
             RawVerdict::Nack { delay, slow_group, reason } => {
                 let next_try = delay.map_or(NextTry::ByPolicy, NextTry::After);
@@ -55,8 +81,7 @@ impl Bucket {
             RawVerdict::Spare { ttl } => self.spare(store, id, &state, ttl),
             RawVerdict::Alone { ttl, is_alone } => self.set_alone(store, id, &state, ttl, is_alone),
             RawVerdict::Extend { ttl, progress } => self.extend(store, id, &state, ttl, progress),
-        };
-        settled.map(Ok)
+        }
     }
 
     /// Returns the state of a task if the settlement is valid: it must have the token of the task's last lease,

@@ -6,7 +6,7 @@
 //! revision there counts the changes.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, set_task_type, task_type};
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, labels};
 
 use crate::after::first_blockers;
 use crate::bucket::Bucket;
@@ -38,7 +38,10 @@ impl Bucket {
     ) -> Result<Result<Updated, Refusal>, Fault> {
         let may_correct = self.version >= ClusterVersion::SECOND && update.due.is_none();
         match self.change(store, update, None)? {
-            Err(Refusal::TaskDead(id)) if may_correct => self.correct_dead(store, id, update).map(Ok),
+            Err(Refusal::TaskDead(id)) if may_correct => match self.refuse_if_moving(store, id)? {
+                Some(refusal) => Ok(Err(refusal)),
+                None => self.correct_dead(store, id, update).map(Ok),
+            },
             answer => Ok(answer),
         }
     }
@@ -54,7 +57,7 @@ impl Bucket {
         let texts = self.texts(store, id)?;
 
         let mut state = State { takes_late_ack: false, ..dead };
-        self.rewrite_body(store, id, update, true, &mut state)?;
+        self.rewrite_body(store, id, update, false, &mut state)?;
         self.write_state(store, id, Some(&dead), &state, texts.as_texts());
 
         self.emit(store, state.queue, id, EventKind::Updated, || Facts {
@@ -88,9 +91,7 @@ impl Bucket {
             self.unschedule(store, id, &state)?;
         }
         if update.priority.is_some() || update.payload.is_some() || update.metadata.is_some() {
-            // A new task with the same key brings its own type, or none.
-            let keeps_type = debounced.is_none() && self.version >= ClusterVersion::SECOND;
-            self.rewrite_body(store, id, update, keeps_type, &mut state)?;
+            self.rewrite_body(store, id, update, debounced.is_some(), &mut state)?;
             // A consumer that is still at work has not seen this.
             state.takes_late_ack = false;
         }
@@ -181,7 +182,7 @@ impl Bucket {
     }
 
     /// Returns a task that has not finished. Refuses if the caller expects an etag and the task has another one.
-    pub(super) fn target(
+    pub(crate) fn target(
         &self,
         store: &dyn Store,
         target: &Target,
@@ -240,7 +241,7 @@ impl Bucket {
         store: &mut dyn Store,
         id: TaskId,
         update: &UpdateTask,
-        keeps_type: bool,
+        is_debounced: bool,
         state: &mut State,
     ) -> Result<(), Fault> {
         let value = store
@@ -259,10 +260,13 @@ impl Bucket {
             task.payload = payload.clone();
         }
         if let Some(metadata) = &update.metadata {
-            task.metadata.clone_from(metadata);
-            if keeps_type && task_type(metadata).is_none() {
-                set_task_type(&mut task.metadata, item.task_type().unwrap_or_default().to_owned());
+            if is_debounced {
+                // A new task with the same key brings its own type, or none.
+                task.metadata.retain(|(name, _)| name == labels::BATCH);
             }
+            let has_own_labels = self.version >= ClusterVersion::SECOND;
+            task.metadata =
+                if has_own_labels { labels::updated(&task.metadata, metadata) } else { metadata.clone() };
         }
         drop(value);
         let mut raw = Vec::new();

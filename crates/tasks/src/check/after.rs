@@ -55,7 +55,7 @@ impl Seen {
     pub(super) fn task(&mut self, id: TaskId, item: &Item<'_>, state: &State) -> Result<(), String> {
         let after =
             item.after.ok_or_else(|| format!("task {id} is blocked, but does not wait for any task"))?;
-        let mut named: Vec<TaskId> = after.ids().collect();
+        let mut named: Vec<TaskId> = after.awaited().collect();
         named.sort_unstable();
         named.dedup();
         let edges = named.iter().filter_map(|predecessor| self.edges.get(&(*predecessor, id)));

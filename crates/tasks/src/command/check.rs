@@ -1,8 +1,14 @@
 //! Checks of commands against the limits, before they are encoded. New tasks are checked in `task/check.rs`.
 
-use z4_types::limits::{RESULT_BYTES_MAX, SLOW_GROUP_MS_MAX};
+use std::collections::BTreeSet;
 
-use super::{SetMode, SetQueue, Settlement, Target, UpdateTask, Verdict, Which};
+use z4_types::limits::{
+    FOLLOW_UP_BYTES_MAX, FOLLOW_UPS_MAX, NOTE_BYTES_MAX, QUEUES_PER_BATCH_MAX, RESULT_BYTES_MAX,
+    SLOW_GROUP_MS_MAX,
+};
+
+use super::{FollowUp, SetMode, SetQueue, Settlement, Target, UpdateTask, Verdict, Which};
+use crate::batch::OpenBatch;
 use crate::task::NewTask;
 use crate::task::check::{Invalid, check_key, invalid};
 
@@ -50,6 +56,64 @@ impl SetQueue {
     }
 }
 
+impl OpenBatch {
+    /// Returns its first tasks and its callbacks.
+    pub fn follow_ups(&self) -> impl Iterator<Item = &FollowUp> + Clone {
+        self.tasks.iter().chain(&self.on_success).chain(&self.on_end)
+    }
+
+    /// Checks the description, the tasks and the callbacks.
+    ///
+    /// # Errors
+    /// Returns `Invalid`, which names the field and says how to fix it.
+    pub fn check(&self) -> Result<(), Invalid> {
+        if self.description.len() > NOTE_BYTES_MAX {
+            return invalid("description", format!("is longer than {NOTE_BYTES_MAX} bytes; shorten it"));
+        }
+        if self.follow_ups().any(|follow_up| follow_up.task.batch().is_some()) {
+            return invalid("metadata", "names another batch; leave out the label z4.batch".into());
+        }
+        let queues = BTreeSet::from_iter(self.tasks.iter().map(|task| &task.queue).chain([&self.queue]));
+        if queues.len() > QUEUES_PER_BATCH_MAX {
+            return invalid(
+                "tasks",
+                format!("are in more than {QUEUES_PER_BATCH_MAX} queues; use several batches"),
+            );
+        }
+        check_follow_ups("tasks", self.follow_ups())
+    }
+}
+
+impl NewTask {
+    /// Checks a task that is created by a hand-over.
+    ///
+    /// # Errors
+    /// Returns `Invalid`, which names the field and says how to fix it.
+    pub fn check_for_hand_over(&self) -> Result<(), Invalid> {
+        if !self.after.is_empty() {
+            let advice = "push the task directly, or make it a follow-up of the other one";
+            return invalid("after", format!("is not possible in a follow-up or an outbox; {advice}"));
+        }
+        self.check()
+    }
+}
+
+fn check_follow_ups<'a>(
+    field: &'static str,
+    mut all: impl Iterator<Item = &'a FollowUp> + Clone,
+) -> Result<(), Invalid> {
+    let count = all.clone().count();
+    let bytes: usize = all.clone().map(|follow_up| follow_up.task.weight()).sum();
+    if count > FOLLOW_UPS_MAX || bytes > FOLLOW_UP_BYTES_MAX {
+        let limits = format!("the limits are {FOLLOW_UPS_MAX} and {FOLLOW_UP_BYTES_MAX}");
+        return invalid(
+            field,
+            format!("has {count} tasks with {bytes} bytes, {limits}; push them separately"),
+        );
+    }
+    all.try_for_each(|follow_up| follow_up.task.check_for_hand_over())
+}
+
 impl Settlement {
     /// Checks the values that come with the report, such as the result.
     ///
@@ -57,13 +121,18 @@ impl Settlement {
     /// Returns `Invalid`, which names the field and says how to fix it.
     pub fn check(&self) -> Result<(), Invalid> {
         match &self.verdict {
-            Verdict::AckWith { result } if result.len() > RESULT_BYTES_MAX => invalid(
-                "ack.result",
-                format!(
-                    "has {} bytes, the limit is {RESULT_BYTES_MAX}; store the data elsewhere and put its address into the result",
-                    result.len()
-                ),
-            ),
+            Verdict::AckWith { result } | Verdict::AckThen { result, .. }
+                if result.len() > RESULT_BYTES_MAX =>
+            {
+                invalid(
+                    "ack.result",
+                    format!(
+                        "has {} bytes, the limit is {RESULT_BYTES_MAX}; store the data elsewhere and put its address into the result",
+                        result.len()
+                    ),
+                )
+            }
+            Verdict::AckThen { follow_ups, .. } => check_follow_ups("ack.follow_ups", follow_ups.iter()),
             Verdict::Nack { slow_group: Some(span), .. } if span.0 > SLOW_GROUP_MS_MAX => {
                 invalid("nack.slow_group", format!("is {span}; give at most 24 hours"))
             }

@@ -4,6 +4,7 @@
 //! The `match` lists every command, so that whoever adds one has to decide.
 
 use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
+use crate::batch::BatchStep;
 use crate::link::LinkStep;
 use crate::settings::GroupSettings;
 use crate::transfer::Step;
@@ -15,6 +16,9 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Self::Import(_) | Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
+            Self::OpenBatch(_) => true,
+            Self::Offer(offer) => !offer.rows.is_empty(),
+            Self::Batch(_, step) => matches!(step, BatchStep::OpenPart(_) | BatchStep::Join(_)),
             Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
             Self::Move(step) => matches!(step.step, Step::Rows(..)),
             Self::Link(step) => matches!(step, LinkStep::Link(..)),
@@ -41,6 +45,8 @@ impl Command {
             | Self::Pause(_)
             | Self::Purge(_)
             | Self::Redrive(_)
+            | Self::ForgetOutgoing(..)
+            | Self::SendBack(_)
             | Self::RunNow(_)
             | Self::FreeKey { .. }
             | Self::DeleteSchedule { .. }

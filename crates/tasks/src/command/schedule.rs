@@ -15,6 +15,8 @@ use crate::task::check::{Invalid, invalid};
 pub const SCHEDULE_KEY: &str = "z4.schedule";
 /// The metadata key for the time at which the schedule should create the task, as RFC 3339 in UTC.
 pub const SLOT_KEY: &str = "z4.slot";
+/// The metadata key for the set in which the schedule was declared. It is stored in the schedule's task (ADR-0055).
+pub const SET_KEY: &str = "z4.set";
 /// Metadata keys with this prefix are reserved for z4.
 const OWN_PREFIX: &str = "z4.";
 /// How many metadata pairs z4 adds to a task that a schedule creates.
@@ -206,7 +208,8 @@ impl Schedule {
     /// Checks that there is room for the metadata that z4 adds to each task of a schedule.
     fn check_metadata(&self) -> Result<(), Invalid> {
         let metadata = &self.template.metadata;
-        let is_reserved = |key: &str| key.starts_with(OWN_PREFIX) && key != z4_types::TYPE_LABEL;
+        let is_reserved =
+            |key: &str| key.starts_with(OWN_PREFIX) && ![z4_types::TYPE_LABEL, SET_KEY].contains(&key);
         if let Some((key, _)) = metadata.iter().find(|(key, _)| is_reserved(key)) {
             return invalid(
                 "task.metadata",

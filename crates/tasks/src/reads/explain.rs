@@ -10,6 +10,7 @@
 //! - If the queue has ageing, the tasks before this one are still counted by their original priority.
 
 use serde::{Deserialize, Serialize};
+use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
 use crate::after::{BLOCKERS_SHOWN_MAX, first_blockers};
@@ -20,7 +21,7 @@ use crate::index::state_row;
 use crate::machine::Machine;
 use crate::paused::Paused;
 use crate::queue::Queue;
-use crate::rows::{State, Texts, key, read_body};
+use crate::rows::{Run, State, Texts, key, read_body};
 use crate::{Fault, Read};
 
 /// To explain why a task has to wait, we count the tasks and the groups that come before it. Each count stops at
@@ -44,12 +45,15 @@ pub enum Why {
         /// The reason for the last failure.
         reason: String,
     },
-    /// The task is running.
+    /// A consumer has the task.
     Leased {
         /// The consumer that has leased the task.
         consumer: String,
         /// When the lease ends.
         until: Millis,
+        /// Whether it has not begun, because it waits there for a chance to run alone (ADR-0054).
+        #[serde(with = "z4_types::Since::<2>")]
+        awaits_isolation: bool,
     },
     /// The task waits until other tasks have ended.
     Blocked {
@@ -124,6 +128,13 @@ pub enum Why {
     },
     /// The task will be delivered next.
     Next,
+    /// The task is dead, and on its way to another queue.
+    Moving {
+        /// Since when.
+        since: Millis,
+        /// Its dead-letter queue, or the queue that it is sent back to.
+        to: z4_types::QueueName,
+    },
 }
 
 /// Returns why a task is not running at `time`, or `None` if it does not exist.
@@ -145,10 +156,15 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
             Some(Why::Finished { state: state.phase, at: state.at })
         }
-        TaskState::Dead => Some(Why::Dead { since: state.at, reason: texts.last_error.to_owned() }),
-        TaskState::Leased => {
-            Some(Why::Leased { consumer: texts.consumer.to_owned(), until: time.wall_at(state.at) })
-        }
+        TaskState::Dead => Some(match crate::outgoing::moving_to(store, id)? {
+            Some(to) => Why::Moving { since: state.at, to },
+            None => Why::Dead { since: state.at, reason: texts.last_error.to_owned() },
+        }),
+        TaskState::Leased => Some(Why::Leased {
+            consumer: texts.consumer.to_owned(),
+            until: time.wall_at(state.at),
+            awaits_isolation: state.run == Run::Held && state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
+        }),
         TaskState::Blocked if state.ttl_at > now => {
             let first = first_blockers(store, id, BLOCKERS_SHOWN_MAX)?;
             Some(Why::Blocked { blockers: state.blockers, first })

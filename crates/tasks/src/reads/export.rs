@@ -45,6 +45,8 @@ pub struct TaskLine {
     /// The ids of the tasks that it still waits for.
     pub after: Vec<String>,
     runs_after_failure: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    waits_for_retry: bool,
     max_attempts: Option<u32>,
     retry: Option<Retry>,
     time_limit_ms: Option<Duration>,
@@ -170,6 +172,7 @@ impl TaskLine {
             key: task.key,
             key_window_ms: None,
             runs_after_failure: !after.is_empty() && task.on_failure == OnFailure::Run,
+            waits_for_retry: !after.is_empty() && task.on_failure == OnFailure::Wait,
             after: after.iter().map(TaskId::to_string).collect(),
             max_attempts: Some(task.max_attempts),
             retry: Some(task.retry),
@@ -227,14 +230,18 @@ impl TaskLine {
             priority: self.priority,
             max_attempts: self.max_attempts,
             retry: self.retry,
-            ttl: time("expires_at", self.expires_at)?.map(|at| at.since(id.created_at())),
+            ttl: time("expires_at", self.expires_at)?.map(|at| at.since(id.created_at()).max(Duration(1))),
             time_limit: self.time_limit_ms,
             keep: self.keep_ms,
             request: None,
             group: self.group,
             key: self.key.map(|name| Box::new(Key { name, window, ..Key::default() })),
             after: self.after.iter().map(read_id).collect::<Result<_, _>>()?,
-            on_failure: if self.runs_after_failure { OnFailure::Run } else { OnFailure::Cancel },
+            on_failure: match (self.runs_after_failure, self.waits_for_retry) {
+                (true, _) => OnFailure::Run,
+                (false, true) => OnFailure::Wait,
+                (false, false) => OnFailure::Cancel,
+            },
         };
         task.check().map_err(|invalid| format!("`{}` {}", invalid.field, invalid.problem))?;
         let result = bytes("result_base64", self.result_base64)?.filter(|_| state == TaskState::Done);

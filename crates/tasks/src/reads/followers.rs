@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
 use super::queue_record;
-use crate::after::{read_edge, read_linked_edge};
+use crate::after::{final_end, read_edge, read_linked_edge, task_of};
 use crate::codec::Malformed;
 use crate::command::OnFailure;
 use crate::rows::key;
@@ -31,6 +31,13 @@ pub struct Follower {
 /// # Errors
 /// If storage fails.
 pub fn buckets_with_followers(store: &dyn Read, id: TaskId) -> Result<Vec<BucketId>, Fault> {
+    let mut buckets = [buckets_behind(store, id)?, buckets_behind(store, final_end(id))?].concat();
+    buckets.sort_unstable();
+    buckets.dedup();
+    Ok(buckets)
+}
+
+fn buckets_behind(store: &dyn Read, id: TaskId) -> Result<Vec<BucketId>, Fault> {
     let mut buckets = Vec::new();
     let (mut from, to) = key::edges(id);
     loop {
@@ -53,6 +60,20 @@ pub fn buckets_with_followers(store: &dyn Read, id: TaskId) -> Result<Vec<Bucket
 /// # Errors
 /// If storage fails.
 pub fn followers(
+    store: &dyn Read,
+    bucket: BucketId,
+    waits_for: TaskId,
+    after: Option<TaskId>,
+    limit: usize,
+) -> Result<Vec<Follower>, Fault> {
+    let mut found = behind(store, bucket, waits_for, after, limit)?;
+    found.extend(behind(store, bucket, final_end(waits_for), after, limit)?);
+    found.sort_by_key(|follower| key::order(&follower.id));
+    found.truncate(limit);
+    Ok(found)
+}
+
+fn behind(
     store: &dyn Read,
     bucket: BucketId,
     waits_for: TaskId,
@@ -84,7 +105,7 @@ pub fn followers(
     for edge in edges {
         let (id, on_failure) = edge?;
         let queue = Some(queue_record(store, id.queue())?.name);
-        found.push(Follower { waits_for, id, queue, on_failure });
+        found.push(Follower { waits_for: task_of(waits_for), id, queue, on_failure });
     }
     Ok(found)
 }

@@ -6,7 +6,7 @@ use crate::rows::{QueueRecord, StreamRow, key};
 use crate::{Fault, Read, move_state};
 
 /// The kinds of rows whose keys begin with the number of their queue.
-const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbdfhirsu";
+const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbcdfghijkprsu";
 
 /// Returns the name and the number of each queue that the shard serves, sorted by name.
 ///
@@ -31,9 +31,7 @@ pub fn queue_numbers(store: &dyn Read) -> Result<Vec<(QueueName, u32)>, Fault> {
 /// # Errors
 /// If the rows cannot be read.
 pub fn footprint(store: &dyn Read, queue: u32) -> Result<Vec<[Vec<u8>; 2]>, Fault> {
-    let range =
-        |letter: &u8| [queue, queue + 1].map(|number| [&[*letter][..], &number.to_be_bytes()].concat());
-    let mut ranges = Vec::from_iter(BY_QUEUE.iter().map(range));
+    let mut ranges = Vec::from_iter(BY_QUEUE.iter().map(|letter| key::of_queue(*letter, queue)));
 
     if let Some(row) = store.get(&key::stream(queue))? {
         let stream = StreamRow::read(&row)?.stream;
@@ -60,9 +58,9 @@ mod tests {
     #[test]
     fn each_kind_of_row_is_counted_or_has_a_reason() {
         let events = b"v";
-        let index_of_counted_rows = b"ALNXZat";
+        let index_of_counted_rows = b"ALNXZaeqt";
         let gone_within_minutes = b"EPYow";
-        let few_for_each_bucket = b"mn";
+        let few_for_each_bucket = b"mnx";
 
         let mut all =
             [BY_QUEUE, events, index_of_counted_rows, gone_within_minutes, few_for_each_bucket].concat();

@@ -6,6 +6,7 @@ use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{BucketId, BucketSet, QueueName};
 
 use super::{queue_number, queue_record};
+use crate::command::SET_KEY;
 use crate::rows::{Definition, Progress, key, read_fate};
 use crate::schedule::{ScheduleInfo, SlotRecord};
 use crate::slots::definition_row;
@@ -109,6 +110,43 @@ pub fn schedule_count(
         }
     }
     Ok(count)
+}
+
+/// Returns the queue and the name of each schedule of `set`, in the queues in `buckets` whose names are `wanted`. It
+/// reads all schedules of those queues.
+///
+/// # Errors
+/// If storage fails.
+pub fn schedules_of_set(
+    store: &dyn Read,
+    buckets: &BucketSet,
+    wanted: &dyn Fn(&str) -> bool,
+    set: &str,
+) -> Result<Vec<(QueueName, String)>, Fault> {
+    let name_if_member = |key: &[u8], value: &[u8]| -> Result<Option<String>, Fault> {
+        let is_member = Definition::read(value)?.schedule.template.pairs().any(|pair| pair == (SET_KEY, set));
+        let (_, name) = key::read_schedule_of(key)?;
+        Ok(is_member.then(|| name.to_owned()))
+    };
+
+    let mut members = Vec::new();
+    let mut next = 0;
+    while let Some(number) = next_with_schedules(store, next)? {
+        next = number + 1;
+        if !buckets.contains(BucketId::of_queue(number)) {
+            continue;
+        }
+        let queue = queue_record(store, number)?.name;
+        if wanted(queue.as_str()) {
+            let [from, to] = key::schedules_of(number);
+            store.scan(&from, Some(&to), &mut |key, value| {
+                let found = name_if_member(key, value).transpose();
+                members.extend(found.map(|name| Ok((queue.clone(), name?))));
+                true
+            })?;
+        }
+    }
+    members.into_iter().collect()
 }
 
 /// Returns the lowest number of a queue that has schedules, beginning at `from`.

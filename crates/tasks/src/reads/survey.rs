@@ -3,16 +3,22 @@
 //! This is called every few seconds for each of many thousand queues. For most of them it reads only memory, because
 //! the first waiting task and the counts by due time are remembered (`head.rs`, `steps.rs`).
 
-use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState};
+use z4_types::limits::LATE_AFTER;
+use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, TaskState};
 
 use super::leases::oldest_leased;
+use crate::batch::oldest_unclosed;
 use crate::health::{Setback, Skip, Troubles};
 use crate::index::state_row;
 use crate::machine::Machine;
+use crate::outgoing::oldest;
 use crate::queue::Queue;
 use crate::rows::{State, key};
 use crate::stats::{DueCounts, QueueStats};
 use crate::{Fault, Read};
+
+/// A batch that is open for longer than this has probably lost its creator.
+const BATCH_OPEN_MAX: Duration = Duration::from_secs(3_600);
 
 /// The numbers of one queue at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,12 +91,17 @@ fn troubles(store: &dyn Read, number: u32, queue: &Queue, now: Millis) -> Option
     let outcomes = &queue.health.outcomes;
     let is_open = |id| is_open(store, id);
     let still_exists = |skip: &&Skip| !matches!(store.get(&key::progress(number, &skip.schedule)), Ok(None));
+    let oldest_outgoing = (queue.stats.outgoing > 0).then(|| oldest(store, number).ok()?).flatten();
+    let open_batch = (queue.stats.batches > 0).then(|| oldest_unclosed(store, number).ok()?).flatten();
+
     let troubles = Troubles {
         failing: outcomes.failing(now, &is_open),
         interrupted: outcomes.too_many(Setback::Interrupted, now, &is_open),
         expiring: outcomes.too_many(Setback::Expired, now, &is_open),
         stuck: stuck(store, number, queue, now).unwrap_or_default(),
         skip: queue.health.skip(now).filter(still_exists).cloned(),
+        outgoing: oldest_outgoing.filter(|(since, _)| now.since(*since) > LATE_AFTER),
+        open_batch: open_batch.filter(|id| now.since(id.created_at()) > BATCH_OPEN_MAX),
         full_at: queue.effective.max_backlog.filter(|limit| queue.stats.backlog() >= *limit),
     };
     (troubles != Troubles::default()).then(|| Box::new(troubles))

@@ -166,7 +166,8 @@ impl QueueRecord {
         let name = name.as_str();
         out.push(u8::try_from(name.len()).expect("a queue name has at most 255 bytes"));
         out.extend_from_slice(name.as_bytes());
-        let counters = if stats.recent > 0 { QueueStats::COUNTERS } else { QueueStats::FIRST_COUNTERS };
+        let used = stats.counters().iter().rposition(|counter| *counter > 0).map_or(0, |last| last + 1);
+        let counters = used.max(QueueStats::FIRST_COUNTERS);
         out.push(counters as u8);
         for counter in stats.counters().into_iter().take(counters) {
             put_u64(out, counter);

@@ -76,7 +76,7 @@ pub(super) fn reset(
             blocked: 0,
             awaited: 0,
             bytes: 0,
-            ..stats
+            ..stats.without_jobs()
         };
         let steps = Counted { step: step_of(time.wall), ..Counted::default() };
         // The circuit breaker must not wait for a lease that is lost.
@@ -126,7 +126,7 @@ fn names(
     let mut unused = (1_u64..)
         .filter_map(|count| QueueName::new(&format!("lost-and-found/{count}")).ok())
         .filter(|name| BucketId::of(name) == id && !taken.contains(name));
-    for letter in *b"ABs" {
+    for letter in *b"ABcjps" {
         let [first, end] = key::span(letter, id);
         let mut from = first.to_vec();
         while let Some(row) = first_key(rows, &from, &end)? {

@@ -258,7 +258,7 @@ impl Indexer<'_> {
             true => key::edge(predecessor, id).to_vec(),
             false => key::linked_edge(bucket, predecessor, id),
         };
-        let predecessors: BTreeSet<_> = item.after.iter().flat_map(|after| after.ids()).collect();
+        let predecessors: BTreeSet<_> = item.after.iter().flat_map(|after| after.awaited()).collect();
         let policy = on_failure_byte(item.after.map_or(OnFailure::Run, |after| after.on_failure));
         let is_certain = |row: &Vec<u8>| self.edges.contains_key(row) && !rows.is_doubtful(row);
         let certain = predecessors.iter().copied().map(row_of).filter(is_certain).count();
@@ -355,6 +355,7 @@ impl Indexer<'_> {
 
         rows.each(&prefix(b'A', self.bucket.id), &mut |rows, row, value| {
             let (predecessor, successor) = key::read_edge(row)?;
+            let task = crate::task_of(predecessor);
             let phase = self.bucket.phase(rows, predecessor)?;
             let has_ending =
                 bounds.get(&predecessor).is_some_and(|bound| successor.counter() < bound.counter());
@@ -363,20 +364,20 @@ impl Indexer<'_> {
             }
 
             // A task that has left no trace would pass for one that is done.
-            if phase == Some(TaskState::Done) && !is_body_lost(rows, predecessor)? {
+            if phase == Some(TaskState::Done) && !is_body_lost(rows, task)? {
                 return self.bucket.record_end(rows, predecessor, predecessor.queue(), Ending::Done);
             }
             if successor.bucket() != self.bucket.id {
                 self.note(
                     "task-awaited",
-                    predecessor,
+                    task,
                     "counts as failed, which can cancel tasks of other queues that wait for it",
                 );
-            } else if read_edge(value)? == OnFailure::Cancel {
+            } else if read_edge(value)? != OnFailure::Run {
                 self.note(
                     "task-cancelled",
                     successor,
-                    &format!("is cancelled with all that depend on it, because it waits for {predecessor}"),
+                    &format!("is cancelled with all that depend on it, because it waits for {task}"),
                 );
             }
             self.bucket.record_end(rows, predecessor, predecessor.queue(), Ending::Failed)

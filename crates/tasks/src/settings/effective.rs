@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT, RECENT_MS_MAX, RECENT_TASKS_MAX};
-use z4_types::{Duration, Priority};
+use z4_types::{Duration, Priority, QueueName};
 
 use super::{Breaker, Rate, Retention, Settings};
 use crate::command::Retry;
@@ -53,6 +53,9 @@ pub struct Effective {
     /// Whether nobody has set a retention, so that the latest finished tasks are kept.
     #[serde(with = "z4_types::Since::<2>")]
     pub keeps_recent: bool,
+    /// The queue to which dead tasks move.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub dead_letter_queue: Option<QueueName>,
 }
 
 impl Retention {
@@ -82,6 +85,7 @@ impl From<Settings> for Effective {
             events: settings.events.unwrap_or(0),
             time_limit: settings.time_limit,
             dead_retention: settings.dead_retention,
+            dead_letter_queue: settings.dead_letter_queue,
             keeps_recent: settings.retention.is_none(),
         }
     }

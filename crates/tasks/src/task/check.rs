@@ -11,7 +11,7 @@ use z4_types::limits::{
     AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
     METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX, TYPE_BYTES_MAX,
 };
-use z4_types::{Duration, Millis};
+use z4_types::{Duration, Millis, labels};
 
 use super::{Due, NewTask, OnConflict, Retry};
 
@@ -19,6 +19,9 @@ use super::{Due, NewTask, OnConflict, Retry};
 /// mistake.
 const SPAN_MAX: Duration = Duration(Millis::MAX_NAMEABLE.0);
 
+/// The room for the labels that z4 adds, beside that for the others.
+const ADDED_KEYS_MAX: usize = 12;
+const ADDED_BYTES_MAX: usize = 3 << 10;
 /// The largest factor from one wait to the next, in percent. With this value, each wait is a hundred times as long
 /// as the one before.
 const MULTIPLIER_PERCENT_MAX: u32 = 10_000;
@@ -169,6 +172,18 @@ impl NewTask {
         let bytes =
             self.metadata_bytes() - task_type.map_or(0, |name| z4_types::TYPE_LABEL.len() + name.len());
 
+        // Otherwise a task that was at the limits could not be imported after it has become a dead letter.
+        let added = self.metadata.iter().filter(|(name, _)| labels::is_added(name));
+        let keys = keys - added.clone().count().min(ADDED_KEYS_MAX);
+        let bytes =
+            bytes - added.map(|(name, value)| name.len() + value.len()).sum::<usize>().min(ADDED_BYTES_MAX);
+
+        if labels::get(&self.metadata, labels::BATCH).is_some() && self.batch().is_none() {
+            return invalid(
+                "metadata",
+                "has a label z4.batch that is not the id of a batch; open one first".into(),
+            );
+        }
         if keys > METADATA_KEYS_MAX {
             return invalid(
                 "metadata",

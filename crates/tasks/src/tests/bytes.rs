@@ -188,6 +188,7 @@ fn settings() -> impl Strategy<Value = Settings> {
             events,
             time_limit,
             dead_retention,
+            dead_letter_queue: dead_retention.and_then(|age| QueueName::new(&age.0.to_string()).ok()),
         }
     })
 }

@@ -156,7 +156,14 @@ impl Model {
             Command::Move(_) | Command::Link(_) | Command::CreateLinked { .. } => {
                 unreachable!("the model has a single bucket")
             }
-            Command::FreeKey { .. } | Command::PurgeIf(_) | Command::Import(_) => {
+            Command::FreeKey { .. }
+            | Command::PurgeIf(_)
+            | Command::Import(_)
+            | Command::Offer(_)
+            | Command::ForgetOutgoing(..)
+            | Command::SendBack(_)
+            | Command::OpenBatch(_)
+            | Command::Batch(..) => {
                 unreachable!("scripts test this")
             }
             Command::Create { queue, request, tasks } => {
@@ -525,6 +532,7 @@ impl Model {
                 failures: task.failures,
                 interruptions: task.interruptions,
                 has_time_limit: false,
+                expires_soon: task.ttl_at <= self.now + z4_types::limits::EXPIRES_SOON_MS,
                 max_attempts: None,
                 payload_bytes: task.new.payload.len() as u32,
             });
@@ -554,7 +562,7 @@ impl Model {
         }
         let task = &mut self.tasks[position];
         Ok(match verdict {
-            Verdict::Ack | Verdict::AckWith { .. } => {
+            Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
                 self.end(position, TaskState::Done);
                 Settled::Acked
             }

@@ -39,6 +39,11 @@ fn stored_texts_have_the_released_words() {
         ),
         ("probe", StoredText::ProbeFailed { reason: "why" }),
         ("backlog", StoredText::BacklogFull { queue, limit: 1_000 }),
+        ("key", StoredText::KeyWasTaken("k")),
+        ("outgoing", StoredText::TooManyOutgoing),
+        ("batch", StoredText::NotInBatch(TaskId(7))),
+        ("sent back", StoredText::SentBack),
+        ("moved", StoredText::Moved { to: queue, error: "why" }),
         ("groups", StoredText::TooManyGroups(1_000)),
     ];
     let facts = examples.map(|(name, text)| (name.to_owned(), text.to_string())).into();

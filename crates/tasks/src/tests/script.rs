@@ -36,7 +36,7 @@
 //! A & B                               both commands in the same entry
 //! ```
 //! Tasks are numbered in the order of their creation. `get`, `update`, `run`, `redrive` and `cancelif` also accept
-//! QUEUE:KEY. For schedules see `script/schedules.rs`.
+//! QUEUE:KEY. For schedules see `script/schedules.rs`, and for hand-overs and batches `script/steps.rs`.
 
 mod commands;
 mod events;
@@ -45,6 +45,7 @@ mod line;
 mod numbers;
 mod print;
 mod schedules;
+mod steps;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -169,7 +170,7 @@ impl Runner {
 
     fn line(&mut self, text: &str) {
         let parts: Vec<Line<'_>> = text.split(" & ").map(Line::parse).collect();
-        if self.read(&parts[0]) || self.read_schedules(&parts[0]) {
+        if self.read(&parts[0]) || self.read_schedules(&parts[0]) || self.lead(&parts[0]) {
             return;
         }
         let mut commands = Vec::new();
@@ -308,9 +309,9 @@ impl Runner {
             "events" => self.events(line),
             "stats" => {
                 let text = self.machine.stats(&line.queue()).map_or("no such queue".into(), |stats| {
-                    let text = format!("{stats:?}");
+                    let mut text = format!("{stats:?}");
+                    text.truncate(text.find(", outgoing").expect("is a counter"));
                     text.replace("QueueStats { ", "")
-                        .replace(" }", "")
                         .replace(": ", "=")
                         .replace(',', "")
                         .replace(" finished=0", "")

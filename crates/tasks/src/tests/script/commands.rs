@@ -35,6 +35,10 @@ impl Runner {
             "set" | "delete" | "policies" | "pause" | "resume" | "purge" | "group" => {
                 return self.of_queue(line);
             }
+            "open" | "close" | "retryall" | "cancelall" | "sendback" => return Some(self.of_steps(line)),
+            "ack" if line.values.contains_key("then") => {
+                Verdict::AckThen { result: Bytes::new(), follow_ups: self.follow_ups(line, "then") }
+            }
             "ack" if line.values.contains_key("result") => {
                 Verdict::AckWith { result: Bytes::copy_from_slice(line.values["result"].as_bytes()) }
             }
@@ -129,7 +133,7 @@ impl Runner {
         })
     }
 
-    fn push(&mut self, line: &Line<'_>) -> Option<Command> {
+    pub(super) fn push(&mut self, line: &Line<'_>) -> Option<Command> {
         let requests: Vec<&str> = line.values.get("req").map_or(Vec::new(), |list| list.split(',').collect());
         let keys: Vec<&str> = line.values.get("key").map_or(Vec::new(), |list| list.split(',').collect());
         let on_conflict = match line.values.get("conflict") {
@@ -155,7 +159,10 @@ impl Runner {
             Some(text) => Bytes::copy_from_slice(text.as_bytes()),
             None => vec![b'.'; line.number("size").unwrap_or(0) as usize].into(),
         };
-        let metadata = line.metadata().unwrap_or_default();
+        let mut metadata = line.metadata().unwrap_or_default();
+        if let Some(batch) = line.values.get("in") {
+            z4_types::labels::set(&mut metadata, z4_types::labels::BATCH, self.id(batch).to_string());
+        }
         let retry = line.retry();
         let due = match (line.number("at"), line.number("after")) {
             (Some(at), None) => Due::At(Millis(at)),
@@ -171,6 +178,7 @@ impl Runner {
             .collect();
         let on_failure = match line.values.get("onfail") {
             None => OnFailure::Cancel,
+            Some(&"wait") => OnFailure::Wait,
             Some(&"run") => OnFailure::Run,
             Some(other) => panic!("no policy {other}"),
         };

@@ -87,6 +87,7 @@ impl<'l> Line<'l> {
             ageing: span("ageing"),
             time_limit: span("timelimit"),
             dead_retention: span("keepdead"),
+            dead_letter_queue: self.values.get("dlq").map(|name| QueueName::new(name).expect("valid")),
             breaker: self.numbers("breaker").map(|parts| Breaker {
                 deliveries: parts[0] as u32,
                 failure_percent: parts[1] as u8,

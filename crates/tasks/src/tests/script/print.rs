@@ -115,6 +115,9 @@ impl Runner {
                     self.say(format_args!("task {task} {text}"));
                 }
             }
+            Outcome::Cancelled(results) if matches!(command, Command::SendBack(_)) => {
+                self.say(results[0].as_ref().map_or_else(refused, |()| "sent back".into()));
+            }
             Outcome::Cancelled(results) => {
                 let names: Vec<String> = match command {
                     Command::Cancel(ids) => ids.iter().map(|id| number(id).to_string()).collect(),
@@ -181,6 +184,10 @@ impl Runner {
             | Outcome::SchedulePaused(_)
             | Outcome::ScheduleRun(_)
             | Outcome::SlotFired(_) => unreachable!("printed above"),
+            Outcome::BatchOpened(Ok(id)) => self.say(format_args!("opened batch {}", number(id))),
+            Outcome::Changed(Ok(())) => self.say("ok"),
+            Outcome::BatchOpened(Err(refusal)) | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
+            Outcome::Taken(_) => unreachable!("`send` prints this"),
             Outcome::MoveState(_) | Outcome::BucketMoved(_) | Outcome::Linked(_) | Outcome::LinksTooOld => {
                 unreachable!("scripts have a single shard")
             }

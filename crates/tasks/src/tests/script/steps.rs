@@ -1,0 +1,136 @@
+//! The commands of scripts for hand-overs and batches. A batch has a number, like a task.
+//!
+//! ```text
+//! ack ID then=QUEUE,… [options of push]     set QUEUE dlq=QUEUE     sendback ID to=QUEUE
+//! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
+//! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
+//! close|retryall|cancelall BATCH
+//! look BATCH                                takes the leader's steps, and prints the counts
+//! ```
+
+use std::collections::BTreeSet;
+
+use z4_types::{BucketId, ClusterVersion, Millis, QueueName, RequestId, TaskId};
+
+use super::Runner;
+use super::line::Line;
+use crate::command::{Command, FollowUp, Target};
+use crate::outcome::Outcome;
+use crate::{
+    BatchCounts, BatchStep, EntryBuilder, OpenBatch, Sender, Source, batch, batch_part, decode_entry,
+    outgoing,
+};
+
+fn queue(name: &str) -> QueueName {
+    QueueName::new(name).expect("a valid queue name")
+}
+
+impl Runner {
+    pub(super) fn of_steps(&mut self, line: &Line<'_>) -> Command {
+        match line.verb {
+            "close" => Command::Batch(self.id(line.about[0]), BatchStep::Close),
+            "retryall" => Command::Batch(self.id(line.about[0]), BatchStep::Retry),
+            "cancelall" => Command::Batch(self.id(line.about[0]), BatchStep::Cancel),
+            "sendback" => {
+                Command::SendBack(vec![(Target::id(self.id(line.about[0]), None), queue(line.values["to"]))])
+            }
+            _ => Command::OpenBatch(Box::new(OpenBatch {
+                queue: line.queue(),
+                request: line.number("batch").map(|request| RequestId(request.into())),
+                description: String::new(),
+                on_success: self.follow_ups(line, "success").pop(),
+                on_end: self.follow_ups(line, "end").pop(),
+                tasks: self.follow_ups(line, "tasks"),
+                is_closed: false,
+            })),
+        }
+    }
+
+    /// Returns a task with the options of the line for each queue in `option`.
+    pub(super) fn follow_ups(&mut self, line: &Line<'_>, option: &str) -> Vec<FollowUp> {
+        let Some(Command::Create { tasks, .. }) = self.push(line) else { panic!("the task is not valid") };
+        let names = line.values.get(option).into_iter().flat_map(|names| names.split(','));
+        names.map(|name| FollowUp { queue: queue(name), task: tasks[0].clone() }).collect()
+    }
+
+    /// Does what hosts do in several entries. Returns false if the line is about something else.
+    pub(super) fn lead(&mut self, line: &Line<'_>) -> bool {
+        match line.verb {
+            "send" => self.send(BucketId::of(&line.queue()), line.number("rounds").unwrap_or(9)),
+            "join" => self.join(self.id(line.about[0]), &queue(line.about[1])),
+            "look" => self.look(self.id(line.about[0])),
+            _ => return false,
+        }
+        true
+    }
+
+    fn send(&mut self, bucket: BucketId, rounds: u64) {
+        let mut sender = Sender::new(Source::Bucket(bucket));
+        let now = Millis(self.clock);
+        for _ in 0..rounds {
+            let taken = sender.cleanup().taken;
+            if !taken.is_empty() {
+                self.propose(Command::ForgetOutgoing(bucket, taken));
+            }
+            sender.cleaned();
+
+            let rows = outgoing(&self.store, bucket, &sender.skipped(now), None, now).expect("reads");
+            for offer in sender.selected(rows) {
+                let to = offer.queue.clone();
+                for batch in BTreeSet::from_iter(offer.rows.iter().filter_map(|(_, task)| task.batch())) {
+                    self.join(batch, &to);
+                }
+
+                let pushed = |this: &Self| this.machine.stats(&to).map_or(0, |stats| stats.pushed);
+                let before = pushed(self);
+                let Outcome::Taken(taken) = self.propose(Command::Offer(Box::new(offer))) else {
+                    panic!("an answer")
+                };
+                if pushed(self) > before {
+                    self.say(format_args!("{to} gets {}", pushed(self) - before));
+                }
+                if taken.obstacle.is_some() {
+                    self.say(format_args!("{to} is full"));
+                }
+                sender.answered(&to, Some(*taken), now);
+            }
+        }
+        let left = outgoing(&self.store, bucket, &BTreeSet::new(), None, now).expect("reads").len();
+        self.say(format_args!("{left} outgoing"));
+    }
+
+    fn join(&mut self, batch: TaskId, queue: &QueueName) {
+        self.propose(Command::Batch(batch, BatchStep::OpenPart(BucketId::of(queue))));
+        self.propose(Command::Batch(batch, BatchStep::Join(queue.clone())));
+    }
+
+    fn look(&mut self, id: TaskId) {
+        for _ in 0..100 {
+            let batch = batch(&self.store, id).expect("reads").expect("exists");
+            let part = |bucket| (bucket, batch_part(&self.store, bucket, id).expect("reads"));
+            let parts = batch.buckets().into_iter().map(part).collect();
+            let steps = batch.next_steps(&parts);
+            for step in &steps {
+                self.propose(Command::Batch(id, step.clone()));
+            }
+
+            if matches!(steps[..], [] | [BatchStep::Archive]) {
+                let BatchCounts { open, succeeded, dead, cancelled } =
+                    batch.finished.map_or(BatchCounts::of(&parts), |(_, counts)| counts);
+                let finished = if batch.finished.is_some() { " finished" } else { "" };
+                return self.say(format_args!(
+                    "open={open} succeeded={succeeded} dead={dead} cancelled={cancelled}{finished}"
+                ));
+            }
+        }
+        panic!("the steps of a batch do not end");
+    }
+
+    fn propose(&mut self, command: Command) -> Outcome {
+        let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
+        entry.push(&command);
+        let outcome = self.apply(entry).remove(0);
+        assert_eq!(decode_entry(self.entries.last().expect("was applied")).expect("decodes").1, [command]);
+        outcome
+    }
+}
