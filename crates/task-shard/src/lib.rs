@@ -7,6 +7,7 @@
 //! # Not here
 //! - Async calls that work on any host, and the jobs that a leader runs in the background: `z4-service`.
 
+mod dispatching;
 mod kind;
 mod mover;
 pub mod policies;
@@ -17,6 +18,7 @@ mod times;
 mod upcoming;
 mod work;
 
+pub use dispatching::{answer_of, arrived, settlement_of, stop_of};
 pub use kind::{TaskKind, TasksShown, read_tasks, with_tasks};
 pub use mover::{ChunkRead, MoveAction, MoveResult, Mover};
 pub use rows::{Rows, RowsRef, ViewRows};

@@ -71,6 +71,7 @@ mod delivery;
 mod expiry;
 mod firing;
 mod holds;
+mod jobs;
 mod metrics;
 mod moves;
 mod notices;
@@ -104,6 +105,7 @@ use crate::rows::{Rows, RowsRef};
 use crate::work::Running;
 use delivery::{Asked, Backlog, Consumers};
 use expiry::Outages;
+use jobs::Jobs;
 use notices::Courier;
 use owners::Owners;
 use pollers::Pollers;
@@ -176,6 +178,7 @@ pub struct TaskShard {
     results: Results,
     watchers: Watchers,
     courier: Courier,
+    jobs: Jobs,
     /// The backups that are taking their views, each with the elapsed time until which it may (`holds.rs`).
     holds: Vec<(u64, Millis)>,
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
@@ -237,6 +240,7 @@ impl TaskShard {
             results: Results::default(),
             watchers: Watchers::default(),
             courier: Courier::default(),
+            jobs: Jobs::default(),
             holds: Vec::new(),
             advancing: false,
             firing: 0,
@@ -386,6 +390,13 @@ impl StateMachine for TaskShard {
             }
             Write::Watch { watcher, queue, bell } => self.watchers.open(watcher, queue, bell),
             Write::AwaitNotices { busy, reply } => self.courier.wait(*busy, reply),
+            Write::AwaitJobs { is_first, reply } => {
+                if is_first {
+                    self.jobs = Jobs::default();
+                    self.jobs.wake(self.machine.buckets_with_jobs().iter());
+                }
+                self.jobs.wait(reply);
+            }
             Write::Unwatch { watcher } => self.watchers.close(watcher),
             Write::StopWaiting { task, waiter } => {
                 if self.results.remove(task, waiter) {
@@ -476,6 +487,11 @@ impl StateMachine for TaskShard {
             self.courier.wake();
             self.courier.look(&self.machine, &RowsRef(store))?;
         }
+        self.jobs.wake(self.machine.buckets_with_new_jobs());
+        if closed != self.machine.move_state().closed {
+            self.jobs.wake(self.machine.buckets_with_jobs().iter());
+        }
+
         let ours = leading
             && self
                 .inflight
@@ -539,6 +555,7 @@ impl StateMachine for TaskShard {
         self.machine.stop_copying();
         self.watchers.close_all(&refused);
         self.courier.close(&refused);
+        self.jobs.close(&refused);
         (self.advancing, self.firing) = (false, 0);
         self.activity.clear();
         self.running.forget(&BucketSet::ALL);
@@ -561,6 +578,7 @@ impl StateMachine for TaskShard {
         }
         self.watchers.close_all(&Error::Stopping);
         self.courier.close(&Error::Stopping);
+        self.jobs.close(&Error::Stopping);
     }
 
     fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {

@@ -4,7 +4,7 @@
 //! release, and its target before the adoption. A task waits for ever if it is read before its notice, and the sender
 //! after that.
 //!
-//! So the backup first *holds* every shard: its leader refuses steps of moves and links, whose senders try again. Then
+//! So the backup first *holds* every shard: its leader refuses steps of moves, links, hand-overs and batches, whose senders try again. Then
 //! it takes the views, and then it asks whether all holds have lasted. Other calls go on meanwhile. A hold is only in
 //! the leader's memory.
 

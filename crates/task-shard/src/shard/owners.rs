@@ -58,6 +58,8 @@ struct Away {
     is_managed: bool,
     /// Whether it may not have crashed. If we have stood still, it may have given up on us.
     is_silent: bool,
+    /// How long it has to come back.
+    absence: Duration,
 }
 
 /// What to do with the leases of a consumer.
@@ -214,13 +216,16 @@ impl Owners {
         if how == Departure::Goodbye {
             self.wanted.insert(owner, Wanted { fate: Fate::Left, before: None });
         } else {
+            // We may notice the loss of a host sooner than its workers do.
+            let is_displaced = how == Departure::Displaced && here.renewal.is_some();
             self.away.insert(
                 owner,
                 Away {
                     epoch: here.epoch,
                     until: Millis::NEVER,
                     is_managed: here.renewal.is_some(),
-                    is_silent: how == Departure::Silent || here.has_seen_stall,
+                    is_silent: how != Departure::Broken || here.has_seen_stall,
+                    absence: if is_displaced { Duration(OUTAGE_GRACE_MS) } else { ABSENCE },
                 },
             );
             self.just_gone.push((owner, here.has_seen_stall));
@@ -245,7 +250,7 @@ impl Owners {
         }
         for (owner, has_seen_stall) in std::mem::take(&mut self.just_gone) {
             if let Some(away) = self.away.get_mut(&owner).filter(|away| away.until == Millis::NEVER) {
-                let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { ABSENCE };
+                let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { away.absence };
                 away.until = (now + wait).max(if has_seen_stall { self.stall_grace } else { now });
                 self.terms.insert((away.until, owner));
             }

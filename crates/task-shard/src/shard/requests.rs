@@ -21,6 +21,12 @@ use super::rates::Rates;
 use super::watchers::{Bell, WatcherId};
 use z4_host::{Error, Permit, Reply};
 
+/// Bytes that each task counts in addition to its payload and metadata: the most that its other fields need, not
+/// counting texts that users choose. So a message can also be full with empty tasks.
+const TASK_OVERHEAD: usize = 128;
+/// Bytes that each pair of metadata counts in addition to its texts.
+const PAIR_OVERHEAD: usize = 8;
+
 /// A command for a task shard.
 pub struct TaskProposal {
     /// The bytes of the command.
@@ -106,6 +112,13 @@ pub enum Write {
         busy: Box<BucketSet>,
         /// Receives the notices, or an error if this host does not lead the shard any more.
         reply: Reply<Vec<Notice>>,
+    },
+    /// Waits until buckets have new outgoing rows or changed batches.
+    AwaitJobs {
+        /// Whether the caller knows of none yet, and so also wants the buckets with old ones.
+        is_first: bool,
+        /// Receives the buckets, or an error if this host does not lead the shard any more.
+        reply: Reply<BucketSet>,
     },
     /// Removes a caller who waits for a task ([`crate::TaskShard::wait`]).
     StopWaiting {
@@ -204,8 +217,12 @@ pub enum Departure {
     Goodbye,
     /// Its connection has broken, as it does in a crash.
     Broken,
-    /// We do not hear it any more, or the host through which it was connected.
+    /// We do not hear it any more.
     Silent,
+    /// The host through which it was connected is lost, or has sent it on. It needs time to find another one. Hosts do
+    /// not send this to each other: it is what follows when they say nothing.
+    #[serde(skip)]
+    Displaced,
 }
 
 /// A message to a managed consumer about tasks that it holds.
@@ -298,6 +315,21 @@ pub struct Delivery {
     pub held: Option<Arc<Permit>>,
 }
 
+impl Delivery {
+    /// Returns the bytes of the task's payload and metadata.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let texts = self.body.metadata.iter().map(|(key, value)| key.len() + value.len());
+        self.body.payload.len() + texts.sum::<usize>()
+    }
+
+    /// Returns the bytes of the task in a message.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.size() + TASK_OVERHEAD + self.body.metadata.len() * PAIR_OVERHEAD
+    }
+}
+
 impl Refuse for Write {
     fn refuse(self, shard: ShardId, why: Refused) {
         self.answer(Error::from_refused(why, shard));
@@ -309,6 +341,7 @@ impl Write {
         match self {
             Self::Propose(proposal) | Self::Freeze(proposal) => (proposal.reply)(Err(error)),
             Self::AwaitNotices { reply, .. } => reply(Err(error)),
+            Self::AwaitJobs { reply, .. } => reply(Err(error)),
             Self::Open { mut sink, .. } => sink.closed(error),
             // Nobody waits for an answer to these.
             Self::Credit { .. }

@@ -29,7 +29,8 @@ pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
     let (mut taken, mut refused) = (Vec::with_capacity(settlements.len()), Vec::new());
     for (at, mut settlement) in settlements.into_iter().enumerate() {
         match &mut settlement.verdict {
-            Verdict::AckWith { result } if !result.is_empty() => {
+            Verdict::AckWith { result } if result.is_empty() => {}
+            Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
                 refused.push((at, Refusal::NoRoomForResult(settlement.id)));
                 continue;
             }
