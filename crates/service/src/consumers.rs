@@ -31,6 +31,7 @@ use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEA
 use z4_types::{BucketId, Failure, QueueName, Token, reason};
 
 use crate::service::Service;
+use crate::session::Session;
 use crate::step::{Here, Step};
 use crate::tasks::Tasks;
 pub use arrivals::{Arrival, Arrivals};
@@ -117,6 +118,8 @@ pub struct Consumer {
     pub lease: z4_types::Duration,
     unused: Arc<Unused>,
     seat: Seat,
+    session: Session,
+    queue: QueueName,
 }
 
 /// Where the shard of a consumer is led.
@@ -254,7 +257,18 @@ impl Tasks<'_> {
         arrivals.leader_lost = Some(lost.map(move |()| Error::NotLeader(at.shard)).boxed());
         call.note(at.host);
         arrivals.checked = call.checked_queue(&opening.queue);
-        Ok((Consumer { name, id, lease, unused, seat }, arrivals))
+        Ok((
+            Consumer {
+                name,
+                id,
+                lease,
+                unused,
+                seat,
+                session: call.session.clone(),
+                queue: opening.queue.clone(),
+            },
+            arrivals,
+        ))
     }
 
     /// Returns the caller's name, or an empty text if it is anonymous.
@@ -317,6 +331,12 @@ impl Consumer {
                 return Err(Failure::invalid(field, reason::CREDIT_TOO_LARGE, what));
             }
         }
+        self.grant(tasks, bytes);
+        Ok(())
+    }
+
+    /// Does the same as [`Consumer::credit`] for a caller who keeps the limits.
+    pub(crate) fn grant(&self, tasks: u32, bytes: u64) {
         self.unused.tasks.fetch_add(tasks.into(), Relaxed);
         self.unused.bytes.fetch_add(bytes.cast_signed(), Relaxed);
 
@@ -324,7 +344,6 @@ impl Consumer {
         if tasks > 0 || bytes > 0 {
             self.seat.tell(Order::Credit(tasks, bytes));
         }
-        Ok(())
     }
 
     /// Stops the delivery of new tasks. The consumer keeps the leases that it has.
@@ -340,6 +359,23 @@ impl Consumer {
     /// Disconnects a consumer that has fallen silent. Unlike a broken connection, that is no sign of a crash.
     pub fn give_up(self) {
         self.seat.tell(Order::Leave(Departure::Silent));
+    }
+
+    /// Disconnects the consumer, and tells its shard why.
+    pub(crate) fn depart(self, how: Departure) {
+        // Dropping it looks at a broken connection more closely.
+        if how != Departure::Broken {
+            self.seat.tell(Order::Leave(how));
+        }
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        // If its user has lost the right, we have broken the connection ourselves. That is no sign of a crash.
+        if !self.session.allows(Verb::Consume, Resource::Queue(self.queue.as_str())) {
+            self.seat.tell(Order::Leave(Departure::Silent));
+        }
     }
 }
 

@@ -34,11 +34,6 @@ use crate::session::Caller;
 /// When a message has this many bytes of tasks, no further ones are added. Even with one large task more, it has
 /// less than the 4 MiB that gRPC clients accept by default.
 pub(crate) const MESSAGE_BYTES_TARGET: usize = 2 << 20;
-/// Bytes that each task counts in addition to its payload and metadata: the most that its other fields need, not
-/// counting texts that users choose. So a message can also be full with empty tasks.
-const TASK_OVERHEAD: usize = 128;
-/// Bytes that each pair of metadata counts in addition to its texts.
-const PAIR_OVERHEAD: usize = 8;
 /// How often we try to give tasks back, before we let their leases expire.
 const RELEASE_TRIES: u32 = 5;
 const RELEASE_RETRY: Duration = Duration::from_millis(100);
@@ -176,7 +171,7 @@ impl Arrivals {
         self.poll_some(cx).map_ok(|recall| {
             recall.map_or_else(
                 || {
-                    let tasks = self.cut(bytes, weight);
+                    let tasks = self.cut(bytes, Delivery::weight);
                     self.checked.iter().for_each(|queue| self.service.0.task_queues.delivered(queue, &tasks));
                     Arrival::Tasks(tasks)
                 },
@@ -225,7 +220,7 @@ impl Arrivals {
                 self.rest.extend(tasks);
             }
         }
-        self.cut(bytes, size)
+        self.cut(bytes, Delivery::size)
     }
 
     /// Gives back all tasks that arrive, and waits for a message about earlier ones.
@@ -258,22 +253,6 @@ impl Arrivals {
         }
         self.rest.drain(..count).collect()
     }
-}
-
-/// Returns the bytes of a task in a message.
-pub(crate) fn weight(task: &Delivery) -> usize {
-    size(task) + framing(task)
-}
-
-/// Returns the bytes of a task's payload and metadata.
-fn size(task: &Delivery) -> usize {
-    let texts = task.body.metadata.iter().map(|(key, value)| key.len() + value.len());
-    task.body.payload.len() + texts.sum::<usize>()
-}
-
-/// Returns how many bytes a task needs at most in a message besides its payload and metadata.
-fn framing(task: &Delivery) -> usize {
-    TASK_OVERHEAD + task.body.metadata.len() * PAIR_OVERHEAD
 }
 
 /// Returns how many items fit into `bytes`, given the size of each, but at least one if there is one.

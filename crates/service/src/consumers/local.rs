@@ -62,6 +62,6 @@ impl LocalConsumer {
 impl Drop for LocalConsumer {
     fn drop(&mut self) {
         // If the consumer has left already, the shard no longer knows it.
-        self.tell(Order::Leave(Departure::Silent));
+        self.tell(Order::Leave(Departure::Displaced));
     }
 }

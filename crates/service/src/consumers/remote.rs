@@ -19,10 +19,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, Semaphore};
 use z4_host::{Claim, ELECTION_WAIT, Error};
-use z4_task_shard::Deliver as _;
+use z4_task_shard::{Deliver as _, Delivery, Departure};
 use z4_types::{Failure, HostId, Kind, RequestId, ShardId, reason};
 
-use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release, weight};
+use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release};
 use super::local::{LocalConsumer, Opening, Order};
 use crate::service::Service;
 use crate::step::{Here, Step};
@@ -148,6 +148,10 @@ impl Visit {
             if orders.recv_many(&mut some, usize::MAX).await == 0 {
                 return Ok(());
             }
+            if some.contains(&Order::Leave(Departure::Displaced)) {
+                // This ends the visit without a word.
+                return Err(Error::Stopping);
+            }
             TELL.send(Claim::NO_USER, &self.service, &self.host, self.shard, &(self.id, some)).await?;
         }
     }
@@ -178,7 +182,7 @@ impl Visit {
                     continue;
                 }
             };
-            let held = Arc::new(outbox.take_always(tasks.iter().map(weight).sum()));
+            let held = Arc::new(outbox.take_always(tasks.iter().map(Delivery::weight).sum()));
             tasks.iter_mut().for_each(|task| task.held = Some(Arc::clone(&held)));
             release(&self.service, sink.pass(tasks, turn).unwrap_or_default());
         }

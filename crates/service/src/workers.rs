@@ -1,0 +1,410 @@
+//! A worker whose rules this host runs (ADR-0054). The rules are a [`Dispatcher`], and this module is its driver.
+//!
+//! The door tells a [`Worker`] what the process has said, and takes its instructions from [`Worker::next`]. The
+//! consumers and calls of all its queues make progress within that one future. So under load, many tasks share one step
+//! and one message.
+//!
+//! # Not here
+//! - The stream, and noticing that it has fallen silent: the door.
+
+mod lanes;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, Sleep, sleep, timeout};
+use z4_access::{Realm, Resource, Verb};
+use z4_task_shard::{Delivery, Departure, Origin, Recall, arrived, stop_of};
+use z4_tasks::command::{Report, Verdict};
+use z4_types::{Failure, Kind, Millis, QueueName, reason};
+use z4_worker::Stop;
+use z4_worker::dispatch::{
+    Dispatcher, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, RunId, Setback,
+    Ticket,
+};
+
+use crate::consumers::Arrival;
+use crate::session::Session;
+pub use lanes::Consuming;
+use lanes::{Answers, Event, Lanes, Outcome};
+pub use sources::Sources;
+use sources::{Found, search};
+
+/// How many handlers a worker can have, and how many queues in all of them.
+pub const WORKER_QUEUES_MAX: usize = 2_000;
+/// While tasks of this size wait here, further ones stay with their leaders.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// How often we look for queues that match a pattern.
+const SEARCH_EVERY: Duration = Duration::from_secs(2);
+/// How often we check that the leaders can be reached. The door asks at least for each of its signs of life.
+const CHECK_EVERY: z4_types::Duration = z4_types::Duration(500);
+/// A trouble that lasts is mentioned again after this time.
+const WARN_EVERY: z4_types::Duration = z4_types::Duration(60_000);
+/// The pause after a refusal that names none.
+const REFUSAL_PAUSE: z4_types::Duration = z4_types::Duration(1_000);
+/// How long we go on storing outcomes after the stream has ended.
+const LEAVE_WAIT: Duration = Duration::from_secs(1);
+
+/// A handler, as its worker describes it.
+#[derive(Debug, Clone)]
+pub struct Handler {
+    /// Its queues and patterns.
+    pub sources: Sources,
+    /// Its places.
+    pub rules: HandlerRules,
+    /// How its consumers are opened.
+    pub consuming: Consuming,
+}
+
+/// One stream of a worker process. Dropping it counts as a crash, so call [`Worker::leave`].
+pub struct Worker {
+    session: Session,
+    dispatcher: Dispatcher<Delivery, Outcome>,
+    lanes: Lanes,
+    handlers: BTreeMap<HandlerId, Handler>,
+    /// Whether the dispatcher has yet to hear of a change in `handlers` or `found`.
+    has_new_queues: bool,
+    /// Why handlers cannot work, until the door has asked.
+    failures: BTreeMap<HandlerId, Failure>,
+
+    /// The queues that match the patterns. `None` before the first search has ended.
+    found: Option<BTreeSet<QueueName>>,
+    search: Option<BoxFuture<'static, Result<Found, Failure>>>,
+
+    warnings: Vec<String>,
+    /// When each reason was last mentioned.
+    warned: BTreeMap<String, Millis>,
+
+    /// The time at which the dispatcher's clock shows zero.
+    start: Instant,
+    alarm: Pin<Box<Sleep>>,
+    checked_at: Millis,
+}
+
+/// What the worker says.
+impl Worker {
+    /// Begins to serve a stream. `id` is the same for all streams of the process, and `epoch` counts them from 1.
+    ///
+    /// # Errors
+    /// `Denied` if the user may consume no queue. `Unavailable` if this host is stopping.
+    pub fn open(session: Session, id: String, epoch: u32, origin: Origin) -> Result<Self, Failure> {
+        session.call().authorize(Verb::Consume, Resource::Any(Realm::Queues))?;
+        if session.service().is_stopping() {
+            return Err(z4_host::Error::Stopping.into());
+        }
+
+        Ok(Self {
+            lanes: Lanes::new(session.clone(), id, epoch, origin),
+            session,
+            dispatcher: Dispatcher::new(epoch),
+            handlers: BTreeMap::new(),
+            has_new_queues: false,
+            failures: BTreeMap::new(),
+            found: None,
+            search: None,
+            warnings: Vec::new(),
+            warned: BTreeMap::new(),
+            start: Instant::now(),
+            alarm: Box::pin(sleep(Duration::ZERO)),
+            checked_at: Millis(0),
+        })
+    }
+
+    /// Adds or changes a handler. One that cannot work ends alone; see [`Worker::take_failure`].
+    ///
+    /// # Errors
+    /// `Invalid` if the worker has too many handlers or queues.
+    pub fn set_handler(&mut self, id: HandlerId, handler: Result<Handler, Failure>) -> Result<(), Failure> {
+        match handler.and_then(|handler| handler.sources.authorize(&self.session).map(|()| handler)) {
+            Err(failure) => self.fail(id, failure),
+            Ok(handler) => {
+                self.dispatcher.set_handler(id, handler.rules);
+                if self.handlers.get(&id).is_none_or(|before| before.sources != handler.sources) {
+                    self.has_new_queues = true;
+                    self.search.take_if(|_| handler.sources.has_patterns());
+                }
+                self.handlers.insert(id, handler);
+            }
+        }
+
+        let sources: usize = self.handlers.values().map(|handler| handler.sources.count().max(1)).sum();
+        if sources + self.failures.len() > WORKER_QUEUES_MAX {
+            let what =
+                format_args!("have more than {WORKER_QUEUES_MAX} queues; share them among several processes");
+            return Err(Failure::invalid("handlers", reason::FIELD_INVALID, what));
+        }
+        Ok(())
+    }
+
+    /// Takes over a run from an earlier stream, before the first [`Worker::next`].
+    pub fn adopt(&mut self, run: RunId, ticket: &Ticket, told: Option<Stop>) {
+        self.dispatcher.adopt(run, ticket, told, self.now());
+    }
+
+    /// Notes that the handler of a run has been called.
+    pub fn begun(&mut self, run: RunId) {
+        self.dispatcher.begun(run);
+    }
+
+    /// Notes how far a run has got.
+    pub fn progress(&mut self, run: RunId, text: String) {
+        self.dispatcher.progress(run, text);
+    }
+
+    /// Notes that a run has ended with a valid ack, nack or release. `memory` is kept until that is stored.
+    pub fn finished(&mut self, run: RunId, verdict: Verdict, report: Report, memory: Arc<dyn Send + Sync>) {
+        let (ending, verdict_bytes) = match &verdict {
+            Verdict::Ack => (Ending::Done, 0),
+            Verdict::AckWith { result } => (Ending::Done, result.len()),
+            Verdict::AckThen { result, follow_ups } => {
+                let weights = follow_ups.iter().map(|one| one.task.weight() + size_of_val(one));
+                (Ending::Done, result.len() + weights.sum::<usize>())
+            }
+            Verdict::Nack { reason, .. } | Verdict::NackDead { reason } => (Ending::NotDone, reason.len()),
+            Verdict::Unsent => (Ending::Unstarted, 0),
+            _ => (Ending::NotDone, 0),
+        };
+        let report_bytes =
+            report.output.as_ref().map_or(0, |output| output.stack_trace.len() + output.log.len());
+
+        let finished = Finished {
+            ending,
+            run_micros: report.run_micros,
+            bytes: verdict_bytes + report_bytes,
+            outcome: Outcome { verdict, report, _memory: memory },
+        };
+        self.dispatcher.finished(run, finished, self.now());
+    }
+
+    /// Ends the stream. For a moment, it still stores outcomes and gives back the tasks that have not begun.
+    pub async fn leave(mut self, how: Departure) {
+        // A goodbye ends all leases, so it must not overtake their outcomes.
+        if how != Departure::Goodbye {
+            self.lanes.depart(how);
+        }
+
+        self.dispatcher.close();
+        let settled = poll_fn(|cx| {
+            while let Poll::Ready(next) = self.poll_next(cx, false) {
+                if next.is_err() {
+                    return Poll::Ready(());
+                }
+            }
+            if self.dispatcher.is_settled() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        _ = timeout(LEAVE_WAIT, settled).await;
+        self.lanes.depart(how);
+    }
+}
+
+/// What the worker is told.
+impl Worker {
+    /// Waits for instructions. Pass `takes_tasks` only if they can be sent soon. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// Why the worker has to open another stream.
+    pub async fn next(&mut self, takes_tasks: bool) -> Result<Vec<Instruction<Delivery>>, Failure> {
+        poll_fn(|cx| self.poll_next(cx, takes_tasks)).await
+    }
+
+    /// Returns why a handler that has ended could not work, if that is why it has ended.
+    pub fn take_failure(&mut self, id: HandlerId) -> Option<Failure> {
+        self.failures.remove(&id)
+    }
+
+    /// Returns the shortest duration that any of the worker's leases has had.
+    #[must_use]
+    pub fn shortest_lease(&self) -> Option<z4_types::Duration> {
+        self.lanes.shortest_lease
+    }
+
+    fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        takes_tasks: bool,
+    ) -> Poll<Result<Vec<Instruction<Delivery>>, Failure>> {
+        loop {
+            let now = self.now();
+            self.find_queues(cx, now);
+
+            // All that has arrived is read first, so that a task does not begin if its cancel is here already.
+            let mut room = if takes_tasks {
+                WAITING_BYTES_MAX.saturating_sub(self.dispatcher.waiting_bytes())
+            } else {
+                0
+            };
+            while let Poll::Ready((key, event)) = self.lanes.poll_event(cx, &mut room) {
+                self.happened(key, event, now)?;
+            }
+            self.check_leaders(now)?;
+
+            let Effects { requests, mut instructions } = self.dispatcher.step(now);
+            let has_requests = !requests.is_empty();
+            for (key, request) in requests {
+                let consuming = self.handlers.get(&key.handler).map(|handler| &handler.consuming);
+                self.lanes.carry_out(key, request, consuming);
+            }
+
+            instructions.extend(self.warnings.drain(..).map(Instruction::Warning));
+            for instruction in &instructions {
+                if let Instruction::Ended(id) = instruction {
+                    self.handlers.remove(id);
+                }
+            }
+            if !instructions.is_empty() {
+                return Poll::Ready(Ok(instructions));
+            }
+
+            // New calls begin only when they are polled, and with room again, we must listen for tasks again.
+            let has_new_room =
+                takes_tasks && room == 0 && self.dispatcher.waiting_bytes() < WAITING_BYTES_MAX;
+            if !has_requests && !has_new_room && self.poll_alarm(cx).is_pending() {
+                return Poll::Pending;
+            }
+        }
+    }
+
+    fn poll_alarm(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(at) = self.dispatcher.timer() else { return Poll::Pending };
+        let at = self.start + Duration::from_millis(at.0);
+
+        // An alarm that rings too early costs one step. Setting it anew for every step would cost more.
+        if at < self.alarm.deadline() || self.alarm.is_elapsed() {
+            self.alarm.as_mut().reset(at);
+        }
+        self.alarm.as_mut().poll(cx)
+    }
+
+    fn happened(&mut self, key: LaneKey, event: Event, now: Millis) -> Result<(), Failure> {
+        match event {
+            Event::Opened(lease) => self.dispatcher.opened(key, lease),
+            Event::Arrived(Arrival::Tasks(tasks)) => {
+                self.dispatcher.delivered(key, tasks.into_iter().map(arrived).collect(), now);
+            }
+            Event::Arrived(Arrival::Recall(Recall::Paused)) => self.dispatcher.paused(key),
+            Event::Arrived(Arrival::Recall(Recall::Revoked(leases))) => {
+                for (token, why) in leases {
+                    self.dispatcher.revoked(key, token, stop_of(why), now);
+                }
+            }
+            // The worker has gone on at another host.
+            Event::Closed(failure) if failure.reason == reason::CONSUMER_REPLACED => return Err(failure),
+            Event::Closed(failure) => {
+                let setback = self.setback("cannot take tasks", &failure);
+                self.dispatcher.disconnected(key, setback, now);
+            }
+            Event::Answered(answers) => {
+                if let Ok(Answers { refused_follow_ups: Some(why), .. }) = &answers {
+                    self.warn(
+                        reason::FOLLOW_UPS_REFUSED,
+                        format!("an attempt counts as failed, because {why}"),
+                    );
+                }
+                let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
+                self.dispatcher.answered(key, answers.map(|answers| answers.each), now);
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps a search going while there are patterns, and tells the dispatcher of new queues.
+    fn find_queues(&mut self, cx: &mut Context<'_>, now: Millis) {
+        if self.has_new_queues && self.search.is_none() {
+            self.search_after(Duration::ZERO);
+        }
+        while let Some(Poll::Ready(found)) = self.search.as_mut().map(|search| search.as_mut().poll(cx)) {
+            self.searched(found);
+            self.search_after(SEARCH_EVERY);
+        }
+        if !std::mem::take(&mut self.has_new_queues) {
+            return;
+        }
+
+        let named: usize = self.handlers.values().map(|handler| handler.sources.named.len()).sum();
+        let mut room = WORKER_QUEUES_MAX.saturating_sub(named);
+        let mut is_cut = false;
+        for (id, Handler { sources, .. }) in &self.handlers {
+            if sources.has_patterns() && self.found.is_none() {
+                continue;
+            }
+            let mut matching = sources.matching(self.found.iter().flatten());
+            let mut queues = sources.named.clone();
+            queues.extend(matching.by_ref().take(room));
+            room -= queues.len() - sources.named.len();
+            is_cut |= matching.next().is_some();
+            self.dispatcher.set_queues(*id, &queues, now);
+        }
+        if is_cut {
+            let text = format!(
+                "more than {WORKER_QUEUES_MAX} queues match, and the rest are left out; use narrower patterns"
+            );
+            self.warn("too many queues", text);
+        }
+    }
+
+    fn search_after(&mut self, pause: Duration) {
+        let prefixes: BTreeSet<String> =
+            self.handlers.values().flat_map(|handler| handler.sources.patterns.keys().cloned()).collect();
+        self.search =
+            (!prefixes.is_empty()).then(|| Box::pin(search(self.session.clone(), prefixes, pause)) as _);
+    }
+
+    fn searched(&mut self, found: Result<Found, Failure>) {
+        let Found { mut queues, is_complete } = found.unwrap_or_else(|failure| {
+            self.warn(&failure.reason, format!("cannot look for new queues, and will try again: {failure}"));
+            Found::default()
+        });
+
+        // A queue that we could not see is not gone.
+        if !is_complete {
+            let room = WORKER_QUEUES_MAX + 1;
+            queues.extend(self.found.iter().flatten().take(room).cloned());
+        }
+        self.has_new_queues |= self.found.as_ref() != Some(&queues);
+        self.found = Some(queues);
+    }
+
+    /// Returns an error if this host may be the one that is cut off.
+    fn check_leaders(&mut self, now: Millis) -> Result<(), Failure> {
+        if now < self.checked_at + CHECK_EVERY {
+            return Ok(());
+        }
+        self.checked_at = now;
+
+        let Some(queue) = self.dispatcher.unreachable(now) else { return Ok(()) };
+        let what =
+            format!("this host cannot reach the leader of queue {queue}; open the stream at another host");
+        Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, what))
+    }
+
+    fn setback(&mut self, trouble: &str, failure: &Failure) -> Setback {
+        if matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown) {
+            return Setback::Outage;
+        }
+        self.warn(&failure.reason, format!("{trouble}, and will try again: {failure}"));
+        Setback::Refused(failure.retry_after.map_or(REFUSAL_PAUSE, Into::into))
+    }
+
+    fn warn(&mut self, reason: &str, text: String) {
+        let now = self.now();
+        if self.warned.get(reason).is_none_or(|at| *at + WARN_EVERY <= now) {
+            self.warned.insert(reason.to_owned(), now);
+            self.warnings.push(text);
+        }
+    }
+
+    fn fail(&mut self, id: HandlerId, failure: Failure) {
+        self.dispatcher.set_handler(id, HandlerRules::DRAINING);
+        self.failures.insert(id, failure);
+    }
+
+    fn now(&self) -> Millis {
+        Millis(self.start.elapsed().as_millis() as u64)
+    }
+}

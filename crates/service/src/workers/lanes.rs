@@ -1,0 +1,247 @@
+//! Carries out the requests of a dispatcher: a consumer for each lane, and calls that settle its leases.
+//!
+//! # Invariants
+//! - After a lane has left or was opened again, nothing more is heard from its old consumer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::StreamExt as _;
+use futures_util::future::{AbortHandle, Abortable, BoxFuture, abortable};
+use futures_util::stream::{self, BoxStream, FuturesUnordered, SelectAll};
+use z4_task_shard::{Delivery, Departure, Origin};
+use z4_tasks::command::{Report, Settlement, Verdict};
+use z4_tasks::outcome::{Refusal, Settled};
+use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
+use z4_types::{Duration, Failure, Kind, QueueName, Token};
+use z4_worker::Lease;
+use z4_worker::dispatch::{self, Answer, LaneKey, Request};
+
+use crate::consumers::{Arrival, Arrivals, Consumer, Subscription};
+use crate::session::Session;
+
+/// A consumer's credit for bytes. It is filled up when half is used, because the outbox is what limits memory here.
+const CREDIT_BYTES: u64 = 2 * CONSUMER_OUTBOX_BYTES_MAX as u64;
+
+/// How the consumers of a handler are opened.
+#[derive(Debug, Clone, Default)]
+pub struct Consuming {
+    /// The name that `explain` shows. If it is empty, it is made from the worker's origin.
+    pub name: String,
+    /// The duration of the leases, or zero for that of each queue.
+    pub lease: Duration,
+}
+
+/// How a run has ended.
+#[derive(Clone)]
+pub(super) struct Outcome {
+    pub(super) verdict: Verdict,
+    pub(super) report: Report,
+    pub(super) _memory: Arc<dyn Send + Sync>,
+}
+
+/// What has happened to a lane.
+pub(super) enum Event {
+    /// Its consumer is open, with leases of this duration.
+    Opened(Duration),
+    Arrived(Arrival),
+    Closed(Failure),
+    Answered(Result<Answers, Failure>),
+}
+
+/// What a call has answered to some settlements.
+pub(super) struct Answers {
+    pub(super) each: Vec<Answer>,
+    /// Why an ack counts as a failure. The handler has returned by then, so only the worker's log can say it.
+    pub(super) refused_follow_ups: Option<String>,
+}
+
+impl Answers {
+    fn of(settled: &[Result<Settled, Refusal>]) -> Self {
+        let refused_follow_ups = settled.iter().find_map(|one| match one {
+            Err(Refusal::FollowUpsRefused(why)) => Some(why.clone()),
+            _ => None,
+        });
+        Self { each: settled.iter().map(z4_task_shard::answer_of).collect(), refused_follow_ups }
+    }
+}
+
+/// A consumer that is open, or is being opened.
+struct Lane {
+    consumer: Option<Consumer>,
+    /// Ends the opening, and later the arrivals.
+    abort: AbortHandle,
+    /// How much of its credit for bytes it has used.
+    used_bytes: u64,
+}
+
+type Call<T> = BoxFuture<'static, (LaneKey, Result<T, Failure>)>;
+
+/// The consumers and calls of one worker.
+pub(super) struct Lanes {
+    session: Session,
+    id: String,
+    origin: Origin,
+    /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
+    epoch: u64,
+    pub(super) shortest_lease: Option<Duration>,
+
+    lanes: BTreeMap<LaneKey, Lane>,
+    opening: FuturesUnordered<Abortable<Call<(Consumer, Arrivals)>>>,
+    settling: FuturesUnordered<Call<Answers>>,
+    arrivals: SelectAll<BoxStream<'static, (LaneKey, Result<Arrival, Failure>)>>,
+}
+
+impl Lanes {
+    pub(super) fn new(session: Session, id: String, epoch: u32, origin: Origin) -> Self {
+        Self {
+            session,
+            id,
+            origin,
+            epoch: u64::from(epoch) << 32,
+            shortest_lease: None,
+            lanes: BTreeMap::new(),
+            opening: FuturesUnordered::new(),
+            settling: FuturesUnordered::new(),
+            arrivals: SelectAll::new(),
+        }
+    }
+
+    pub(super) fn carry_out(
+        &mut self,
+        key: LaneKey,
+        request: Request<Outcome>,
+        consuming: Option<&Consuming>,
+    ) {
+        let consumer = self.lanes.get(&key).and_then(|lane| lane.consumer.as_ref());
+        match request {
+            Request::Open { queue, held } => {
+                self.open(key, queue, held, consuming.cloned().unwrap_or_default())
+            }
+            Request::Credit(tasks) => consumer.into_iter().for_each(|consumer| consumer.grant(tasks, 0)),
+            Request::Drain => consumer.into_iter().for_each(Consumer::close),
+            Request::Settle(verdicts) => {
+                self.settle(key, verdicts, consuming.map_or(Duration(0), |consuming| consuming.lease));
+            }
+            Request::Leave => self.close(key, Departure::Goodbye),
+        }
+    }
+
+    /// Closes all consumers. Tasks that were not taken from them are given back.
+    pub(super) fn depart(&mut self, how: Departure) {
+        while let Some(&key) = self.lanes.keys().next() {
+            self.close(key, how);
+        }
+        self.arrivals.clear();
+    }
+
+    /// Returns the next event. It takes tasks only while there is `room`, and subtracts their bytes.
+    pub(super) fn poll_event(&mut self, cx: &mut Context<'_>, room: &mut usize) -> Poll<(LaneKey, Event)> {
+        // A revocation says more than the refusal that follows it, so these come first.
+        if *room > 0
+            && let Poll::Ready(Some((key, arrival))) = self.arrivals.poll_next_unpin(cx)
+        {
+            let event = arrival.map(|arrival| self.arrived(key, arrival, room));
+            return Poll::Ready((key, event.unwrap_or_else(|failure| self.failed(key, failure))));
+        }
+
+        while let Poll::Ready(Some(opened)) = self.opening.poll_next_unpin(cx) {
+            match opened {
+                Ok((key, Ok((consumer, arrivals)))) => {
+                    return Poll::Ready((key, self.opened(key, consumer, arrivals)));
+                }
+                Ok((key, Err(failure))) => return Poll::Ready((key, self.failed(key, failure))),
+                Err(_aborted) => {}
+            }
+        }
+
+        match self.settling.poll_next_unpin(cx) {
+            Poll::Ready(Some((key, answers))) => Poll::Ready((key, Event::Answered(answers))),
+            _ => Poll::Pending,
+        }
+    }
+
+    fn open(&mut self, key: LaneKey, queue: QueueName, held: Option<Vec<Token>>, consuming: Consuming) {
+        self.close(key, Departure::Displaced);
+        self.epoch += 1;
+        let subscription = Subscription {
+            queue,
+            name: consuming.name,
+            id: format!("{}/{}", self.id, key.handler.0),
+            lease: consuming.lease,
+            epoch: self.epoch,
+            keep_leases: false,
+            held,
+            is_managed: true,
+            origin: self.origin.clone(),
+        };
+
+        let session = self.session.clone();
+        let call: Call<_> =
+            Box::pin(async move { (key, session.call().tasks().consume(subscription).await) });
+        let (call, abort) = abortable(call);
+        self.opening.push(call);
+        self.lanes.insert(key, Lane { consumer: None, abort, used_bytes: 0 });
+    }
+
+    fn opened(&mut self, key: LaneKey, consumer: Consumer, mut arrivals: Arrivals) -> Event {
+        let lease = consumer.lease;
+        self.shortest_lease = Some(self.shortest_lease.map_or(lease, |shortest| shortest.min(lease)));
+        consumer.grant(0, CREDIT_BYTES);
+
+        let (arrivals, abort) = stream::abortable(stream::poll_fn(move |cx| arrivals.poll_next(cx)));
+        self.arrivals.push(arrivals.map(move |arrival| (key, arrival)).boxed());
+        self.lanes.insert(key, Lane { consumer: Some(consumer), abort, used_bytes: 0 });
+        Event::Opened(lease)
+    }
+
+    fn arrived(&mut self, key: LaneKey, arrival: Arrival, room: &mut usize) -> Event {
+        if let Arrival::Tasks(tasks) = &arrival
+            && let Some(Lane { consumer: Some(consumer), used_bytes, .. }) = self.lanes.get_mut(&key)
+        {
+            *room = room.saturating_sub(tasks.iter().map(Delivery::weight).sum());
+            *used_bytes += tasks.iter().map(|task| task.body.payload.len() as u64).sum::<u64>();
+            if *used_bytes >= CREDIT_BYTES / 2 {
+                consumer.grant(0, std::mem::take(used_bytes));
+            }
+        }
+        Event::Arrived(arrival)
+    }
+
+    fn failed(&mut self, key: LaneKey, failure: Failure) -> Event {
+        self.close(key, Departure::Displaced);
+        Event::Closed(failure)
+    }
+
+    fn close(&mut self, key: LaneKey, how: Departure) {
+        let Some(Lane { consumer, abort, .. }) = self.lanes.remove(&key) else { return };
+        abort.abort();
+        if let Some(consumer) = consumer {
+            consumer.depart(how);
+        }
+    }
+
+    fn settle(&mut self, key: LaneKey, verdicts: Vec<(Lease, dispatch::Verdict<Outcome>)>, ttl: Duration) {
+        let convert = |(lease, verdict)| {
+            z4_task_shard::settlement_of(lease, verdict, ttl, |outcome: Outcome| {
+                (outcome.verdict, outcome.report)
+            })
+        };
+        let settlements: Vec<Settlement> = verdicts.into_iter().map(convert).collect();
+
+        let session = self.session.clone();
+        self.settling.push(Box::pin(async move {
+            let count = settlements.len();
+            let answers = match session.call().tasks().settle(settlements).await {
+                Ok(answers) => Ok(Answers::of(&answers)),
+                // The user has lost the right to this queue, and with it the leases.
+                Err(failure) if failure.kind == Kind::Denied => {
+                    Ok(Answers { each: vec![Answer::LeaseLost; count], refused_follow_ups: None })
+                }
+                Err(failure) => Err(failure),
+            };
+            (key, answers)
+        }));
+    }
+}
