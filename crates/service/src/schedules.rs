@@ -7,6 +7,7 @@
 //! - Computing the times: `schedules.rs` in `z4-task-shard`.
 
 mod all;
+mod sets;
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use z4_host::{Error, Repeat};
 use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
-use z4_tasks::{Scarce, ScheduleInfo, SlotRecord, Tenant};
+use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, Tenant};
 use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, Millis, QueueName, RequestId, reason};
 
 use crate::call::Call;
@@ -25,6 +26,7 @@ use crate::service::Service;
 use crate::step::{Step, outcome};
 use crate::usage::Amount;
 pub use all::SchedulePage;
+pub use sets::{Declared, ScheduleName, of_schedule};
 
 /// How many times we try to change a schedule, if it fires during each attempt. Even a schedule that fires every
 /// second rarely does so during one round trip.
@@ -83,6 +85,7 @@ pub(crate) fn offer(service: &Service) {
     FIND.offer(service);
     LIST.offer(service);
     all::PART.offer(service);
+    sets::MEMBERS.offer(service);
     HISTORY.offer(service);
 }
 
@@ -142,11 +145,7 @@ impl Schedules<'_> {
         let command = |found: Option<&_>, now| {
             Ok(change.worked_out(found, now)?.map(|set| Command::SetSchedule(Box::new(set))))
         };
-        let times = [&change.patch.cron, &change.patch.zone].into_iter().flatten();
-        let text = format!(
-            "set schedule {name} of queue {queue}{}",
-            String::from_iter(times.map(|text| format!(" {text:?}")))
-        );
+        let text = format!("set schedule {name} of queue {queue}{}", times_text(&change.patch));
         self.0
             .audited(
                 "schedule-set",
@@ -265,6 +264,11 @@ impl Schedules<'_> {
         }
         found
     }
+}
+
+/// Returns the expression and the time zone of a change for the audit trail, each after a space.
+fn times_text(patch: &SchedulePatch) -> String {
+    [&patch.cron, &patch.zone].into_iter().flatten().map(|text| format!(" {text:?}")).collect()
 }
 
 fn not_found(queue: &QueueName, name: &str) -> Failure {
