@@ -187,7 +187,9 @@ fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> Strin
         Some(Kind::Retention { .. }) => name == "age",
         Some(Kind::Retry) => matches!(name, "initial" | "cap"),
         Some(Kind::Breaker) => matches!(name, "window" | "cool_down"),
-        Some(Kind::Count { .. } | Kind::Switch | Kind::Reasons | Kind::Rate { .. }) | None => false,
+        Some(Kind::Count { .. } | Kind::Switch | Kind::Queue | Kind::Reasons | Kind::Rate { .. }) | None => {
+            false
+        }
     };
     match (value, value.as_u64()) {
         (Value::Null, _) => String::new(),

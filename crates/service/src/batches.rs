@@ -1,62 +1,283 @@
-//! For calls that change many tasks, batch by batch: a purge, or a change of all tasks that match a filter.
+//! Calls about batches (ADR-0058). `batch.rs` in `z4-tasks` explains how they are counted.
 //!
-//! After each batch, such a call pauses, so that the shard has most of its time for others.
-//!
-//! It begins new batches only in the first half of the time until its deadline. Then it answers how far it has
-//! come, with a token to continue. The second half is a reserve for a slow last batch and for the answer itself.
-//! If the answer came too late, the caller would think that the call has failed.
-//!
-//! # Caveats
-//! - If a batch is not answered in time, its tasks are not counted. Doing it again does no harm.
+//! # Not here
+//! - Callbacks, and carrying out a cancel or a retry: `leading/batches.rs`.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::iter::once;
 
-use tokio::time::{Instant, sleep_until};
-use z4_types::{Failure, Kind, reason};
+use futures_util::future::join_all;
+use z4_access::{Realm, Resource, Verb};
+use z4_host::{Pauses, Repeat};
+use z4_tasks::command::Command;
+use z4_tasks::outcome::Refusal;
+use z4_tasks::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
+use z4_types::{BucketId, ClusterVersion, Failure, Kind, QueueName, TaskId};
 
 use crate::call::Call;
+use crate::refusals::{accepted, bad_token, refused, valid};
+use crate::service::Service;
+use crate::step::{Proposal, Step, outcome};
+use crate::usage::Amount;
 
-/// The last tenth of a call's time is kept for the answer. From then on, the call no longer waits for the current
-/// batch.
-const ANSWER_PART: u32 = 10;
+/// How many batches a page has.
+const PAGE: usize = 100;
 
-/// A call that handles many tasks in batches, such as a purge, and answers in time even if it is not finished.
+/// The calls about batches. See [`Call::batches`].
 #[derive(Clone, Copy)]
-pub(crate) struct Batches<'a> {
-    /// The call that does the work. Its deadline is a little earlier than the caller's, so that the answer arrives
-    /// in time.
-    pub(crate) call: Call<'a>,
-    /// No new batch begins after this time.
-    until: Instant,
-    /// Whether this is the first call, and not one that continues with a page token.
-    is_first: bool,
+pub struct Batches<'a>(pub(crate) Call<'a>);
+
+/// A batch with its counts.
+#[derive(Debug, Clone)]
+pub struct BatchStatus {
+    /// The batch. Apart from the home, its queues are only those that the caller may read.
+    pub batch: Batch,
+    /// Its tasks. Those of different buckets are counted at slightly different moments.
+    pub counts: BatchCounts,
 }
 
-impl<'a> Batches<'a> {
-    /// Prepares a call that works in batches. `page_token` is empty if the call does not continue an earlier one.
-    pub(crate) fn of(call: Call<'a>, page_token: &str) -> Self {
-        let deadline = call.deadline;
-        Self {
-            call: call.until(deadline.earlier(deadline.left() / ANSWER_PART)),
-            until: deadline.part(2).at(),
-            is_first: page_token.is_empty(),
+/// How far a batch has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchState {
+    /// It has not been closed.
+    Open,
+    /// It is closed, and has open tasks.
+    Running,
+    /// All tasks have ended, but some are dead.
+    Failed,
+    /// It has finished, and all tasks have succeeded.
+    Succeeded,
+    /// It has finished, but it or some of its tasks were cancelled.
+    Cancelled,
+}
+
+static GET: Step<TaskId, Option<Batch>> = Step::new("batches.get", |here, id| {
+    Box::pin(
+        async move { Ok(here.read([id.bucket()], move |tasks| z4_tasks::batch(&tasks.rows(), id)).await?.1) },
+    )
+});
+
+static LIST: Step<(QueueName, bool, Option<TaskId>), Vec<Batch>> =
+    Step::new("batches.list", |here, (queue, are_finished, after)| {
+        Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
+            Ok(z4_tasks::batches(rows, &queue, are_finished, after, PAGE)?)
+        }))
+    });
+
+static PARTS: Step<(BucketId, Vec<TaskId>), BTreeMap<TaskId, Option<Part>>> =
+    Step::new("batches.parts", |here, (bucket, ids)| {
+        let reading = here.read([bucket], move |tasks| {
+            ids.into_iter().map(|id| Ok((id, z4_tasks::batch_part(&tasks.rows(), bucket, id)?))).collect()
+        });
+        Box::pin(async { Ok(reading.await?.1) })
+    });
+
+pub(crate) fn offer(service: &Service) {
+    GET.offer(service);
+    LIST.offer(service);
+    PARTS.offer(service);
+}
+
+impl<'a> Call<'a> {
+    /// Returns the calls about batches.
+    #[must_use]
+    pub fn batches(self) -> Batches<'a> {
+        Batches(self.aside())
+    }
+}
+
+impl BatchStatus {
+    /// Returns how far the batch has come.
+    #[must_use]
+    pub fn state(&self) -> BatchState {
+        let Self { batch, counts } = self;
+        match batch.finished {
+            Some(_) if batch.is_cancelled || counts.cancelled > 0 => BatchState::Cancelled,
+            Some(_) => BatchState::Succeeded,
+            None if !batch.is_closed => BatchState::Open,
+            None if batch.has_ended && !batch.is_cancelled && counts.open == 0 && counts.dead > 0 => {
+                BatchState::Failed
+            }
+            None => BatchState::Running,
+        }
+    }
+}
+
+impl Batches<'_> {
+    /// Opens a batch, and returns its id. With a request id, the call is safe to repeat.
+    pub async fn open(self, open: OpenBatch) -> Result<TaskId, Failure> {
+        for queue in once(&open.queue).chain(open.follow_ups().map(|follow_up| &follow_up.queue)) {
+            self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
+        }
+        valid(open.check())?;
+        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
+        self.0.session.count_push(Amount::of(open.follow_ups().map(|follow_up| &follow_up.task)))?;
+
+        let bucket = BucketId::of(&open.queue);
+        let repeat = Repeat::safe_if(open.request.is_some());
+        let proposal = self.0.prepare(&Command::OpenBatch(Box::new(open)), 0, false)?;
+        accepted(self.0.propose(bucket, repeat, proposal, outcome!(BatchOpened)).await?)
+    }
+
+    /// Returns a batch with its counts.
+    pub async fn get(self, id: TaskId) -> Result<BatchStatus, Failure> {
+        let batch = self.find(&[Verb::Read, Verb::Push, Verb::Consume], id).await?;
+        Ok(self.with_counts(vec![batch]).await?.remove(0))
+    }
+
+    /// Returns a page of the finished or unfinished batches of a queue, the oldest first, and the next page token.
+    pub async fn list(
+        self,
+        queue: &QueueName,
+        are_finished: bool,
+        page_token: &str,
+    ) -> Result<(Vec<BatchStatus>, String), Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
+        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
+        let after =
+            (!page_token.is_empty()).then(|| page_token.parse().map_err(|_| bad_token())).transpose()?;
+
+        let page = self.0.ask(BucketId::of(queue), &LIST, (queue.clone(), are_finished, after)).await?;
+        let next = page.get(PAGE - 1).map(|last| last.id.to_string()).unwrap_or_default();
+        Ok((self.with_counts(page).await?, next))
+    }
+
+    /// Says that all tasks were added, so that the callbacks can come.
+    pub async fn close(self, id: TaskId) -> Result<(), Failure> {
+        self.find(&[Verb::Push], id).await?;
+        self.step(id, BatchStep::Close).await
+    }
+
+    /// Closes a batch. Its open and dead tasks are cancelled in the background.
+    pub async fn cancel(self, id: TaskId) -> Result<(), Failure> {
+        self.change_tasks(id, ("batch-cancelled", "cancel"), BatchStep::Cancel).await
+    }
+
+    /// Has the dead tasks of a batch redriven in the background.
+    pub async fn retry(self, id: TaskId) -> Result<(), Failure> {
+        self.change_tasks(id, ("batch-retried", "retry"), BatchStep::Retry).await
+    }
+
+    /// Prepares a push into a batch.
+    pub(crate) async fn admit_push(self, id: TaskId, queue: &QueueName) -> Result<(), Failure> {
+        let batch = self.find(&[Verb::Push, Verb::Consume], id).await?;
+        if batch.is_cancelled || batch.finished.is_some() {
+            return Err(refused(&Refusal::BatchFinished(id)));
+        }
+        self.join(&batch, queue).await
+    }
+
+    /// Prepares the arrival of follow-ups in a batch. They were promised, so they also arrive if the batch is gone.
+    pub(crate) async fn admit_follow_ups(self, id: TaskId, queue: &QueueName) -> Result<(), Failure> {
+        let batch = self.0.ask(id.bucket(), &GET, id).await?;
+        let Some(batch) = batch.filter(|batch| batch.finished.is_none()) else { return Ok(()) };
+
+        // Cancelling is the way out for a batch whose follow-ups go to too many queues.
+        if batch.is_cancelled && batch.is_full() {
+            return Ok(());
+        }
+        self.join(&batch, queue).await
+    }
+
+    /// Reads the parts of each batch, with one call for each bucket.
+    pub(crate) async fn parts(self, batches: &[Batch]) -> Vec<Result<Parts, Failure>> {
+        let mut wanted = BTreeMap::<BucketId, Vec<TaskId>>::new();
+        for batch in batches {
+            for bucket in batch.buckets() {
+                wanted.entry(bucket).or_default().push(batch.id);
+            }
+        }
+        let ask = |(bucket, ids)| async move { (bucket, self.0.ask(bucket, &PARTS, (bucket, ids)).await) };
+        let answers = BTreeMap::from_iter(join_all(Vec::from_iter(wanted.into_iter().map(ask))).await);
+
+        let part = |batch: &Batch, bucket| match &answers[&bucket] {
+            Ok(parts) => Ok((bucket, parts.get(&batch.id).cloned().flatten())),
+            Err(failure) => Err(failure.clone()),
+        };
+        batches
+            .iter()
+            .map(|batch| batch.buckets().into_iter().map(|bucket| part(batch, bucket)).collect())
+            .collect()
+    }
+
+    /// Proposes a step. Waits while a backup holds it back.
+    pub(crate) async fn step(self, id: TaskId, step: BatchStep) -> Result<(), Failure> {
+        let bucket = step.bucket(id);
+        let proposal = Proposal::own(&Command::Batch(id, step));
+        let mut pauses = Pauses::default();
+        loop {
+            match self.0.propose(bucket, Repeat::Safe, proposal.clone(), outcome!(Changed)).await {
+                Err(failure) if failure.kind == Kind::Unavailable => {
+                    self.0.pause(&mut pauses, failure).await?
+                }
+                answer => return accepted(answer?),
+            }
         }
     }
 
-    /// Pauses for `span`, and returns whether there is time for another batch.
-    pub(crate) async fn rest(&self, span: Duration) -> bool {
-        sleep_until(self.until.min(Instant::now() + span)).await;
-        Instant::now() < self.until && !self.call.service().is_stopping()
+    async fn join(self, batch: &Batch, queue: &QueueName) -> Result<(), Failure> {
+        if batch.queues.contains(queue) {
+            return Ok(());
+        }
+        if batch.is_full() {
+            return Err(refused(&Refusal::BatchTooWide(batch.id)));
+        }
+        self.step(batch.id, BatchStep::OpenPart(BucketId::of(queue))).await?;
+        self.step(batch.id, BatchStep::Join(queue.clone())).await
     }
 
-    /// After a failed batch, returns whether the call should still succeed, with what was done so far. The next
-    /// call may then continue, or report the failure. `some` says whether anything was done. If nothing was, we
-    /// report the failure; otherwise the caller might ask a broken host again and again. The exception is a first
-    /// call whose batch may have been done.
-    pub(crate) fn is_part(&self, failure: &Failure, some: bool) -> bool {
-        let passes = failure.kind.is_temporary() || failure.reason == reason::QUEUE_NOT_FOUND;
-        // Damage will fail the next call too. But first the caller and the audit trail must learn what was done.
-        let is_damage = failure.kind == Kind::Corrupt;
-        (passes || is_damage) && (some || self.is_first && failure.kind == Kind::OutcomeUnknown)
+    /// Returns a batch if the caller may do one of `verbs` to its home.
+    async fn find(self, verbs: &[Verb], id: TaskId) -> Result<Batch, Failure> {
+        self.0.authorize_tasks(verbs, once(id)).await?;
+        self.0.service().require_open()?;
+        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
+        accepted(self.0.ask(id.bucket(), &GET, id).await?.ok_or(Refusal::BatchNotFound(id)))
+    }
+
+    async fn change_tasks(
+        self,
+        id: TaskId,
+        (kind, verb): (&str, &str),
+        step: BatchStep,
+    ) -> Result<(), Failure> {
+        let batch = self.find(&[Verb::Change], id).await?;
+        if !batch
+            .queues
+            .iter()
+            .all(|queue| self.0.session.allows(Verb::Change, Resource::Queue(queue.as_str())))
+        {
+            return Err(self.0.session.deny(
+                Verb::Change,
+                Realm::Queues,
+                &format!("all queues of batch {id}"),
+            ));
+        }
+        let text = format!("{verb} batch {id} of queue {}", batch.queues[0]);
+        self.0.audited(kind, text, self.step(id, step)).await
+    }
+
+    async fn with_counts(self, batches: Vec<Batch>) -> Result<Vec<BatchStatus>, Failure> {
+        let unfinished = Vec::from_iter(batches.iter().filter(|batch| batch.finished.is_none()).cloned());
+        let mut all_parts = self.parts(&unfinished).await.into_iter();
+
+        let mut statuses = Vec::new();
+        for mut batch in batches {
+            let parts = match batch.finished {
+                Some(_) => Parts::new(),
+                None => all_parts.next().expect("each unfinished batch has an answer")?,
+            };
+            // It may have finished meanwhile, and dropped its parts.
+            if parts.values().any(Option::is_none) {
+                batch = self.0.ask(batch.id.bucket(), &GET, batch.id).await?.unwrap_or(batch);
+            }
+            let counts = batch.finished.map_or_else(|| BatchCounts::of(&parts), |(_, counts)| counts);
+
+            let home = batch.queues[0].clone();
+            batch.queues.retain(|queue| {
+                *queue == home || self.0.session.allows(Verb::Read, Resource::Queue(queue.as_str()))
+            });
+            statuses.push(BatchStatus { batch, counts });
+        }
+        Ok(statuses)
     }
 }

@@ -1,9 +1,12 @@
 //! What the leader of a task shard does in the background: it copies policies to its shard, sends notices to other
-//! shards (`links.rs`), moves buckets away (`moves.rs`), and loads tasks before they come due (`read_ahead.rs`).
+//! shards (`links.rs`), sends follow-ups and watches batches (`jobs.rs`), moves buckets away (`moves.rs`), and loads tasks before they come due (`read_ahead.rs`).
 //! None of these jobs keeps anything that the next leader needs.
 
+mod batches;
+mod jobs;
 mod links;
 mod moves;
+mod outgoing;
 mod read_ahead;
 
 use z4_host::{Error, Leadership, applied, reply};
@@ -26,6 +29,7 @@ pub(crate) fn start(service: &Service) {
     }
     lead(service, keep_policies);
     lead(service, links::courier);
+    lead(service, jobs::run);
     lead(service, moves::run);
     tokio::spawn(read_ahead::run(service.clone()));
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`Call::tasks`] | pushing, leasing, consuming, settling, listing, changing and explaining tasks |
 //! | [`Call::queues`] | settings, groups, policies, counters, purges and events; the overview of all queues, and their history |
+//! | [`Call::batches`] | batches of tasks, with their counts |
 //! | [`Call::schedules`] | schedules and their history |
 //! | [`Call::keys`] | the key-value store |
 //! | [`Call::cluster`] | hosts, shards and replicas, and the audit trail |
@@ -57,6 +58,7 @@ mod credential;
 mod deadline;
 mod denials;
 mod forecast;
+mod hand_over;
 mod ids;
 mod keys;
 mod leading;
@@ -64,6 +66,7 @@ mod lease_tag;
 mod ledger;
 mod login;
 mod metric;
+mod pacing;
 mod passwords;
 mod queues;
 mod quotas;
@@ -87,13 +90,16 @@ mod tokens;
 mod upgrades;
 mod usage;
 mod users;
+mod workers;
 
+pub use batches::{BatchState, BatchStatus, Batches};
 pub use call::{Answerer, Call};
 pub use cluster::{Agreement, Cluster, HostReport, Moves, ReplicaDigest, ShardVerdict, Snapshot};
 pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};
 pub use deadline::{CALL_DEFAULT, CALL_MAX, Deadline};
 pub use denials::DenialCounts;
 pub use forecast::{Forecast, ForecastPeriod, Horizon};
+pub use hand_over::{HandOver, NextRound, SourceRows};
 pub use keys::{KEY_STORE, KeyFeed, KeyNews, Keys, with_keys};
 pub use metric::{Combine, Metric, Reading};
 pub use queues::{EVENTS_WAIT_MAX, Purged, QueuePage, QueueStatus, Queues};
@@ -103,7 +109,7 @@ pub use recovery::{
 };
 pub use refusals::pattern_advice;
 pub use refusals::{bad_token, defect, etag_text, refused};
-pub use schedules::{SchedulePage, Schedules};
+pub use schedules::{Declared, ScheduleName, SchedulePage, Schedules, of_schedule};
 pub use service::{API, Service};
 pub use session::{Caller, Session};
 pub use single_sign_on::{Identity, SignIn, SingleSignOn, Verified};
@@ -113,10 +119,11 @@ pub use survey::{
 };
 pub use tasks::{
     Action, Change, Listing, Matched, Removal, RemovalPlan, SearchPage, Selection, SortedPage, Spread,
-    Staleness, TaskFound, TaskOrder, TaskPage, Tasks, Timing, Waited,
+    Staleness, Summaries, TaskFound, TaskOrder, TaskPage, TaskSummary, Tasks, Timing, Waited,
 };
 pub use usage::CountedConnection;
 pub use users::Users;
+pub use workers::{Consuming, Handler, Sources, WORKER_QUEUES_MAX, Worker};
 pub use z4_access::{Names, Realm, Resource, Verb};
 pub use z4_host::{Claim, Held, Pauses, Pool, PoolKind, Purpose};
 pub use z4_registry::UpgradeCommand;

@@ -1,5 +1,6 @@
 //! Calls about queues: their settings, groups, policies and counters. Reads are linearizable, and none creates a queue.
 
+mod dead_letters;
 mod events;
 mod failures;
 mod forecast;
@@ -13,8 +14,8 @@ use z4_host::{Error, Repeat};
 use z4_registry::Command as RegistryCommand;
 use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
 use z4_tasks::command::{Command, Pause, SetGroup, SetMode, SetQueue};
-use z4_tasks::{GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
-use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
+use z4_tasks::{Fields, GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
+use z4_types::{BucketId, ClusterVersion, Failure, Fault, Millis, QueueName};
 
 use crate::audit::set_fields;
 use crate::call::Call;
@@ -73,6 +74,7 @@ pub(crate) fn offer(service: &Service) {
     EXPLAIN.offer(service);
     GROUP.offer(service);
     GROUPS.offer(service);
+    dead_letters::NEXT.offer(service);
     events::EVENTS.offer(service);
     failures::FAILURES.offer(service);
     forecast::FORECAST.offer(service);
@@ -136,6 +138,15 @@ impl Queues<'_> {
     pub async fn set(self, mut set: SetQueue) -> Result<QueueSetup, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
+
+        if let Some(to) = &set.patch.set.dead_letter_queue {
+            self.check_dead_letter_queue(Resource::Queue(queue.as_str()), to).await?;
+        }
+
+        // A caller that clears all settings must not name one that hosts of 0.1.0 cannot read.
+        if !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
+            set.patch.clear = set.patch.clear.without(Fields::DEAD_LETTER_QUEUE);
+        }
 
         // A user above its quota may create no queue, but must be able to shorten the retention of one.
         let may_be_refused = set.mode == SetMode::Upsert && self.0.session.account()?.user.quota.bytes > 0;
@@ -231,6 +242,10 @@ impl Queues<'_> {
         if let Some(settings) = settings {
             self.check_share_of_policies(pattern, &settings.encode())?;
         }
+        if let Some(to) = settings.and_then(|settings| settings.dead_letter_queue.as_ref()) {
+            self.check_dead_letter_queue(Resource::Queues(pattern), to).await?;
+        }
+
         let (handle, settings) = (self.0.session.signed_handle(), settings.map(Settings::encode));
         let command = match settings.clone() {
             Some(settings) => RegistryCommand::SetPolicy { pattern: pattern.to_owned(), settings },

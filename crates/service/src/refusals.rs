@@ -126,6 +126,16 @@ pub fn refused(why: &Refusal) -> Failure {
 
         Refusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
         Refusal::QueueAwaited(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::FollowUpsRefused(_) => {
+            Failure::new(Kind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
+        }
+        Refusal::TaskMoving { .. } => Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string()),
+        Refusal::QueueHasJobs(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::BatchNotFound(_) => Failure::new(Kind::NotFound, reason::BATCH_NOT_FOUND, why.to_string()),
+        Refusal::BatchFinished(_) => Failure::new(Kind::Conflict, reason::BATCH_FINISHED, why.to_string()),
+        Refusal::BatchTooWide(_) | Refusal::TooManyBatches(_) => {
+            Failure::new(Kind::Conflict, reason::BATCH_LIMIT, why.to_string())
+        }
         Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),
     }
 }

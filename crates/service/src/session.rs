@@ -50,6 +50,22 @@ pub(crate) struct Login {
 }
 
 impl Service {
+    /// Returns the access of a user whom the host's own settings name, without a login.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such user.
+    pub fn session_of(&self, user: &str) -> Result<Session, Failure> {
+        let credential = Credential::Name(user.into());
+        let account = self.0.accounts.find(&credential).ok_or_else(|| {
+            Failure::new(
+                Kind::NotFound,
+                reason::LOGIN_FAILED,
+                format!("user {user} does not exist; create it"),
+            )
+        })?;
+        Ok(Session::new(self, account, Login { credential, expires_at: None, _token: None }))
+    }
+
     /// Returns the access for `caller`.
     #[must_use]
     pub fn session(&self, caller: Caller) -> Session {

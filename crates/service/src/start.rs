@@ -31,6 +31,7 @@ impl Service {
             schedules::offer,
             cluster::offer,
             recovery::offer,
+            crate::batches::offer,
             crate::cookies::offer,
         ] {
             offer(&service);

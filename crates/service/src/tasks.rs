@@ -11,6 +11,7 @@ mod selection;
 mod sorted;
 mod split;
 mod stale;
+mod steps;
 mod wait;
 
 use bytes::Bytes;
@@ -36,6 +37,7 @@ pub use selection::{Action, Change, Matched, Selection, Spread};
 pub use sorted::{SortedPage, TaskOrder};
 use split::{ITEM_OVERHEAD, each};
 pub use stale::Staleness;
+pub use steps::{Summaries, TaskSummary};
 pub use wait::Waited;
 
 /// The answers of a call about several tasks, in their order. Each succeeds or is refused alone; see
@@ -88,6 +90,7 @@ pub(crate) fn offer(service: &Service) {
     search::SEARCH.offer(service);
     stale::GET.offer(service);
     stale::LIST.offer(service);
+    steps::SUMMARIES.offer(service);
     wait::WAIT.offer(service);
 }
 
@@ -134,14 +137,28 @@ impl Tasks<'_> {
         let mut result_bytes = 0;
         for settlement in &settlements {
             valid(settlement.check())?;
-            if let Verdict::AckWith { result } = &settlement.verdict {
+            if let Verdict::AckWith { result } | Verdict::AckThen { result, .. } = &settlement.verdict {
                 result_bytes += result.len();
             }
         }
         self.0.session.count_results(result_bytes)?;
+        let refusals = self.admit_follow_ups(&mut settlements).await?;
         self.prepare_reports(&mut settlements);
-        each(self.0, settlements, |settlement| settlement.id.bucket(), Command::Settle, outcome!(Settled))
-            .await
+
+        let mut answers = each(
+            self.0,
+            settlements,
+            |settlement| settlement.id.bucket(),
+            Command::Settle,
+            outcome!(Settled),
+        )
+        .await?;
+        for (at, refusal) in refusals {
+            if answers[at].is_ok() {
+                answers[at] = Err(refusal);
+            }
+        }
+        Ok(answers)
     }
 
     /// Adds the causes of failures, and drops what cannot be stored. A settlement is never refused for its report.

@@ -81,7 +81,10 @@ impl Call<'_> {
     /// # Errors
     /// `Conflict`, with what the upgrade is waiting for.
     pub async fn require_version(self, version: ClusterVersion, what: &str) -> Result<(), Failure> {
-        let registry = self.settled_versions().await?;
+        let mut registry = self.handle().registry();
+        if !registry.has_version(version) {
+            registry = self.settled_versions().await?;
+        }
         if registry.has_version(version) {
             return Ok(());
         }

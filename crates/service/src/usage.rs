@@ -51,6 +51,11 @@ pub(crate) struct Pushes {
 pub struct CountedConnection(pub(crate) Arc<Usage>);
 
 impl Amount {
+    pub(crate) fn of<'a>(tasks: impl IntoIterator<Item = &'a z4_tasks::command::NewTask>) -> Self {
+        let amounts = tasks.into_iter().map(|task| Self { tasks: 1, bytes: task.payload.len() as u64 });
+        amounts.fold(Self::default(), Self::plus)
+    }
+
     pub(crate) fn plus(self, other: Self) -> Self {
         Self { tasks: self.tasks + other.tasks, bytes: self.bytes + other.bytes }
     }

@@ -79,6 +79,7 @@ pub(crate) async fn link(
         let Some(&task) = tasks.iter().find(|task| !standings.contains_key(task)) else {
             return Ok(standings);
         };
+        let task = z4_tasks::task_of(task);
         let shard = call.handle().registry().shard_of_task(task);
         let why = format!(
             "nothing was created: task {task} in `after` is in shard {shard}, which does not answer; retry"

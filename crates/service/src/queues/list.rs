@@ -108,7 +108,34 @@ impl Queues<'_> {
         page_token: &str,
         limit: usize,
     ) -> Result<QueuePage<QueueStats>, Failure> {
-        self.gather(&NAMES, (shards, prefix), (page_token, limit), false).await
+        // A consumer that takes tasks by a pattern must be able to find its queues.
+        let session = self.0.session;
+        let consumed = session.account()?.rights.names(Verb::Consume, Realm::Queues).cloned();
+        let names = match consumed.filter(|_| !prefix.is_empty()) {
+            None => session.allowed_names(Verb::Read, Realm::Queues)?,
+            Some(consumed) => {
+                let read = session.account()?.rights.names(Verb::Read, Realm::Queues).cloned();
+                read.iter().chain([&consumed]).flat_map(|names| names.ranges().to_vec()).collect()
+            }
+        };
+        self.gather(&NAMES, names, (shards, prefix), (page_token, limit), false).await
+    }
+
+    /// Returns a page of the queues with this prefix that the caller may consume, from the shards that have a leader.
+    pub(crate) async fn consumable(
+        self,
+        prefix: &str,
+        page_token: &str,
+    ) -> Result<QueuePage<QueueStats>, Failure> {
+        let names = self.0.session.allowed_names(Verb::Consume, Realm::Queues)?;
+        self.gather(
+            &NAMES,
+            names,
+            (&[], prefix),
+            (page_token, z4_types::limits::LIST_PAGE_MAX as usize),
+            true,
+        )
+        .await
     }
 
     /// Does the same as [`Queues::list`] with more about each queue. People look at this when something is wrong. So if
@@ -119,28 +146,20 @@ impl Queues<'_> {
         page_token: &str,
         limit: usize,
     ) -> Result<QueuePage<QueueStatus>, Failure> {
-        self.gather(&STATUSES, (shards, ""), (page_token, limit), true).await
+        let names = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        self.gather(&STATUSES, names, (shards, ""), (page_token, limit), true).await
     }
 
     async fn gather<T: Sent>(
         self,
         step: &PartStep<T>,
+        names: Names,
         (shards, prefix): (&[ShardId], &str),
         (page_token, limit): (&str, usize),
         skips_leaderless: bool,
     ) -> Result<QueuePage<T>, Failure> {
         let call = self.0.aside();
         let handle = self.0.handle();
-
-        // A worker that takes tasks by a pattern must be able to find its queues.
-        let consumed = call.session.account()?.rights.names(Verb::Consume, Realm::Queues).cloned();
-        let names = match consumed.filter(|_| !prefix.is_empty()) {
-            None => call.session.allowed_names(Verb::Read, Realm::Queues)?,
-            Some(consumed) => {
-                let read = call.session.account()?.rights.names(Verb::Read, Realm::Queues).cloned();
-                read.iter().chain([&consumed]).flat_map(|names| names.ranges().to_vec()).collect()
-            }
-        };
 
         // We keep track of buckets, not of shards. So a queue is listed once even if its bucket moves meanwhile.
         let after = after(page_token)?;

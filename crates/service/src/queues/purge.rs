@@ -1,7 +1,7 @@
 //! Purge a queue, batch by batch.
 //!
 //! Only the tasks that exist when the first call comes are purged. Each batch is an entry of its own, and others
-//! are served between the batches. The answer comes well before the deadline (`batches.rs`). If there is more to
+//! are served between the batches. The answer comes well before the deadline (`pacing.rs`). If there is more to
 //! do, it contains a token, which says where the next call has to continue, and which tasks are too new.
 
 use tokio::time::Instant;
@@ -11,7 +11,7 @@ use z4_tasks::command::{Command, Purge, PurgeCursor};
 use z4_types::{BucketId, Failure, QueueName, TaskId, TaskStates, hex, unhex};
 
 use super::{Queues, SETUP};
-use crate::batches::Batches;
+use crate::pacing::Pacing;
 use crate::refusals::{accepted, bad_token};
 use crate::step::outcome;
 
@@ -64,7 +64,7 @@ impl Queues<'_> {
         states: TaskStates,
         page_token: &str,
     ) -> Result<Purged, Failure> {
-        let batches = Batches::of(self.0, page_token);
+        let batches = Pacing::of(self.0, page_token);
 
         // The purge stops at the tasks that exist now. Otherwise producers could keep it going for ever.
         let mut at = match Position::of(page_token)? {

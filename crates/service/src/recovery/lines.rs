@@ -145,19 +145,25 @@ impl Recovery<'_> {
 
         // Whoever waits for a task learns how it ends, and so needs a right to it. Only tasks of other buckets need
         // links.
-        let mut after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| &task.after).copied().collect();
+        let mut after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
         if after.len() > BATCH_LINKS_MAX {
             return Err(too_large());
         }
         if !after.is_empty() {
-            call.authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], after.clone().into_iter()).await?;
+            call.tasks().may_wait_for(&after).await?;
         }
         after.retain(|id| id.bucket() != bucket);
 
-        call.session.count_push(Amount {
-            tasks: tasks.len() as u64,
-            bytes: tasks.iter().map(|(task, _)| task.payload.len() as u64).sum(),
-        })?;
+        // A cancelled task that comes back counts in its batch again, so that must be a batch of the caller.
+        for (task, _) in &mut tasks {
+            if let Some(batch) = task.batch()
+                && call.authorize_tasks(&[Verb::Push, Verb::Consume], std::iter::once(batch)).await.is_err()
+            {
+                task.metadata.retain(|(name, _)| name != z4_types::labels::BATCH);
+            }
+        }
+
+        call.session.count_push(Amount::of(tasks.iter().map(|(task, _)| task)))?;
         let mut made = Vec::new().into_iter();
         if !tasks.is_empty() {
             let text = || format!("import tasks into queue {queue}");

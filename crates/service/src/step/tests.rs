@@ -16,6 +16,20 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (2, "Attention::Stuck"),
     (2, "Attention::ScheduleSkips"),
     (2, "Attention::Full"),
+    (2, "Attention::OutgoingStuck"),
+    (2, "Attention::BatchOpen"),
+    (2, "OnFailure::Wait"),
+    (2, "Why::Moving"),
+    (2, "Outcome::Taken"),
+    (2, "Outcome::BatchOpened"),
+    (2, "Outcome::Changed"),
+    (2, "Refusal::FollowUpsRefused"),
+    (2, "Refusal::TaskMoving"),
+    (2, "Refusal::QueueHasJobs"),
+    (2, "Refusal::BatchNotFound"),
+    (2, "Refusal::BatchFinished"),
+    (2, "Refusal::BatchTooWide"),
+    (2, "Refusal::TooManyBatches"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

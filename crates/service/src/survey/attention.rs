@@ -47,6 +47,10 @@ pub enum Attention {
     ScheduleSkips,
     /// The queue refuses new tasks.
     Full,
+    /// Follow-ups or dead letters cannot get into their queue.
+    OutgoingStuck,
+    /// A batch has not been closed for an hour.
+    BatchOpen,
 }
 
 /// A number of queues for each kind of attention.
@@ -55,7 +59,7 @@ pub struct Needing([u64; Attention::ALL.len()]);
 
 impl Attention {
     /// All kinds, the most urgent first. A cause comes before its effects: a queue that fails is often late too.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::NoConsumer,
         Self::Failing,
         Self::Interrupted,
@@ -63,6 +67,8 @@ impl Attention {
         Self::Stuck,
         Self::Late,
         Self::Full,
+        Self::OutgoingStuck,
+        Self::BatchOpen,
         Self::ScheduleSkips,
         Self::Paused,
         Self::Dead,
@@ -82,6 +88,8 @@ impl Attention {
             Self::Stuck => "stuck",
             Self::ScheduleSkips => "schedule_skips",
             Self::Full => "full",
+            Self::OutgoingStuck => "outgoing_stuck",
+            Self::BatchOpen => "batch_open",
         }
     }
 
@@ -159,6 +167,8 @@ impl SurveyedQueue {
             Attention::Stuck => has(|troubles| troubles.stuck.is_some()),
             Attention::ScheduleSkips => has(|troubles| troubles.skip.is_some()),
             Attention::Full => has(|troubles| troubles.full_at.is_some()),
+            Attention::OutgoingStuck => has(|troubles| troubles.outgoing.is_some()),
+            Attention::BatchOpen => has(|troubles| troubles.open_batch.is_some()),
         }
     }
 
@@ -200,6 +210,14 @@ impl SurveyedQueue {
             }
             Attention::Stuck => {
                 format!("a task has been running for {}", troubles?.stuck.map(|(_, at)| age(at))?)
+            }
+            Attention::OutgoingStuck => {
+                let (since, to) = troubles?.outgoing.as_ref()?;
+                format!("follow-ups or dead letters have waited {} to get into queue {to}", age(*since))
+            }
+            Attention::BatchOpen => {
+                let id = troubles?.open_batch?;
+                format!("batch {id} was opened {} ago and never closed", age(id.created_at()))
             }
             Attention::ScheduleSkips => skipped(troubles?.skip.as_ref()?),
             Attention::Full => {

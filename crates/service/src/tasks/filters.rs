@@ -53,6 +53,14 @@ pub(crate) async fn portable(call: Call<'_>, queues: Resource<'_>, text: &str) -
     Ok(portable)
 }
 
+/// Returns a filter as the audit trail has it. That is read without `read-payloads`, and outlives the tasks. So a
+/// filter that quotes a payload, such as the address of a person whose tasks are deleted, is left out.
+pub(crate) fn for_audit(text: &str) -> &str {
+    let quotes_payload =
+        parse(text, Millis(0)).is_ok_and(|filter| filter.bounds().needs().has(Field::Payload));
+    if quotes_payload { "a filter on the payload matches" } else { text }
+}
+
 /// Combines two filters: `text`, written by the user, and `filter`, from the other fields of the request. Returns
 /// `None` if no task can match both. If `filter` has the states of all open tasks, the user has not asked for any
 /// state in particular.
@@ -172,6 +180,12 @@ impl Fields for Seen<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn p16_the_audit_trail_quotes_no_payload() {
+        assert_eq!(for_audit("group = payload"), "group = payload");
+        assert!(!for_audit("priority = 1 OR NOT payload = ann").contains("ann"));
+    }
 
     #[test]
     fn a_filter_excludes_as_much_of_the_list_as_possible() {

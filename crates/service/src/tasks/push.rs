@@ -7,9 +7,9 @@ use z4_access::{Resource, Verb};
 use z4_host::{Error, PoolKind, Purpose, RETRY_AFTER, Repeat};
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
-use z4_tasks::{encode_create, with_standings};
+use z4_tasks::{encode_create, task_of, with_standings};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, Failure, Millis, QueueName, RequestId, TaskId, reason};
+use z4_types::{BucketId, ClusterVersion, Failure, Millis, QueueName, RequestId, TaskId, reason};
 
 use super::Tasks;
 use super::split::ITEM_OVERHEAD;
@@ -39,17 +39,38 @@ impl<'a> Tasks<'a> {
     ) -> impl Future<Output = Result<Vec<Result<Made, Refusal>>, Failure>> + Send + use<'a> {
         let bucket = BucketId::of(&queue);
         let repeat = Repeat::safe_if(request.is_some() || tasks.iter().all(|task| task.request.is_some()));
-        let after: BTreeSet<TaskId> = tasks.iter().flat_map(|task| &task.after).copied().collect();
+        let after: BTreeSet<TaskId> = tasks.iter().flat_map(NewTask::awaited).collect();
+        let batches: BTreeSet<TaskId> = tasks.iter().filter_map(NewTask::batch).collect();
+        let joining = (!batches.is_empty()).then(|| queue.clone());
         let proposal = self.encode(queue, request, tasks);
         async move {
+            let proposal = proposal?;
+            if let Some(queue) = joining {
+                for batch in batches {
+                    Box::pin(self.0.batches().admit_push(batch, &queue)).await?;
+                }
+            }
+
             let made = if after.is_empty() {
-                self.0.propose(bucket, repeat, proposal?, outcome!(Created)).await?
+                self.0.propose(bucket, repeat, proposal, outcome!(Created)).await?
             } else {
-                Box::pin(self.push_after(bucket, repeat, proposal?, after)).await?
+                Box::pin(self.push_after(bucket, repeat, proposal, after)).await?
             };
             self.count_refused(&made);
             Ok(made)
         }
+    }
+
+    /// Checks that the caller may create tasks that wait for these ids of [`NewTask::awaited`].
+    pub(crate) async fn may_wait_for(self, awaited: &BTreeSet<TaskId>) -> Result<(), Failure> {
+        // Whoever waits for a task learns when and how it ends.
+        let tasks = awaited.clone().into_iter().map(task_of);
+        self.0.authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], tasks).await?;
+
+        if awaited.iter().any(|id| task_of(*id) != *id) {
+            self.0.require_version(ClusterVersion::SECOND, "waiting for the retry of a dead task").await?;
+        }
+        Ok(())
     }
 
     fn count_refused(self, made: &[Result<Made, Refusal>]) {
@@ -82,10 +103,7 @@ impl<'a> Tasks<'a> {
         }
         let held =
             Some(self.0.handle().router().local.reserve(self.0.session.claim().to(Purpose::Load), bytes)?);
-        self.0.session.count_push(Amount {
-            tasks: tasks.len() as u64,
-            bytes: tasks.iter().map(|task| task.payload.len() as u64).sum(),
-        })?;
+        self.0.session.count_push(Amount::of(tasks))?;
         let encoded = encode_create(&queue, request, tasks);
         self.0.session.count_growth(Area::Queues, encoded.len() + ROW_OVERHEAD * tasks.len())?;
         Ok(Proposal {
@@ -105,10 +123,7 @@ impl<'a> Tasks<'a> {
         create: Proposal,
         mut predecessors: BTreeSet<TaskId>,
     ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
-        // Whoever waits for a task learns when and how it ends.
-        self.0
-            .authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], predecessors.clone().into_iter())
-            .await?;
+        self.may_wait_for(&predecessors).await?;
 
         // The shard sees tasks of the same bucket itself. Only the others need links (ADR-0026).
         predecessors.retain(|id| id.bucket() != bucket);

@@ -23,8 +23,8 @@ use z4_types::{
 use super::list::{self, LIST, Listing, Timing};
 use super::selection::{BATCH, REST_MAX};
 use super::{Tasks, filters};
-use crate::batches::Batches;
 use crate::ids::QUEUE_OF;
+use crate::pacing::Pacing;
 use crate::queues::{SETUP, reserved_keys_token};
 use crate::refusals::bad_token;
 use crate::step::{Step, outcome};
@@ -107,7 +107,7 @@ impl Tasks<'_> {
             plan.reserved_keys_token = reserved_keys_token(TaskId::new(Millis(0), 0, before));
         }
 
-        let batches = Batches::of(self.0, page_token);
+        let batches = Pacing::of(self.0, page_token);
         for _ in 0..LISTS_PER_PAGE {
             let Some(part) = ORDER.get(place) else { break };
             let bounds = ListFilter { states: part.and(states), ..ListFilter::OPEN };
@@ -187,7 +187,10 @@ impl Tasks<'_> {
                 let names = Vec::from_iter(states.iter().map(TaskState::name)).join(", ");
                 ("queue-purged", format!("purge {count} of queue {queue} that are {names}"))
             }
-            None => ("tasks-cancelled", format!("cancel {count} of queue {queue} where {}", removal.filter)),
+            None => (
+                "tasks-cancelled",
+                format!("cancel {count} of queue {queue} where {}", filters::for_audit(&removal.filter)),
+            ),
         };
         let removed = self.0.audited(kind, text, self.remove_batches(removal, tasks)).await;
         self.0.service().forget_answers(queue);
@@ -199,7 +202,7 @@ impl Tasks<'_> {
         removal: &Removal,
         tasks: &[(TaskId, Option<u64>)],
     ) -> Result<Vec<bool>, Failure> {
-        let batches = Batches::of(self.0, "");
+        let batches = Pacing::of(self.0, "");
         let command = if removal.purged.is_some() { Command::PurgeIf } else { Command::CancelIf };
         let mut removed = Vec::new();
         for batch in tasks.chunks(BATCH as usize) {

@@ -4,7 +4,7 @@
 //! filters (ADR-0011). An entry only contains the ids of the listed tasks and their etags. If a task has changed
 //! since it was listed, its etag is wrong, and it is counted as skipped.
 //!
-//! Each page is a batch of its own, and calls of others are served between the batches (`batches.rs`). If the time
+//! Each page is a batch of its own, and calls of others are served between the batches (`pacing.rs`). If the time
 //! for the call is up, the answer contains a token. It says where to continue, when the first call began, and how
 //! many tasks are done. Delays count from the first call.
 //!
@@ -26,7 +26,7 @@ use z4_types::{BucketId, Duration, Failure, Millis, Priority, QueueName, TaskSta
 use super::blocked::BlockedGroups;
 use super::list::{LIST, Listing, Timing};
 use super::{Tasks, filters};
-use crate::batches::Batches;
+use crate::pacing::Pacing;
 use crate::queues::SETUP;
 use crate::refusals::bad_token;
 
@@ -80,10 +80,9 @@ impl Change {
     }
 }
 
-/// Returns whether an update with these labels changes the task. It keeps the type, unless it names another one.
+/// Returns whether an update with these labels changes the task.
 fn changes_labels(labels: &[(String, String)], task: &TaskInfo) -> bool {
-    let names_type = z4_types::task_type(labels).is_some();
-    task.metadata.iter().filter(|(name, _)| names_type || name != z4_types::TYPE_LABEL).ne(labels)
+    z4_types::labels::updated(&task.metadata, labels) != task.metadata
 }
 
 /// How redriven tasks are spread over time.
@@ -150,7 +149,8 @@ impl Tasks<'_> {
             Action::Run => ("tasks-run", "run"),
             Action::Redrive(_) => ("tasks-redriven", "redrive"),
         };
-        let which = if filter.is_empty() { String::new() } else { format!(" where {filter}") };
+        let which =
+            if filter.is_empty() { String::new() } else { format!(" where {}", filters::for_audit(filter)) };
         let text = format!(
             "{verb} {} tasks of queue {queue}{which}",
             if page_token.is_empty() { "all" } else { "more" }
@@ -164,7 +164,7 @@ impl Tasks<'_> {
     async fn change_batches(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
         let Selection { queue, filter, dry_run, page_token } = selection;
         let mut at = Position::of(&page_token)?;
-        let batches = Batches::of(self.0, &page_token);
+        let batches = Pacing::of(self.0, &page_token);
         let mut call = batches.call;
         call.is_audited = true;
         let bucket = BucketId::of(&queue);

@@ -1,0 +1,168 @@
+//! Runs a hand-over: asks a source for rows, and offers them to their queues. `hand_over.rs` in `z4-tasks` explains it.
+//!
+//! # Not here
+//! - The sources: `leading/outgoing.rs`, and the crate `z4-outbox`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+use z4_access::{Resource, Verb};
+use z4_host::Repeat;
+use z4_tasks::command::{Command, Due};
+use z4_tasks::{Cleanup, Offer, Sender, Source, SourceRow, Taken};
+use z4_types::{BucketId, ClusterVersion, Failure, Kind, Millis, QueueName, reason};
+
+use crate::call::Call;
+use crate::refusals::{defect, refused};
+use crate::session::Session;
+use crate::step::outcome;
+use crate::usage::Amount;
+
+/// How long an offer can take. After that its leader may be frozen, and the next offer goes to whoever leads then.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a round waits for its offers. Later answers are taken up by a later round.
+const ROUND_WAIT: Duration = Duration::from_millis(100);
+
+/// The rows of a source.
+pub trait SourceRows: Send {
+    /// Changes the rows, and returns when that is durable. It is not called with an empty `cleanup`.
+    fn clean_up(&mut self, cleanup: Cleanup) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Returns the oldest rows that are not for `skipped`. It must see every change that was durable when it was
+    /// called. The tasks must have passed `NewTask::check_for_hand_over`.
+    fn select(
+        &mut self,
+        skipped: BTreeSet<QueueName>,
+    ) -> impl Future<Output = Result<Vec<SourceRow>, Failure>> + Send;
+}
+
+/// When the next round is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NextRound {
+    /// At once: offers were made.
+    Now,
+    /// In a moment: some queues have not answered yet, or have no room.
+    Soon,
+    /// When the source has new rows.
+    Idle,
+}
+
+/// Hands the rows of one source to their queues, with the rights and quotas of a session. It can be dropped at any time.
+pub struct HandOver {
+    session: Session,
+    sender: Sender,
+    in_flight: JoinSet<(QueueName, Result<Taken, Failure>)>,
+    began: Instant,
+    /// Why rows for this queue have last had to wait. `None` after a round that has found nothing to do.
+    pub obstacle: Option<(QueueName, Failure)>,
+}
+
+impl HandOver {
+    /// Creates a hand-over that has sent nothing yet.
+    #[must_use]
+    pub fn new(session: Session, source: Source) -> Self {
+        Self {
+            session,
+            sender: Sender::new(source),
+            in_flight: JoinSet::new(),
+            began: Instant::now(),
+            obstacle: None,
+        }
+    }
+
+    /// Deletes the rows that were taken, selects the next ones, and offers them.
+    ///
+    /// # Errors
+    /// Those of `rows`; `Unavailable` while a restore is held; `Conflict` before cluster version 2. Try again later.
+    pub async fn round(&mut self, rows: &mut impl SourceRows) -> Result<NextRound, Failure> {
+        self.session.call().may_hand_over().await?;
+        self.take_answers(0, Instant::now()).await?;
+
+        let cleanup = self.sender.cleanup();
+        if cleanup != Cleanup::default() {
+            rows.clean_up(cleanup).await?;
+        }
+        self.sender.cleaned();
+
+        let skipped = self.sender.skipped(self.now());
+        let is_waiting = !skipped.is_empty();
+        let offers = self.sender.selected(rows.select(skipped).await?);
+        if offers.is_empty() {
+            self.obstacle.take_if(|_| !is_waiting);
+            return Ok(if is_waiting { NextRound::Soon } else { NextRound::Idle });
+        }
+
+        let slow_ones = self.in_flight.len();
+        for offer in offers {
+            let session = self.session.clone();
+            self.in_flight.spawn(async move { (offer.queue.clone(), send(session.call(), offer).await) });
+        }
+        self.take_answers(slow_ones, Instant::now() + ROUND_WAIT).await?;
+        Ok(NextRound::Now)
+    }
+
+    /// Takes answers until only `left` offers are in flight, or until the deadline.
+    async fn take_answers(&mut self, left: usize, deadline: Instant) -> Result<(), Failure> {
+        while self.in_flight.len() > left
+            && let Ok(Some(joined)) = timeout_at(deadline, self.in_flight.join_next()).await
+        {
+            let (queue, answer) = joined.map_err(|error| defect(&error.to_string()))?;
+            let obstacle = match &answer {
+                Ok(taken) => taken.obstacle.as_ref().map(refused),
+                Err(failure) => Some(failure.clone()),
+            };
+            self.sender.answered(&queue, answer.ok(), self.now());
+            if let Some(failure) = obstacle {
+                self.obstacle = Some((queue, failure));
+            }
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Millis {
+        Millis(self.began.elapsed().as_millis() as u64)
+    }
+}
+
+impl Call<'_> {
+    /// Checks that the cluster may change a source now.
+    ///
+    /// # Errors
+    /// `Unavailable` while a restore is under way or held; `Conflict` before cluster version 2.
+    pub async fn may_hand_over(self) -> Result<(), Failure> {
+        self.service().require_open()?;
+        if self.handle().registry().policies.is_held {
+            let what = "the cluster is held after a restore; see `z4t status`";
+            return Err(Failure::new(Kind::Unavailable, reason::RESTORING, what));
+        }
+        self.require_version(ClusterVersion::SECOND, "a hand-over of tasks").await
+    }
+}
+
+async fn send(call: Call<'_>, offer: Offer) -> Result<Taken, Failure> {
+    let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
+    let queue = offer.queue.clone();
+    call.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
+
+    let tasks = || offer.rows.iter().map(|(_, task)| task);
+    call.session.count_push(Amount::of(tasks()))?;
+    let batches = BTreeSet::from_iter(tasks().filter_map(|task| task.batch()));
+    for batch in batches {
+        call.batches().admit_follow_ups(batch, &queue).await?;
+    }
+
+    let due_now = tasks().filter(|task| task.due == Due::Now).count() as u32;
+    let is_from_bucket = matches!(offer.source, Source::Bucket(_));
+    let mut proposal = call.prepare(&Command::Offer(Box::new(offer)), 0, false)?;
+    proposal.due_now = Some((queue.clone(), due_now));
+
+    // The row does not say who has written it. Without this, follow-ups could take all queues of a shard.
+    if is_from_bucket && proposal.grows {
+        let accounts = call.service().0.accounts.table();
+        let mut tenants = accounts.by_name.values().filter_map(|account| account.tenant.as_ref());
+        proposal.tenant = tenants.find(|tenant| tenant.has(queue.as_str())).cloned();
+    }
+    Ok(*call.propose(BucketId::of(&queue), Repeat::Safe, proposal, outcome!(Taken)).await?)
+}

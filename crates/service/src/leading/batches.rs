@@ -1,0 +1,103 @@
+//! Watches the batches of a bucket: sweeps them, and notices when their tasks have ended (`batch.rs` in `z4-tasks`).
+
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream;
+use tokio::time::{Instant, sleep};
+use z4_tasks::{Batch, BatchStep};
+use z4_types::Failure;
+
+use super::jobs::{Job, RETRY};
+use crate::batches::Batches;
+
+/// The pause between two looks is a tenth of the time since the last news, within these bounds. So a short batch gets
+/// its callback at once, and a long one costs little.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How many batches are looked at together.
+const PAGE: usize = 100;
+/// How many steps are in flight. They share a log entry, and each may sweep a thousand tasks.
+const STEPS_IN_FLIGHT: usize = 16;
+/// How long a shard that does not answer delays the batches that do not need it.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a look has found, the least pressing first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Found {
+    Nothing,
+    /// Some batches wait for their tasks.
+    Waiting,
+    /// Steps were taken, and more may follow.
+    Progress,
+}
+
+pub(super) async fn watch(mut job: Job) {
+    let mut news_at = Instant::now();
+    loop {
+        let began = Instant::now();
+        let limit = match look(&job).await {
+            Ok(Found::Progress) => continue,
+            Ok(Found::Waiting) => Some((news_at.elapsed() / 10).min(PAUSE_MAX)),
+            Ok(Found::Nothing) => None,
+            Err(_) => Some(RETRY),
+        };
+
+        // Every follow-up of the bucket wakes us, and looking at many batches takes long.
+        sleep((began.elapsed() * 4).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        if job.wait(limit).await {
+            news_at = Instant::now();
+        }
+    }
+}
+
+async fn look(job: &Job) -> Result<Found, Failure> {
+    job.session.call().may_hand_over().await?;
+    let bucket = job.bucket;
+    let mut found = Found::Nothing;
+    let mut after = None;
+    loop {
+        let _turn = job.turns.acquire().await;
+        let mut page = job.read(move |rows, _| z4_tasks::batches_in(rows, bucket, after, PAGE)).await?;
+        after = page.get(PAGE - 1).map(|last| last.id);
+
+        page.retain(|batch| batch.is_closed || batch.sweeps > 0);
+        if !page.is_empty() {
+            found = found.max(take_steps(job.session.call().batches(), page).await);
+        }
+        if after.is_none() {
+            return Ok(found);
+        }
+    }
+}
+
+async fn take_steps(batches: Batches<'_>, page: Vec<Batch>) -> Found {
+    let hasty = || Batches(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
+    let first = hasty().parts(&page).await;
+
+    let mut steps = Vec::new();
+    let mut ending = Vec::new();
+    let mut unconfirmed = Vec::new();
+    for (batch, parts) in page.into_iter().zip(first) {
+        let Ok(parts) = parts else { continue };
+        for step in batch.next_steps(&parts) {
+            if let BatchStep::Ended { .. } = step {
+                ending.push(batch.clone());
+                unconfirmed.push((batch.id, step, parts.clone()));
+            } else {
+                steps.push(batches.step(batch.id, step));
+            }
+        }
+    }
+
+    // These go first, to leave a redrive as little time as possible.
+    let second = hasty().parts(&ending).await;
+    for ((id, step, before), now) in unconfirmed.into_iter().zip(second) {
+        if now.is_ok_and(|now| now == before) {
+            steps.insert(0, batches.step(id, step));
+        }
+    }
+
+    let results: Vec<_> = stream::iter(steps).buffer_unordered(STEPS_IN_FLIGHT).collect().await;
+    if results.iter().any(Result::is_ok) { Found::Progress } else { Found::Waiting }
+}

@@ -1,0 +1,77 @@
+//! Checks the setting `dead_letter_queue` (ADR-0057).
+//!
+//! # Caveats
+//! - Two calls at the same time, or a deleted policy, can still make a loop. `dead_letters.rs` in `z4-tasks` ends it.
+
+use z4_access::{Resource, Verb};
+use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, Settings};
+use z4_types::{BucketId, ClusterVersion, Failure, QueueName, reason};
+
+use super::Queues;
+use crate::step::Step;
+
+/// Returns the dead-letter queue in the own settings of a queue, which need not exist.
+pub(super) static NEXT: Step<QueueName, Option<QueueName>> =
+    Step::new("queues.dead_letter_queue", |here, queue| {
+        let reading = here.read([BucketId::of(&queue)], move |tasks| {
+            Ok(tasks.shard.setup(&queue).config.settings.dead_letter_queue)
+        });
+        Box::pin(async { Ok(reading.await?.1) })
+    });
+
+impl Queues<'_> {
+    /// Checks that the dead tasks of `from`, a queue or a pattern, may move to `to`.
+    pub(super) async fn check_dead_letter_queue(
+        self,
+        from: Resource<'_>,
+        to: &QueueName,
+    ) -> Result<(), Failure> {
+        // Otherwise one could read a queue by letting its tasks die into one's own.
+        self.0.authorize(Verb::ReadPayloads, from)?;
+        self.0.authorize(Verb::Push, Resource::Queue(to.as_str()))?;
+        self.0.require_version(ClusterVersion::SECOND, "a dead-letter queue").await?;
+
+        let invalid = |what: String| Err(Failure::invalid("dead_letter_queue", reason::FIELD_INVALID, what));
+        if to.as_str().ends_with('*') {
+            return invalid(format!("{to} is a pattern; name one queue"));
+        }
+
+        let is_source = |queue: &QueueName| match from {
+            // A policy may well cover its own dead-letter queue, which then keeps its dead tasks.
+            Resource::Queues(pattern) if pattern.ends_with('*') => {
+                queue != to && queue.as_str().starts_with(pattern.trim_end_matches('*'))
+            }
+            Resource::Queue(name) | Resource::Queues(name) => queue.as_str() == name,
+            _ => false,
+        };
+
+        // The policy that is being replaced does not count.
+        let registry = self.0.handle().registry();
+        let others = registry
+            .policies
+            .list
+            .iter()
+            .filter(|(known, _)| !matches!(from, Resource::Queues(pattern) if pattern == *known));
+        let list =
+            others.filter_map(|(pattern, bytes)| Some((pattern.clone(), Settings::decode(bytes)?))).collect();
+        let policies = Policies { list, ..Policies::default() };
+
+        let mut queue = to.clone();
+        for _ in 0..DEAD_LETTER_MOVES_MAX {
+            if is_source(&queue) {
+                return invalid(format!(
+                    "would make a loop: {to} leads back to {queue}; choose another queue"
+                ));
+            }
+            let own = self.0.aside().ask(BucketId::of(&queue), &NEXT, queue.clone()).await?;
+            let next = own.or_else(|| policies.resolve(queue.as_str(), None).dead_letter_queue);
+            match next.filter(|next| *next != queue) {
+                Some(next) => queue = next,
+                None => return Ok(()),
+            }
+        }
+        invalid(format!(
+            "would begin a chain of more than {DEAD_LETTER_MOVES_MAX} moves; choose another queue"
+        ))
+    }
+}
