@@ -171,7 +171,11 @@ const TASKS: &[(&str, Type)] = &[
 static QUEUES: LazyLock<Vec<(&str, Type)>> = LazyLock::new(|| {
     let mut of_settings = Vec::new();
     for setting in SETTINGS {
-        let ty = if matches!(setting.kind, Kind::Rate { .. }) { Double } else { Int };
+        let ty = match setting.kind {
+            Kind::Rate { .. } => Double,
+            Kind::Queue => Text,
+            _ => Int,
+        };
         of_settings.extend(setting.columns.iter().map(|column| (column, ty)));
     }
 

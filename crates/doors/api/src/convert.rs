@@ -29,7 +29,7 @@ pub(crate) use z4_proto::convert::{
 use z4_proto::convert::task_bytes;
 use z4_tasks::Invalid;
 use z4_tasks::command::{
-    Due, Key, NewTask, OnConflict, OnFailure, Output, Report, Retry, Settlement, Verdict,
+    Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Output, Report, Retry, Settlement, Verdict,
 };
 use z4_types::limits::{
     AFTER_TASKS_MAX, ATTEMPT_LOG_BYTES_MAX, BATCH_BYTES_MAX, BATCH_TASKS_MAX, PROGRESS_BYTES_MAX,
@@ -200,6 +200,7 @@ fn on_failure(policy: i32, alone: bool) -> Result<OnFailure, Failure> {
         _ if alone => "needs tasks in after; add them, or leave this out".to_owned(),
         Ok(v1::OnFailure::Cancel) => return Ok(OnFailure::Cancel),
         Ok(v1::OnFailure::Run) => return Ok(OnFailure::Run),
+        Ok(v1::OnFailure::Wait) => return Ok(OnFailure::Wait),
         Err(_) => format!("{policy} is unknown to this server; use a value of OnFailure"),
     };
     Err(Failure::invalid("on_failure", reason::FIELD_INVALID, what))
@@ -292,17 +293,20 @@ pub(crate) fn pb_retry(policy: Retry) -> v1::RetryPolicy {
 /// # Errors
 /// `Invalid` if the id, the verdict or one of its durations is missing or wrong.
 pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
+    settlement_of(task_id(&word.id, "id")?, word)
+}
+
+/// Does the same as [`settlement`] if the task is known.
+pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Result<Settlement, Failure> {
     use v1::settlement::Verdict as Pb;
 
-    let id = task_id(&word.id, "id")?;
     let report = report(&word);
     let verdict = match word.verdict {
         None => {
             let what = "is missing; set one of ack, nack, release, extend";
             return Err(Failure::invalid("verdict", reason::FIELD_MISSING, what));
         }
-        Some(Pb::Ack(v1::Ack { result })) if result.is_empty() => Verdict::Ack,
-        Some(Pb::Ack(v1::Ack { result })) => Verdict::AckWith { result },
+        Some(Pb::Ack(given) | Pb::AckWithFollowUps(given)) => ack(given)?,
         Some(Pb::Nack(v1::Nack { delay: Some(_), dead: true, .. })) => {
             let what = "cannot be combined with dead, because a dead task is not delivered again";
             return Err(Failure::invalid("nack.delay", reason::FIELD_INVALID, what));
@@ -353,10 +357,30 @@ pub(crate) fn settlement(word: v1::Settlement) -> Result<Settlement, Failure> {
     Ok(settlement)
 }
 
+fn ack(v1::Ack { result, follow_ups: given }: v1::Ack) -> Result<Verdict, Failure> {
+    Ok(match (given.is_empty(), result.is_empty()) {
+        (true, true) => Verdict::Ack,
+        (true, false) => Verdict::AckWith { result },
+        (false, _) => Verdict::AckThen { result, follow_ups: follow_ups(given, "ack.follow_ups")? },
+    })
+}
+
+/// Converts the follow-ups in the field `at`.
+pub(crate) fn follow_ups(given: Vec<v1::FollowUp>, at: &str) -> Result<Vec<FollowUp>, Failure> {
+    given.into_iter().enumerate().map(|(index, one)| follow_up(one, &format!("{at}[{index}]"))).collect()
+}
+
+/// Converts the follow-up in the field `at`.
+pub(crate) fn follow_up(given: v1::FollowUp, at: &str) -> Result<FollowUp, Failure> {
+    let queue = queue_name(&given.queue, &format!("{at}.queue"))?;
+    let task = new_task(given.task.unwrap_or_default(), &queue, &format!("{at}.task"))?;
+    Ok(FollowUp { queue, task })
+}
+
 /// Converts what a settlement says about the attempt that it ends.
 fn report(word: &v1::Settlement) -> Report {
     let stack_trace = match &word.verdict {
-        Some(v1::settlement::Verdict::Ack(_)) => "",
+        Some(v1::settlement::Verdict::Ack(_) | v1::settlement::Verdict::AckWithFollowUps(_)) => "",
         Some(v1::settlement::Verdict::Nack(nack)) => &nack.stack_trace,
         _ => return Report::default(),
     };

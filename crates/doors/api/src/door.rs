@@ -11,8 +11,10 @@ use z4_proto::v1::insights_server::InsightsServer;
 use z4_proto::v1::queues_server::QueuesServer;
 use z4_proto::v1::recovery_server::RecoveryServer;
 use z4_proto::v1::schedules_server::SchedulesServer;
+use z4_proto::v1::steps_server::StepsServer;
 use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::v1::upgrades_server::UpgradesServer;
+use z4_proto::v1::workers_server::WorkersServer;
 use z4_proto::{FILE_DESCRIPTOR_SET, MESSAGE_BYTES_MAX};
 
 use crate::access::AccessService;
@@ -24,12 +26,18 @@ use crate::keda::Scaler;
 use crate::queues::QueuesService;
 use crate::recovery::RecoveryService;
 use crate::schedules::SchedulesService;
+use crate::steps::StepsService;
 use crate::upgrades::UpgradesService;
 
-use crate::tasks::TasksService;
+use crate::tasks::{TasksService, WorkersService};
 
 /// Calls that create tasks. They are refused first if memory is short.
-const CREATES: [&str; 3] = ["/z4.v1.Tasks/CreateTask", "/z4.v1.Tasks/BatchCreateTasks", "/z4.v1.Tasks/Push"];
+const CREATES: [&str; 4] = [
+    "/z4.v1.Steps/OpenBatch",
+    "/z4.v1.Tasks/CreateTask",
+    "/z4.v1.Tasks/BatchCreateTasks",
+    "/z4.v1.Tasks/Push",
+];
 /// The largest size of a request that only asks for information, in bytes. Such requests are short.
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 /// The largest size of a request that changes a queue, in bytes. All texts in its settings together have less than
@@ -45,7 +53,7 @@ pub fn open(port: &mut Port) {
         descriptors: FILE_DESCRIPTOR_SET,
         creates: &CREATES,
         waits: &[],
-        acks: &["/z4.v1.Tasks/Settle", "/z4.v1.Tasks/Pull"],
+        acks: &["/z4.v1.Tasks/Settle", "/z4.v1.Tasks/Pull", "/z4.v1.Workers/Work"],
         long_polls: &["/z4.v1.Tasks/LeaseTasks", "/z4.v1.Tasks/WaitTask", "/z4.v1.Events/ListEvents"],
         status: |failure| failure.to_status(),
     };
@@ -54,6 +62,14 @@ pub fn open(port: &mut Port) {
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     port.add(tasks);
+    let workers = WorkersServer::new(WorkersService::new(door.clone()))
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    port.add(workers);
+    let steps = StepsServer::new(StepsService(door.clone()))
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    port.add(steps);
     let queues = QueuesServer::new(QueuesService(door.clone()))
         .max_decoding_message_size(QUEUE_SETTINGS_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);

@@ -46,12 +46,24 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let (state, since) = (v1::TaskState::Dead.into(), Some(timestamp(since)));
             Explanation { state, since, last_error: reason, ..said }
         }
-        Why::Leased { consumer, until } => {
+        Why::Moving { since, to } => {
             let said = say(
-                Obstacle::Leased,
-                format!("it is running: consumer {consumer} has leased it until {}", time(until)),
-                "wait until the consumer settles it or the lease expires".to_owned(),
+                Obstacle::Dead,
+                format!("it has been on its way to queue {to} since {}", time(since)),
+                format!("wait a moment; if it stays here, {to} is full or its shard has no leader"),
             );
+            Explanation { state: v1::TaskState::Dead.into(), since: Some(timestamp(since)), ..said }
+        }
+        Why::Leased { consumer, until, awaits_isolation } => {
+            let said = if awaits_isolation {
+                isolation(&consumer, task.interruptions)
+            } else {
+                say(
+                    Obstacle::Leased,
+                    format!("it is running: consumer {consumer} has leased it until {}", time(until)),
+                    "wait until the consumer settles it or the lease expires".to_owned(),
+                )
+            };
             let (state, until) = (v1::TaskState::Leased.into(), Some(timestamp(until)));
             Explanation { state, until, consumer, ..said }
         }
@@ -73,7 +85,13 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
             let said = say(
                 Obstacle::Blocked,
                 format!("it has to run after {others}: {}{rest}", ids.join(", ")),
-                "wait until these have ended; explain them to see what they wait for".to_owned(),
+                match task.on_failure {
+                    z4_tasks::command::OnFailure::Wait => {
+                        "wait until these have succeeded; explain them, and redrive those that are dead"
+                    }
+                    _ => "wait until these have ended; explain them to see what they wait for",
+                }
+                .to_owned(),
             );
             let state = v1::TaskState::Blocked.into();
             Explanation { state, blockers: ids, blockers_left: blockers, ..said }
@@ -190,7 +208,8 @@ fn one(queue: &str, hold: Hold) -> Explanation {
         Hold::Paused(paused) => self::paused(queue, paused),
         Hold::Probing => probing(queue),
         Hold::Empty => {
-            say(Obstacle::Empty, format!("queue {queue} has no waiting tasks"), "push a task".to_owned())
+            let remedy = "push a task; if one is leased but does not begin, explain that task";
+            say(Obstacle::Empty, format!("queue {queue} has no waiting tasks"), remedy.to_owned())
         }
         Hold::NotDue { until } => {
             let said = say(
@@ -298,6 +317,19 @@ fn time(at: Millis) -> String {
     timestamp(at).to_string()
 }
 
+/// Explains a task that its consumer holds until it can run alone.
+fn isolation(consumer: &str, interruptions: u8) -> Explanation {
+    let because = format!(
+        "it waits at consumer {consumer} to run alone: it was interrupted {interruptions} times in a row, and isolation \
+         shows whether it crashes its worker"
+    );
+    let minutes = z4_worker::isolation_wait(interruptions.into()).0 / 60_000;
+    let remedy = format!(
+        "wait until a worker is idle, or start another one; after {minutes} min it runs beside other tasks"
+    );
+    say(Obstacle::Leased, because, remedy)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -352,7 +384,7 @@ mod tests {
         let reasons = [
             (Why::Finished { state: TaskState::Done, at }, Obstacle::Finished),
             (Why::Dead { since: at, reason: String::new() }, Obstacle::Dead),
-            (Why::Leased { consumer: "a".into(), until: at }, Obstacle::Leased),
+            (Why::Leased { consumer: "a".into(), until: at, awaits_isolation: false }, Obstacle::Leased),
             (Why::Expiring { at }, Obstacle::Expiring),
             (Why::Blocked { blockers: 2, first: vec![TaskId(1)] }, Obstacle::Blocked),
             (Why::NotDue { until: at }, Obstacle::NotDue),

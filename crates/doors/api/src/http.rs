@@ -10,13 +10,16 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use serde_json::json;
-use z4_port::{ConnectConfig, Port};
+use z4_port::{ConnectConfig, Json, JsonStyle, Port};
 use z4_proto::FILE_DESCRIPTOR_SET;
+use z4_tasks::command::NewTask;
+use z4_types::{Failure, QueueName, reason};
 
 /// The methods with streams, and what does the same without a stream.
-const INSTEAD: [(&str, &str); 4] = [
+const INSTEAD: [(&str, &str); 5] = [
     ("/z4.v1.Tasks/Push", "BatchCreateTasks"),
     ("/z4.v1.Tasks/Pull", "LeaseTasks and Settle"),
+    ("/z4.v1.Workers/Work", "LeaseTasks and Settle"),
     ("/z4.v1.Events/Watch", "ListEvents"),
     ("/z4.v1.Cluster/WatchChanges", "ListChanges"),
 ];
@@ -57,6 +60,19 @@ pub(crate) fn open(port: &mut Port) {
     });
     let openapi = async || ([(CONTENT_TYPE, "application/json")], OPENAPI.as_str());
     port.add_routes(Router::new().route("/v1/openapi.json", get(openapi)));
+}
+
+/// Converts the JSON of a `NewTask`, for doors that get it in another way. `at` names the text in errors.
+///
+/// # Errors
+/// `Invalid`.
+pub fn task_from_json(text: &str, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
+    static JSON: LazyLock<Json> = LazyLock::new(|| {
+        Json::new(FILE_DESCRIPTOR_SET, JsonStyle { camel_case: true, refuses_unknown: true })
+    });
+    let invalid = |why: String| Failure::invalid(at, reason::FIELD_INVALID, why);
+    let value = serde_json::from_str(text).map_err(|error| invalid(error.to_string()))?;
+    crate::convert::new_task(JSON.read(&value).map_err(invalid)?, queue, at)
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
         failures: pick.failures,
         key: body.key.unwrap_or_default(),
         group: body.group.map(String::from).unwrap_or_default(),
+        interruptions: pick.interruptions.into(),
+        expires_soon: pick.expires_soon,
         has_time_limit: pick.has_time_limit,
         care: match body.care {
             Care::Ordinary => v1::Care::Unspecified,
@@ -122,6 +124,7 @@ pub(crate) fn task(call: Call<'_>, mut info: TaskInfo, now: Millis) -> v1::Task 
             _ if info.after.is_empty() => v1::OnFailure::Unspecified,
             OnFailure::Cancel => v1::OnFailure::Cancel,
             OnFailure::Run => v1::OnFailure::Run,
+            OnFailure::Wait => v1::OnFailure::Wait,
         }
         .into(),
         after: info.after.into_iter().map(id_text).collect(),

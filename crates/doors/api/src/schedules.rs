@@ -1,13 +1,13 @@
 //! The service `z4.v1.Schedules`.
 
 use z4_port::Door;
-use z4_proto::v1;
 use z4_proto::v1::schedules_server::Schedules;
-use z4_service::{Call, bad_token};
+use z4_proto::{FieldMask, v1};
+use z4_service::{Call, ScheduleName, bad_token, of_schedule};
 use z4_task_shard::{ScheduleChange, SchedulePause, next_slots};
-use z4_tasks::ScheduleInfo;
 use z4_tasks::command::SetMode;
 use z4_tasks::outcome::ScheduleRun;
+use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Failure, Millis, QueueName, hex, reason, unhex};
 
@@ -28,6 +28,7 @@ z4_port::methods! {
     impl Schedules for SchedulesService, in v1 {
         create_schedule(CreateScheduleRequest) -> CreateScheduleResponse => create;
         update_schedule(UpdateScheduleRequest) -> UpdateScheduleResponse => update;
+        declare_schedules(DeclareSchedulesRequest) -> DeclareSchedulesResponse = declare;
         get_schedule(GetScheduleRequest) -> GetScheduleResponse => get;
         list_schedules(ListSchedulesRequest) -> ListSchedulesResponse => list;
         pause_schedule(PauseScheduleRequest) -> PauseScheduleResponse => pause;
@@ -43,12 +44,7 @@ async fn create(
     call: Call<'_>,
     request: v1::CreateScheduleRequest,
 ) -> Result<v1::CreateScheduleResponse, Failure> {
-    let (queue, name) = names(&request.queue, request.name)?;
-    let patch = schedule_patch(request.schedule, None, &queue)?;
-    if patch.cron.is_none() {
-        let what = "is empty; say when the schedule fires, for example `0 9 * * MON-FRI` or `@every 90s`";
-        return Err(Failure::invalid("schedule.cron", reason::FIELD_MISSING, what));
-    }
+    let ((queue, name), patch) = new_schedule(request, None)?;
     let (now, info) = call
         .schedules()
         .set(ScheduleChange { queue, name, mode: SetMode::Create, etag: None, patch })
@@ -66,6 +62,43 @@ async fn update(
     let (now, info) =
         call.schedules().set(ScheduleChange { queue, name, mode, etag: etag(&request.etag)?, patch }).await?;
     Ok(v1::UpdateScheduleResponse { schedule: Some(shown(call, &info, now)), ..Default::default() })
+}
+
+async fn declare(
+    call: Call<'_>,
+    request: v1::DeclareSchedulesRequest,
+) -> Result<v1::DeclareSchedulesResponse, Failure> {
+    // An option that has left the code goes back to its default.
+    let all_fields = FieldMask { paths: vec!["*".to_owned()] };
+    let mut schedules = Vec::new();
+    for listed in request.schedules {
+        let (queue, name) = (listed.queue.clone(), listed.name.clone());
+        let converted = new_schedule(listed, Some(&all_fields));
+        schedules.push(converted.map_err(|failure| of_schedule(&queue, &name, failure))?);
+    }
+
+    let declared = call.schedules().declare(&request.set, schedules, request.dry_run).await?;
+    let pb_names = |names: Vec<ScheduleName>| {
+        names.into_iter().map(|(queue, name)| v1::ScheduleName { queue: queue.to_string(), name }).collect()
+    };
+    Ok(v1::DeclareSchedulesResponse {
+        created: pb_names(declared.created),
+        updated: pb_names(declared.updated),
+        deleted: pb_names(declared.deleted),
+    })
+}
+
+fn new_schedule(
+    request: v1::CreateScheduleRequest,
+    mask: Option<&FieldMask>,
+) -> Result<(ScheduleName, SchedulePatch), Failure> {
+    let (queue, name) = names(&request.queue, request.name)?;
+    let patch = schedule_patch(request.schedule, mask, &queue)?;
+    if patch.cron.as_ref().is_none_or(String::is_empty) {
+        let what = "is empty; say when the schedule fires, for example `0 9 * * MON-FRI` or `@every 90s`";
+        return Err(Failure::invalid("schedule.cron", reason::FIELD_MISSING, what));
+    }
+    Ok(((queue, name), patch))
 }
 
 async fn get(call: Call<'_>, request: v1::GetScheduleRequest) -> Result<v1::GetScheduleResponse, Failure> {

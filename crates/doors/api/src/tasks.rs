@@ -7,6 +7,7 @@ mod list;
 mod names;
 mod pull;
 mod push;
+mod work;
 
 use tonic::{Request, Response, Status, Streaming};
 use z4_port::{Door, Link, Messages};
@@ -19,6 +20,7 @@ use z4_types::{Failure, ShardId, reason};
 
 use crate::convert::{consumer_name, lease_wish, page_size, queue_name, task_id, timestamp, wait};
 use crate::{explain, messages};
+pub(crate) use work::WorkersService;
 
 pub(crate) struct TasksService(Door, crowds::Crowds);
 

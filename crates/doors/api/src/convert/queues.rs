@@ -209,6 +209,10 @@ fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
         ageing: span(pb.ageing, "ageing")?,
         time_limit: span(pb.time_limit, "time_limit")?,
         dead_retention: span(pb.dead_retention, "dead_retention")?,
+        dead_letter_queue: pb
+            .dead_letter_queue
+            .map(|name| super::queue_name(&name, "dead_letter_queue"))
+            .transpose()?,
         breaker: pb.breaker.map(breaker).transpose()?,
         events: pb.events_kept,
     })
@@ -297,6 +301,7 @@ pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
         ageing: settings.ageing.map(pb_duration),
         time_limit: settings.time_limit.map(pb_duration),
         dead_retention: settings.dead_retention.map(pb_duration),
+        dead_letter_queue: settings.dead_letter_queue.as_ref().map(ToString::to_string),
         breaker: settings.breaker.map(pb_breaker),
         events_kept: settings.events,
     }
@@ -323,6 +328,7 @@ pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
         ageing: effective.ageing,
         time_limit: effective.time_limit,
         dead_retention: effective.dead_retention,
+        dead_letter_queue: effective.dead_letter_queue.clone(),
         breaker: effective.breaker,
         events: Some(effective.events),
     })
@@ -381,6 +387,7 @@ mod tests {
             ageing: span(1),
             time_limit: span(2),
             dead_retention: span(3),
+            dead_letter_queue: Some("dead".into()),
             breaker: Some(v1::Breaker::default()),
             events_kept: Some(0),
         }

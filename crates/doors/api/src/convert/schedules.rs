@@ -9,7 +9,7 @@
 //!
 //! [`SetSchedule::check`]: z4_tasks::command::SetSchedule::check
 
-use z4_tasks::command::{NewTask, Retry, check_schedule_name};
+use z4_tasks::command::{NewTask, Retry, SET_KEY, check_schedule_name};
 use z4_tasks::{
     Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord, TemplateField,
 };
@@ -111,6 +111,11 @@ pub(crate) fn schedule_patch(
     };
     if !patch.template_fields.is_empty() {
         let task = new_task(pb.task.unwrap_or_default(), queue, TASK).map_err(below_schedule)?;
+        if task.metadata.iter().any(|(key, _)| key == SET_KEY) {
+            let what =
+                format_args!("has the key {SET_KEY:?}, which is reserved; use DeclareSchedules for sets");
+            return Err(Failure::invalid("schedule.task.metadata", reason::FIELD_INVALID, what));
+        }
         patch.template = Some(Box::new(task));
     }
     Ok(patch)
@@ -149,6 +154,7 @@ pub(crate) fn pb_schedule_status(
         name: info.name.clone(),
         schedule: Some(pb_schedule(&info.schedule)),
         payload_hidden,
+        set: info.schedule.set().unwrap_or_default().to_owned(),
         etag: etag_text(info.etag),
         created_at: Some(timestamp(info.created_at)),
         pause: info.paused.as_ref().map(|paused| v1::Pause {
@@ -186,6 +192,7 @@ fn pb_schedule(schedule: &Schedule) -> v1::Schedule {
 
 fn pb_template(task: &NewTask) -> v1::NewTask {
     let mut metadata = task.metadata.clone();
+    metadata.retain(|(key, _)| key != SET_KEY);
     v1::NewTask {
         payload: task.payload.clone(),
         r#type: z4_types::take_task_type(&mut metadata),

@@ -85,7 +85,7 @@ fn settlements_are_checked() {
     let short = v1::Extend { lease_duration: Some(span(0, 1)), ..Default::default() };
     let failure = settlement(word(Some(v1::settlement::Verdict::Extend(short)))).expect_err("1 ns");
     assert_eq!(failure.reason, reason::LEASE_DURATION_OUT_OF_RANGE);
-    let large = v1::Ack { result: vec![0; 65_537].into() };
+    let large = v1::Ack { result: vec![0; 65_537].into(), follow_ups: Vec::new() };
     let failure = settlement(word(Some(v1::settlement::Verdict::Ack(large)))).expect_err("64 KiB and one");
     assert_eq!(
         (failure.reason.as_ref(), failure.field.as_deref()),

@@ -37,7 +37,7 @@ enum Form {
 }
 
 const KEY_POLICIES: [&str; 5] = ["fail", "keep", "replace", "debounce", "coalesce"];
-const ON_FAILURE: [&str; 2] = ["cancel", "run"];
+const ON_FAILURE: [&str; 3] = ["cancel", "run", "wait"];
 
 const SETTINGS: [Setting; 17] = [
     Setting("delay", "delay", Form::Span, |task, text| {

@@ -63,6 +63,8 @@ fn pb_attention(attention: Attention) -> i32 {
         Attention::Stuck => v1::Attention::Stuck,
         Attention::ScheduleSkips => v1::Attention::ScheduleSkips,
         Attention::Full => v1::Attention::Full,
+        Attention::OutgoingStuck => v1::Attention::OutgoingStuck,
+        Attention::BatchOpen => v1::Attention::BatchOpen,
     })
 }
 

@@ -151,7 +151,9 @@ async fn all(call: Call<'_>, selection: Selection, action: Action) -> Result<Opt
 /// Returns an error if the results in a batch are together too large for one entry of the log.
 fn check_results(words: &[v1::Settlement]) -> Result<(), Failure> {
     let result = |word: &v1::Settlement| match &word.verdict {
-        Some(v1::settlement::Verdict::Ack(ack)) => ack.result.len(),
+        Some(v1::settlement::Verdict::Ack(ack) | v1::settlement::Verdict::AckWithFollowUps(ack)) => {
+            ack.result.len() + ack.follow_ups.iter().map(prost::Message::encoded_len).sum::<usize>()
+        }
         _ => 0,
     };
     let bytes = words.iter().map(result).sum::<usize>();

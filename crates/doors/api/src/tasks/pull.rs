@@ -388,7 +388,7 @@ impl Reader {
 
 /// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its
 /// error. Without a connection, it waits for ever.
-async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
+pub(super) async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
     let Some(link) = link else { return std::future::pending().await };
     let span = z4_types::Duration(lease.0.max(CONSUMER_SILENCE_MS_MIN));
     link.silent_for(Duration::from_millis(span.0)).await;

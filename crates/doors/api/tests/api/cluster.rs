@@ -9,6 +9,7 @@ mod links;
 mod machines;
 mod operating;
 mod reports;
+mod schedule_sets;
 mod schedules;
 mod searching;
 mod split;

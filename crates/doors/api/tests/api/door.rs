@@ -16,6 +16,7 @@ mod keys;
 mod limits;
 mod queues;
 mod schedules;
+pub(crate) mod work;
 
 use std::time::Duration;
 

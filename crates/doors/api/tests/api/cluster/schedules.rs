@@ -34,7 +34,7 @@ async fn pages(client: &Client, size: u32) -> Vec<Vec<Named>> {
 }
 
 /// Returns names of queues in the first or the second of the two task shards.
-fn queues_of(second: bool, prefix: &str, count: usize) -> Vec<String> {
+pub(super) fn queues_of(second: bool, prefix: &str, count: usize) -> Vec<String> {
     let names = (100..1_000).map(|number| format!("{prefix}{number}"));
     names.filter(|name| (BucketId::of_name(name).number() >= 512) == second).take(count).collect()
 }

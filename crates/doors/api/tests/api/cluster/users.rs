@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use z4_access::{Command, Quota, Role, Target, Verb, Verbs};
 use z4_client::{
-    Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, Selection, Settlement, TaskId,
-    TaskPatch, Verdict, WatchEvents,
+    Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, ScheduleSet, Selection,
+    Settlement, TaskId, TaskPatch, Verdict, WatchEvents,
 };
 use z4_port::Port;
 use z4_proto::v1::tasks_client::TasksClient;
@@ -248,6 +248,24 @@ async fn payloads_and_schedules_need_their_own_verbs() {
     assert!(denied(ann.update_all(&all, TaskPatch::new().payload("guess")).await).contains("read-payloads"));
     assert!(denied(ann.create_schedule("mail/a", "mine", daily()).await).contains("`push`"));
     denied(ann.lease(Lease::one("mail/a")).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_set_of_schedules_ends_at_her_queues() {
+    let cluster = Secured::start(1).await;
+    let verbs = Verbs::from_iter([Verb::Push, Verb::Configure]);
+    let role = Role { grants: [(Target::Queues("*".into()), verbs)].into() };
+    cluster.change(Command::CreateRole { name: "deployer".into(), role }).await;
+    let ann = cluster.ann(&["deployer"]).await;
+    let set = |queue| ScheduleSet::new("app").schedule(queue, "daily", SchedulePatch::new().cron("@daily"));
+    cluster.admin.declare_schedules(set("pay/a")).await.expect("is declared");
+
+    denied(ann.declare_schedules(set("pay/a")).await);
+    assert_eq!(ann.declare_schedules(set("mail/a")).await.expect("is declared").deleted, []);
+    cluster.admin.schedule("pay/a", "daily").await.expect("is still there");
+
+    let guess = ann.declare_schedules(set("mail/a").dry_run()).await.expect("is planned");
+    assert_eq!(guess.updated.len(), 1, "a dry run must not confirm a hidden payload");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -536,4 +554,56 @@ async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
     }
     denied(types(&ann, Some("pay/a")).await);
     denied(ann.type_history(Some("pay/missing"), None, Span::Hour).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_gets_and_settles_only_its_own_queues_even_with_a_stolen_ticket() {
+    use crate::door::work::{Work, ack, handler};
+
+    let cluster = Secured::start(1).await;
+    let host = &cluster.hosts[0];
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", host.address())).expect("an address");
+    let channel = z4_proto::gather::secured_channel(&endpoint, &host.client_tls());
+    let foreign = cluster.push("pay").await;
+    let bob = host.add_user("bob", &["consumer"], &[]).await;
+    let mut bob = Work::open(channel.clone(), Some(&bob), vec![handler(1, "pay")], &[]).await;
+    let stolen = bob.until(|reply| reply.begin.pop()).await;
+
+    cluster.push("bills").await;
+    cluster.push("mail/a").await;
+    let ann = cluster.add_ann(&["consumer"]).await;
+    let mut ann =
+        Work::open(channel, Some(&ann), vec![handler(2, "*"), handler(3, "bills")], &[&stolen]).await;
+    let ended = ann.until(|reply| reply.ended.pop()).await;
+    assert_eq!(
+        (ended.handler, ended.failure.map(|failure| failure.code)),
+        (3, Some(tonic::Code::PermissionDenied.into()))
+    );
+    assert_eq!(ann.until(|reply| reply.begin.pop()).await.queue, "mail/a");
+
+    ann.say(z4_proto::v1::WorkRequest { handlers: vec![handler(4, "bills/*")], ..Default::default() }).await;
+    assert!(ann.until(|reply| reply.ended.pop()).await.failure.is_some(), "it could never get a task");
+
+    ann.say(ack(&stolen, 0)).await;
+    assert_eq!(ann.until(|reply| reply.lost.pop()).await, stolen.run);
+    bob.say(ack(&stolen, 0)).await;
+    assert_eq!(bob.until(|reply| reply.confirmed.pop()).await, stolen.run, "task {foreign} was untouched");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p13_the_task_of_a_removed_user_has_not_failed() {
+    let cluster = Secured::start(1).await;
+    let id = cluster.admin.create("mail/a", NewTask::new("").max_attempts(1)).await.expect("is created");
+    let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
+    let handler = move |_| {
+        begun.send(()).expect("the test waits");
+        std::future::pending::<Result<(), z4_client::HandlerError>>()
+    };
+    let _consumer = cluster.ann(&["consumer"]).await.consumer("mail/a").run(handler).expect("is valid");
+    has_begun.recv().await;
+
+    cluster.change(Command::RemoveUser { name: "ann".into() }).await;
+    let interrupted = || async { cluster.admin.get(id).await.ok().filter(|task| task.interruptions > 0) };
+    assert_eq!(until("its lease has ended", interrupted).await.failures, 0);
 }

@@ -1,0 +1,253 @@
+//! The service `z4.v1.Workers`: one stream for a whole worker process (ADR-0054).
+//!
+//! One tokio task serves the stream. It passes requests to a [`Worker`] of the service, and packs its instructions into
+//! replies. It goes on while the client does not read, so that leases are kept, but it takes no new tasks then.
+//!
+//! How the stream ends decides what becomes of the running tasks:
+//!
+//! | the stream ends because | the worker has to come back within | or else a task that ran alone |
+//! |---|---|---|
+//! | the worker says goodbye | | is given back at once |
+//! | its connection breaks | two seconds | has failed |
+//! | it is silent, or breaks the protocol | two seconds | is interrupted |
+//! | this host stops, or cannot reach a leader | ten seconds | is interrupted |
+
+mod convert;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use z4_port::{Broken, Door, Link, Messages, protocol};
+use z4_proto::status::FailureExt as _;
+use z4_proto::v1;
+use z4_proto::v1::workers_server::Workers;
+use z4_service::{CALL_DEFAULT, Delivery, Session, WORKER_QUEUES_MAX, Worker};
+use z4_task_shard::Departure;
+use z4_types::limits::{LEASE_MS_DEFAULT, PROGRESS_BYTES_MAX};
+use z4_types::{Failure, cut};
+use z4_worker::dispatch::{HandlerId, Instruction, RunId};
+
+use super::crowds::{Crowds, Member};
+use super::pull::silence;
+use crate::convert::pb_duration;
+
+/// An idle stream gets an empty reply so often. A worker leaves after four seconds of silence.
+const HEARTBEAT: Duration = Duration::from_millis(1_500);
+/// A reply with this many bytes is full. With one large task more, it is still below the 4 MiB that clients take.
+const REPLY_BYTES_TARGET: usize = 1 << 20;
+/// While so many instructions wait for a client that does not read, we do not read its requests either.
+const UNSENT_MAX: usize = 50_000;
+
+type Replies = mpsc::Sender<Result<v1::WorkReply, Status>>;
+
+pub(crate) struct WorkersService(Door, Crowds);
+
+/// A stream that has been opened.
+struct Stream {
+    session: Session,
+    link: Option<Link>,
+    worker: Worker,
+    unsent: VecDeque<Instruction<Delivery>>,
+    member: Member,
+}
+
+/// Why a stream ends: what the leaders are told, and the error for the client.
+struct End(Departure, Option<Failure>);
+
+impl WorkersService {
+    pub(crate) fn new(door: Door) -> Self {
+        Self(door, Crowds::default())
+    }
+}
+
+#[tonic::async_trait]
+impl Workers for WorkersService {
+    type WorkStream = ReceiverStream<Result<v1::WorkReply, Status>>;
+
+    async fn work(
+        &self,
+        request: Request<Streaming<v1::WorkRequest>>,
+    ) -> Result<Response<Self::WorkStream>, Status> {
+        let requests = Messages::of(&request).map_err(|failure| failure.to_status())?;
+        let link = request.extensions().get::<Link>().cloned();
+        let (replies, receiver) = mpsc::channel(1);
+        tokio::spawn(serve(self.0.session(&request), link, self.1.clone(), requests, replies));
+        Ok(Response::new(ReceiverStream::new(receiver)))
+    }
+}
+
+async fn serve(
+    session: Session,
+    link: Option<Link>,
+    crowds: Crowds,
+    mut requests: Messages<v1::WorkRequest>,
+    replies: Replies,
+) {
+    let fail = async |failure: Option<Failure>| {
+        if let Some(failure) = failure {
+            drop(replies.send(Err(failure.to_status())).await);
+        }
+    };
+
+    let (mut first, memory) = match timeout(CALL_DEFAULT, requests.next()).await {
+        Ok(Ok(Some(first))) => first,
+        Ok(Err(Broken::Refused(failure))) => return fail(Some(failure)).await,
+        Ok(_) => return,
+        Err(_) => {
+            return fail(Some(protocol(
+                "the stream was opened, but `open` did not follow within ten seconds",
+            )))
+            .await;
+        }
+    };
+    let mut stream = match Stream::open(session, link, &crowds, &mut first) {
+        Ok(stream) => stream,
+        Err(failure) => return fail(Some(failure)).await,
+    };
+
+    let End(how, failure) = match stream.take(first, Arc::new(memory)) {
+        Ok(()) => stream.converse(&mut requests, &replies).await,
+        Err(end) => end,
+    };
+    drop(stream.unsent);
+    tokio::join!(stream.worker.leave(how), fail(failure));
+}
+
+impl Stream {
+    /// Takes `open` and the handlers out of the first request.
+    fn open(
+        session: Session,
+        link: Option<Link>,
+        crowds: &Crowds,
+        first: &mut v1::WorkRequest,
+    ) -> Result<Self, Failure> {
+        let open =
+            first.open.take().ok_or_else(|| protocol("the first message of the stream must have `open`"))?;
+        let origin = convert::origin(&open, link.as_ref())?;
+
+        let member = crowds.join(convert::crowd(&first.handlers));
+        let worker = Worker::open(session.clone(), open.id, open.epoch, origin)?;
+        let mut stream = Self { session, link, worker, unsent: VecDeque::new(), member };
+        stream.set_handlers(std::mem::take(&mut first.handlers))?;
+
+        let mut lanes = BTreeSet::new();
+        for run in open.runs {
+            let ticket = convert::ticket(&run.ticket)?;
+            lanes.insert((ticket.handler, ticket.queue.clone()));
+            if lanes.len() > 2 * WORKER_QUEUES_MAX {
+                return Err(protocol("the runs are from more queues than a worker can have"));
+            }
+            stream.worker.adopt(RunId(run.run), &ticket, convert::told(run.stopped()));
+        }
+        Ok(stream)
+    }
+
+    async fn converse(&mut self, requests: &mut Messages<v1::WorkRequest>, replies: &Replies) -> End {
+        let service = self.session.service().clone();
+        let mut stopping = pin!(service.stopping());
+        let mut gone = pin!(replies.closed());
+        let mut lease = z4_types::Duration(LEASE_MS_DEFAULT);
+        let mut silent = pin!(silence(self.link.clone(), lease));
+        let mut heartbeat = pin!(sleep(HEARTBEAT));
+        let mut owes_reply = true;
+
+        loop {
+            if let Some(shortest) = self.worker.shortest_lease().filter(|shortest| *shortest != lease) {
+                lease = shortest;
+                silent.set(silence(self.link.clone(), lease));
+            }
+
+            tokio::select! {
+                () = &mut stopping => return End(Departure::Displaced, Some(z4_host::Error::Stopping.into())),
+                Ok(place) = replies.reserve(), if owes_reply || !self.unsent.is_empty() => {
+                    place.send(Ok(self.reply()));
+                    owes_reply = false;
+                    heartbeat.as_mut().reset(Instant::now() + HEARTBEAT);
+                }
+                request = requests.next(), if self.unsent.len() < UNSENT_MAX => {
+                    let taken = match request {
+                        Ok(Some((request, memory))) => self.take(request, Arc::new(memory)),
+                        other => Err(End::after(other.err())),
+                    };
+                    if let Err(end) = taken {
+                        return end;
+                    }
+                }
+                () = &mut gone => return End(Departure::Broken, None),
+                next = self.worker.next(self.unsent.is_empty()) => match next {
+                    Ok(instructions) => self.unsent.extend(instructions),
+                    Err(failure) => return End(Departure::Displaced, Some(failure)),
+                },
+                () = &mut heartbeat, if !owes_reply => owes_reply = true,
+                why = &mut silent => return End(Departure::Silent, Some(why)),
+            }
+        }
+    }
+
+    /// Handles a request. Its `memory` stays counted until its outcomes are stored.
+    fn take(&mut self, request: v1::WorkRequest, memory: Arc<dyn Send + Sync>) -> Result<(), End> {
+        let v1::WorkRequest { open, handlers, begun, progress, finished, goodbye } = request;
+        if open.is_some() {
+            return Err(protocol("this stream is already open").into());
+        }
+        self.set_handlers(handlers)?;
+
+        for run in begun {
+            self.worker.begun(RunId(run));
+        }
+        for progress in progress.into_iter().filter(|progress| !progress.text.is_empty()) {
+            self.worker.progress(RunId(progress.run), cut(&progress.text, PROGRESS_BYTES_MAX).to_owned());
+        }
+        for finished in finished {
+            let run = RunId(finished.run);
+            let (verdict, report) = convert::outcome(finished)?;
+            self.worker.finished(run, verdict, report, Arc::clone(&memory));
+        }
+        if goodbye { Err(End(Departure::Goodbye, None)) } else { Ok(()) }
+    }
+
+    fn set_handlers(&mut self, handlers: Vec<v1::work_request::Handler>) -> Result<(), Failure> {
+        if handlers.len() > WORKER_QUEUES_MAX {
+            return Err(protocol(&format!("a worker can have {WORKER_QUEUES_MAX} handlers at most")));
+        }
+        handlers.into_iter().try_for_each(|handler| {
+            self.worker.set_handler(HandlerId(handler.number), convert::handler(handler))
+        })
+    }
+
+    /// Packs the oldest instructions into a reply.
+    fn reply(&mut self) -> v1::WorkReply {
+        let mut reply =
+            v1::WorkReply { spread: self.member.new_spread().map(pb_duration), ..Default::default() };
+        let mut bytes = 0;
+        while bytes < REPLY_BYTES_TARGET
+            && let Some(instruction) = self.unsent.pop_front()
+        {
+            bytes += convert::add(&mut reply, instruction, |handler| self.worker.take_failure(handler));
+        }
+        reply
+    }
+}
+
+impl End {
+    /// Returns the end of a stream whose requests have ended without a goodbye.
+    fn after(broken: Option<Broken>) -> Self {
+        match broken {
+            Some(Broken::Refused(failure)) => failure.into(),
+            _ => Self(Departure::Broken, None),
+        }
+    }
+}
+
+impl From<Failure> for End {
+    /// A worker that we refuse has not crashed.
+    fn from(failure: Failure) -> Self {
+        Self(Departure::Silent, Some(failure))
+    }
+}

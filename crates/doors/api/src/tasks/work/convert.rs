@@ -1,0 +1,243 @@
+//! Converts the messages of a worker's stream.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use prost::Message;
+use z4_port::{Link, protocol};
+use z4_proto::status::FailureExt as _;
+use z4_proto::v1::work_request::finished::Outcome;
+use z4_proto::v1::{self, StopReason, work_reply, work_request};
+use z4_service::{Consuming, Delivery, Handler, Sources};
+use z4_task_shard::Origin;
+use z4_tasks::command::{Report, Verdict};
+use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
+use z4_types::{Failure, QueueName, TaskId, Token, reason};
+use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
+use z4_worker::{Rules, Share, Stop};
+
+use crate::convert::{consumer_name, lease_wish, queue_name, settlement_of};
+use crate::messages::leased_task;
+
+/// With the number of a handler, the id of a worker must fit into that of a consumer.
+const ID_BYTES_MAX: usize = 200;
+/// How many runs a worker can bring along. Their tickets fill most of a request.
+const RUNS_MAX: usize = 100_000;
+/// With fewer tasks, short ones would wait for commits.
+const HOLD_DEFAULT: u32 = 256;
+/// The most that an instruction without a task or a text takes in a reply.
+const INSTRUCTION_BYTES: usize = 16;
+
+/// The bytes of a ticket. Hosts of later versions read them, so fields can only be added.
+#[derive(Message)]
+struct PbTicket {
+    #[prost(uint32, tag = "1")]
+    handler: u32,
+    #[prost(string, tag = "2")]
+    queue: String,
+    #[prost(fixed64, tag = "3")]
+    id_high: u64,
+    #[prost(fixed64, tag = "4")]
+    id_low: u64,
+    #[prost(uint64, tag = "5")]
+    token: u64,
+    #[prost(fixed64, tag = "6")]
+    payload_hash: u64,
+    #[prost(bool, tag = "7")]
+    has_time_limit: bool,
+    #[prost(bool, tag = "8")]
+    was_alone: bool,
+}
+
+/// Checks `open`, and returns where the worker runs.
+pub(super) fn origin(open: &work_request::Open, link: Option<&Link>) -> Result<Origin, Failure> {
+    let invalid = |field, what: String| Err(Failure::invalid(field, reason::FIELD_INVALID, what));
+    if !(1..=ID_BYTES_MAX).contains(&open.id.len()) {
+        return invalid(
+            "open.id",
+            format!("has {} bytes; give 1 to {ID_BYTES_MAX} random ones", open.id.len()),
+        );
+    }
+    if open.epoch == 0 {
+        return invalid("open.epoch", "is 0; count the streams of this process from 1".to_owned());
+    }
+    if open.runs.len() > RUNS_MAX {
+        return invalid("open.runs", format!("has {} runs; the limit is {RUNS_MAX}", open.runs.len()));
+    }
+    consumer_name(&open.machine, "open.machine")?;
+
+    let address = link.map(Link::address).unwrap_or_default();
+    Ok(Origin { machine: open.machine.clone(), process: open.process, address, ..Origin::default() })
+}
+
+/// Names the crowd of a worker: all that have the same queues, and so can stand in for each other.
+pub(super) fn crowd(handlers: &[work_request::Handler]) -> String {
+    let mut hasher = DefaultHasher::new();
+    handlers.iter().flat_map(|handler| &handler.sources).for_each(|source| source.queue.hash(&mut hasher));
+    hasher.finish().to_string()
+}
+
+pub(super) fn handler(handler: work_request::Handler) -> Result<Handler, Failure> {
+    let work_request::Handler { concurrency, hold, total, .. } = handler;
+    for (field, number) in [("concurrency", concurrency), ("hold", hold)] {
+        if number > CONSUMER_CREDIT_TASKS_MAX {
+            let what = format_args!("is {number}; the limit is {CONSUMER_CREDIT_TASKS_MAX}");
+            return Err(Failure::invalid(field, reason::FIELD_INVALID, what));
+        }
+    }
+    let hold =
+        if hold == 0 { (4 * concurrency).clamp(HOLD_DEFAULT, CONSUMER_CREDIT_TASKS_MAX) } else { hold };
+
+    consumer_name(&handler.name, "name")?;
+    Ok(Handler {
+        sources: sources(&handler.sources)?,
+        rules: HandlerRules {
+            size: Rules { concurrency, hold, total },
+            is_buffered: handler.buffered,
+            is_forking: handler.forking,
+            is_draining: handler.draining,
+        },
+        consuming: Consuming {
+            name: handler.name,
+            lease: lease_wish(handler.lease_duration, "lease_duration")?,
+        },
+    })
+}
+
+fn sources(given: &[work_request::Source]) -> Result<Sources, Failure> {
+    let mut sources = Sources::default();
+    for work_request::Source { queue, rank, weight } in given {
+        let invalid =
+            |what| Failure::invalid("queue", reason::FIELD_INVALID, format_args!("`{queue}` {what}"));
+        let name = queue_name(queue, "queue")?;
+        let share = Share { rank: *rank, weight: *weight };
+
+        let earlier = match queue.split_once('*') {
+            None => sources.named.insert(name, share),
+            Some((prefix, "")) if prefix.is_empty() || prefix.ends_with('/') => {
+                sources.patterns.insert(prefix.to_owned(), share)
+            }
+            Some(_) => {
+                return Err(invalid(
+                    "is not a pattern; write `*` alone or after a slash at the end, as in `mail/*`",
+                ));
+            }
+        };
+        if earlier.is_some() {
+            return Err(invalid("is given twice; name it once"));
+        }
+    }
+    Ok(sources)
+}
+
+pub(super) fn ticket(bytes: &[u8]) -> Result<Ticket, Failure> {
+    let damaged = || protocol("a ticket is damaged; send it as it came with `Begin`");
+    let ticket = PbTicket::decode(bytes).map_err(|_| damaged())?;
+    Ok(Ticket {
+        handler: HandlerId(ticket.handler),
+        queue: QueueName::new(&ticket.queue).map_err(|_| damaged())?,
+        id: TaskId(u128::from(ticket.id_high) << 64 | u128::from(ticket.id_low)),
+        token: Token(ticket.token),
+        payload_hash: ticket.payload_hash,
+        has_time_limit: ticket.has_time_limit,
+        was_alone: ticket.was_alone,
+    })
+}
+
+/// Returns what a handler knows after a `Stop` with this reason.
+pub(super) fn told(reason: StopReason) -> Option<Stop> {
+    match reason {
+        StopReason::Unspecified | StopReason::Paused => None,
+        StopReason::Cancelled => Some(Stop::Cancelled),
+        StopReason::Expired => Some(Stop::Expired),
+        StopReason::TimeLimit | StopReason::Abandoned => Some(Stop::TimeLimit),
+        StopReason::LeaseLost => Some(Stop::LeaseLost),
+    }
+}
+
+/// Converts how a run has ended. An outcome beyond the limits is replaced by a simpler one. If we refused it, the
+/// worker could only repeat it.
+pub(super) fn outcome(finished: work_request::Finished) -> Result<(Verdict, Report), Failure> {
+    use v1::settlement::Verdict as Pb;
+
+    let work_request::Finished { outcome, run_micros, log, .. } = finished;
+    let convert = |verdict| {
+        let given =
+            v1::Settlement { verdict: Some(verdict), run_micros, log: log.clone(), ..Default::default() };
+        settlement_of(TaskId(0), given).map(|settlement| (settlement.verdict, settlement.report))
+    };
+    match outcome {
+        None => Err(protocol("a finished run has no outcome; set one of ack, nack, release")),
+        Some(Outcome::Ack(ack)) => convert(Pb::Ack(ack)).or_else(|failure| {
+            let is_result = failure.field.as_deref() == Some("ack.result");
+            let what = if is_result { "result" } else { "follow-ups" };
+            let reason = format!("the handler succeeded, but its {what} cannot be stored: {failure}");
+            convert(Pb::Nack(v1::Nack { reason, dead: true, ..Default::default() }))
+        }),
+        Some(Outcome::Nack(nack)) => convert(Pb::Nack(nack.clone()))
+            .or_else(|_| convert(Pb::Nack(v1::Nack { delay: None, slow_group: None, ..nack }))),
+        Some(Outcome::Release(release)) => convert(Pb::Release(release))
+            .or_else(|_| convert(Pb::Release(v1::Release { delay: None, ..release }))),
+    }
+}
+
+/// Adds an instruction to a reply, and returns about how many bytes it takes.
+pub(super) fn add(
+    reply: &mut v1::WorkReply,
+    instruction: Instruction<Delivery>,
+    failure_of: impl FnOnce(HandlerId) -> Option<Failure>,
+) -> usize {
+    let stop = |run: RunId, reason: StopReason| work_reply::Stop { run: run.0, reason: reason.into() };
+    let mut bytes = INSTRUCTION_BYTES;
+    match instruction {
+        Instruction::Ready(handler) => reply.ready.push(handler.0),
+        Instruction::Begin(run, ticket, task) => {
+            let begin = begin(run, &ticket, task);
+            bytes += begin.encoded_len();
+            reply.begin.push(begin);
+        }
+        Instruction::Stop(run, why) => reply.stop.push(stop(run, stop_reason(why))),
+        Instruction::Paused(run) => reply.stop.push(stop(run, StopReason::Paused)),
+        Instruction::Abandon(run) => reply.stop.push(stop(run, StopReason::Abandoned)),
+        Instruction::Confirmed(run) => reply.confirmed.push(run.0),
+        Instruction::Lost(run) => reply.lost.push(run.0),
+        Instruction::Ended(handler) => {
+            let failure = failure_of(handler).map(|failure| failure.to_pb());
+            bytes += failure.as_ref().map_or(0, Message::encoded_len);
+            reply.ended.push(work_reply::Ended { handler: handler.0, failure });
+        }
+        Instruction::Warning(text) => {
+            bytes += text.len();
+            reply.warnings.push(text);
+        }
+    }
+    bytes
+}
+
+fn begin(run: RunId, ticket: &Ticket, task: Delivery) -> work_reply::Begin {
+    let ticket = PbTicket {
+        handler: ticket.handler.0,
+        queue: ticket.queue.as_str().to_owned(),
+        id_high: (ticket.id.0 >> 64) as u64,
+        id_low: ticket.id.0 as u64,
+        token: ticket.token.0,
+        payload_hash: ticket.payload_hash,
+        has_time_limit: ticket.has_time_limit,
+        was_alone: ticket.was_alone,
+    };
+    work_reply::Begin {
+        run: run.0,
+        handler: ticket.handler,
+        ticket: ticket.encode_to_vec().into(),
+        queue: ticket.queue,
+        task: Some(leased_task(task)),
+    }
+}
+
+fn stop_reason(stop: Stop) -> StopReason {
+    match stop {
+        Stop::Cancelled => StopReason::Cancelled,
+        Stop::Expired => StopReason::Expired,
+        Stop::TimeLimit => StopReason::TimeLimit,
+        _ => StopReason::LeaseLost,
+    }
+}

@@ -1,0 +1,119 @@
+//! The stream of a worker, for what our clients never do. The conformance suite covers what they do.
+
+use prost::Message as _;
+use v1::work_reply::Begin;
+use v1::work_request::{Finished, Handler, Open, Run, Source, finished};
+use v1::workers_client::WorkersClient;
+
+use super::*;
+
+/// An open stream, and all that it has been told and nobody has taken.
+pub(crate) struct Work {
+    requests: mpsc::Sender<v1::WorkRequest>,
+    replies: tonic::Streaming<v1::WorkReply>,
+    told: v1::WorkReply,
+}
+
+impl Work {
+    /// Opens a stream. With `runs`, it is the second one of the worker.
+    pub(crate) async fn open(
+        channel: Channel,
+        token: Option<&str>,
+        handlers: Vec<Handler>,
+        runs: &[&Begin],
+    ) -> Self {
+        let epoch = if runs.is_empty() { 1 } else { 2 };
+        let runs = runs
+            .iter()
+            .map(|begin| Run { run: begin.run, ticket: begin.ticket.clone(), stopped: 0 })
+            .collect();
+        let open = Some(Open { id: "worker".into(), epoch, runs, ..Open::default() });
+        let (requests, sent) = mpsc::channel(8);
+        requests.try_send(v1::WorkRequest { open, handlers, ..Default::default() }).expect("has room");
+
+        let mut request = tonic::Request::new(ReceiverStream::new(sent));
+        if let Some(token) = token {
+            request
+                .metadata_mut()
+                .insert("authorization", format!("Bearer {token}").parse().expect("is ASCII"));
+        }
+        let replies = WorkersClient::new(channel).work(request).await.expect("opens").into_inner();
+        Self { requests, replies, told: v1::WorkReply::default() }
+    }
+
+    pub(crate) async fn say(&self, request: v1::WorkRequest) {
+        self.requests.send(request).await.expect("is open");
+    }
+
+    /// Reads until `take` finds something.
+    pub(crate) async fn until<T>(&mut self, take: impl Fn(&mut v1::WorkReply) -> Option<T>) -> T {
+        let reading = async {
+            loop {
+                if let Some(found) = take(&mut self.told) {
+                    return found;
+                }
+                let reply = self.replies.message().await.expect("no error").expect("a reply");
+                self.told.merge(&reply.encode_to_vec()[..]).expect("is valid");
+            }
+        };
+        tokio::time::timeout(z4_testkit::TIMEOUT, reading).await.expect("it comes")
+    }
+
+    async fn end(mut self) -> Result<(), Status> {
+        while self.replies.message().await?.is_some() {}
+        Ok(())
+    }
+}
+
+pub(crate) fn handler(number: u32, queue: &str) -> Handler {
+    let sources = vec![Source { queue: queue.into(), ..Source::default() }];
+    Handler { number, sources, concurrency: 4, ..Handler::default() }
+}
+
+/// Returns the ack of a run, with a result of so many bytes.
+pub(crate) fn ack(begin: &Begin, bytes: usize) -> v1::WorkRequest {
+    let outcome =
+        Some(finished::Outcome::Ack(v1::Ack { result: vec![0; bytes].into(), follow_ups: Vec::new() }));
+    v1::WorkRequest {
+        finished: vec![Finished { run: begin.run, outcome, ..Finished::default() }],
+        ..Default::default()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_stream_replaces_the_first_and_a_goodbye_does_not_overtake_an_outcome() {
+    let z4 = Served::start().await;
+    let id = z4.create("mail/eu", task("a")).await.expect("is created");
+    let mut first = Work::open(z4.channel.clone(), None, vec![handler(1, "mail/*")], &[]).await;
+    let begin = first.until(|reply| reply.begin.pop()).await;
+
+    let second = Work::open(z4.channel.clone(), None, vec![handler(1, "mail/*")], &[&begin]).await;
+    refused(first.end().await, Code::Aborted, reason::CONSUMER_REPLACED);
+
+    // A result that is too large must not be refused for ever.
+    second.say(v1::WorkRequest { goodbye: true, ..ack(&begin, 100_000) }).await;
+    second.end().await.expect("ends well");
+    let is_dead = |task: &v1::Task| task.state() == v1::TaskState::Dead;
+    let dead = until("it is dead", || async { z4.get(&id).await.ok().filter(is_dead) }).await;
+    assert_eq!(dead.deliveries, 1);
+    assert!(dead.last_error.contains("its result cannot be stored"), "{}", dead.last_error);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_bad_handler_ends_alone_and_a_bad_stream_as_a_whole() {
+    let z4 = Served::start().await;
+    let mut work =
+        Work::open(z4.channel.clone(), None, vec![handler(1, "ma*l"), handler(2, "mail")], &[]).await;
+    let failure = work.until(|reply| reply.ended.pop()).await.failure.expect("says why");
+    assert!(failure.message.contains("is not a pattern"), "{failure:?}");
+    assert_eq!(work.until(|reply| reply.ready.pop()).await, 2);
+
+    let handlers = (10..2_010).map(|number| handler(number, "mail")).collect();
+    work.say(v1::WorkRequest { handlers, ..Default::default() }).await;
+    refused(work.end().await, Code::InvalidArgument, reason::FIELD_INVALID);
+
+    let damaged = Begin { ticket: Bytes::from_static(b"\xff"), ..Begin::default() };
+    let work = Work::open(z4.channel.clone(), None, Vec::new(), &[&damaged]).await;
+    let status = work.end().await.expect_err("is refused");
+    assert_eq!(Failure::from_status(&status).reason, reason::STREAM_PROTOCOL);
+}
