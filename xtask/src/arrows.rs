@@ -59,12 +59,22 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-embed", Only(&["z4db-types", "z4-machine", "z4-registry", "z4-multiraft", "z4-host"])),
     (
         "z4-task-shard",
-        Only(&["z4db-types", "z4-store", "z4-tasks", "z4-cron", "z4-registry", "z4-multiraft", "z4-host"]),
+        Only(&[
+            "z4db-types",
+            "z4-worker",
+            "z4-store",
+            "z4-tasks",
+            "z4-cron",
+            "z4-registry",
+            "z4-multiraft",
+            "z4-host",
+        ]),
     ),
     (
         "z4-service",
         Only(&[
             "z4db-types",
+            "z4-worker",
             "z4-env",
             "z4-net",
             "z4-access",
@@ -85,6 +95,7 @@ const ARROWS: &[(&str, Allowed)] = &[
         "z4-api",
         Only(&[
             "z4db-types",
+            "z4-worker",
             "z4-access",
             "z4-net",
             "z4-proto",
@@ -121,6 +132,8 @@ const ARROWS: &[(&str, Allowed)] = &[
         "z4-ops",
         Only(&["z4-dashboard", "z4-net", "z4-port", "z4-host", "z4-service", "z4-tasks", "z4db-types"]),
     ),
+    // The options of a row are in the JSON of the API.
+    ("z4-outbox", Only(&["z4db-types", "z4-api", "z4-net", "z4-proto", "z4-service", "z4-tasks"])),
     // It gets its data from the API, so it knows neither the host nor the state machines.
     (
         "z4-dashboard",
@@ -143,6 +156,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     // No protobuf.
     ("line-door", Only(&["z4db-types", "z4-net", "z4-tasks", "z4-service"])),
     ("xtask", Only(&["z4-e2e", "z4-workspace-hack", "z4-testkit"])),
+    ("z4-conformance", Only(&["z4-client", "z4-proto", "z4-testkit"])),
     ("z4-e2e", Only(&["z4db-types", "z4-client", "z4-env", "z4-workspace-hack", "z4-proto", "z4-testkit"])),
 ];
 

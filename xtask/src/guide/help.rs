@@ -11,7 +11,8 @@ use anyhow::{Result, bail};
 use super::Sandbox;
 
 /// Commands that create the queues and tasks that the examples in the help texts need.
-const PREPARE: [&str; 10] = [
+const PREPARE: [&str; 11] = [
+    r#"echo 'schedule = [{ queue = "shop/carts", name = "sweep", cron = "@hourly" }]' > schedules.toml"#,
     "z4 secret new > z4.secret",
     "printf '\\nput config/size 7\\n' > change.txt",
     "printf '{\"order\":1}\\n{\"order\":2}\\n' > orders.jsonl",
@@ -25,7 +26,7 @@ const PREPARE: [&str; 10] = [
 ];
 /// The help texts of `z4t` contain examples, and some of these need a certain queue, task or schedule. For each
 /// such command of `z4t`: what to run before its examples.
-const BEFORE: [(&str, &str); 11] = [
+const BEFORE: [(&str, &str); 12] = [
     ("consume", "z4t task push shop/mail 'hello' --repeat 20"),
     ("queue create", "z4t queue delete shop/bills"),
     ("queue policy delete", "z4t queue policy set 'shop/*' --ttl 1d"),
@@ -38,6 +39,7 @@ const BEFORE: [(&str, &str); 11] = [
         "task free-key",
         "z4t task cancel $(z4t task push shop/mail 'hello' --key welcome-ann --key-window 1d --delay 1h)",
     ),
+    ("task send-back", "LETTER=$(z4t task push shop/dead 'hello' --meta z4.dead.queue=shop/letters)"),
     ("task list", "z4t task push shop/mail 'hello'"),
     ("queue delete", "z4t queue set shop/bills --ttl 1d --create"),
 ];

@@ -457,6 +457,24 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Path)
     },
     Key {
+        name: "outbox_url",
+        help: "URL of the PostgreSQL database with the table z4_outbox, whose rows become tasks",
+        value_name: "URL",
+        ..required(Kind::Secret)
+    },
+    Key {
+        name: "outbox_password_file",
+        help: "File with the password for that database. It is read again for each connection",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
+        name: "outbox_user",
+        help: "The user of z4 whose rights and quotas apply to those tasks. A secured cluster needs one",
+        value_name: "NAME",
+        ..required(Kind::Name)
+    },
+    Key {
         name: "scrub_rate",
         default: || Some(size_text(model().sizes.scrub_rate)),
         help: "How much data is read in a second to find damage early; 0 turns that off",

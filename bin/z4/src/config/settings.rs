@@ -41,6 +41,9 @@ pub(crate) struct Settings {
     /// The issuers for single sign-on, if any.
     #[cfg(feature = "oidc")]
     pub(crate) oidc: Option<z4_oidc::Config>,
+    /// The outbox in PostgreSQL, if any.
+    #[cfg(feature = "outbox")]
+    pub(crate) outbox: Option<z4_outbox::Config>,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -137,6 +140,8 @@ impl Settings {
                 .unwrap_or_default(),
             #[cfg(feature = "oidc")]
             oidc: oidc::config(&read)?,
+            #[cfg(feature = "outbox")]
+            outbox: outbox(&read)?,
             http_names: read.optional("http_names"),
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,
@@ -165,6 +170,7 @@ impl Settings {
         settings.check_advertised_ports(resolved)?;
         settings.host.tls = settings.tls(&read)?;
         settings.check_issuers(&read)?;
+        settings.check_outbox(&read)?;
         settings.host.may_drop_security = read.bool("allow_anonymous")?;
         Ok(settings)
     }
@@ -249,6 +255,23 @@ impl Settings {
             ));
         }
         Ok(())
+    }
+
+    fn check_outbox(&self, read: &Reader<'_>) -> Result<(), Error> {
+        let has_user = read.optional("outbox_user").is_some();
+        let problem = match read.value("outbox_url") {
+            Ok(_) if !cfg!(feature = "outbox") => {
+                "Z4_OUTBOX_URL is set, but this z4 has no outbox; build it with the feature `outbox`"
+            }
+            Ok(_) if self.host.tls.is_some() && !has_user => {
+                "the outbox of a secured cluster needs Z4_OUTBOX_USER; name a user who may push to its queues"
+            }
+            Err(_) if has_user || read.optional("outbox_password_file").is_some() => {
+                "the outbox has settings, but no database; set Z4_OUTBOX_URL too"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Together(problem.into()))
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -343,6 +366,14 @@ impl Settings {
             self.host.doors.entry(door.to_owned()).or_insert_with(|| address.clone());
         }
     }
+}
+
+#[cfg(feature = "outbox")]
+fn outbox(read: &Reader<'_>) -> Result<Option<z4_outbox::Config>, Error> {
+    let Ok(Value::Secret(Source::Text(url))) = read.value("outbox_url") else { return Ok(None) };
+    let database = z4_outbox::Database::new(url, read.optional("outbox_password_file").map(PathBuf::from))
+        .map_err(|why| Error::Together(format!("Z4_OUTBOX_URL: {why}")))?;
+    Ok(Some(z4_outbox::Config { database, user: read.optional("outbox_user"), is_dev: false }))
 }
 
 struct Reader<'a>(&'a Resolved);

@@ -1,7 +1,7 @@
 //! `z4 dev`: one host in memory, for development and tests.
 //!
-//! It is the ordinary server with another disk and another clock. It reads no variables and no file, so a test gets the
-//! same server on every machine.
+//! It is the ordinary server with another disk and another clock. It reads no file, and no variables but those that
+//! name an outbox, so a test gets the same server on every machine.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -33,7 +33,7 @@ const SETTINGS: [(&str, &str); 5] = [
   z4 dev --port 0 --print-ports    on free ports, for a test
 
 Nothing is written to disk, so all data is gone when it stops. Only this machine can reach it, and it needs no login.
-Variables such as Z4_SERVICE_PORT have no effect.")]
+Variables such as Z4_SERVICE_PORT have no effect, except for Z4_OUTBOX_URL and Z4_OUTBOX_PASSWORD_FILE.")]
 pub(crate) struct Arguments {
     /// Port for clients; 0 chooses a free one. With this option, SQL and metrics get free ports too [default: 6355]
     #[arg(long)]
@@ -56,7 +56,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         let ports = [("service_port", port), ("metrics_port", 0), ("sql_port", 0)];
         flags.extend(ports.map(|(name, port)| (name.to_owned(), port.to_string())));
     }
-    let mut settings = Settings::new(&resolve(&flags, &BTreeMap::new(), None)?)?;
+    let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
+    let environment = ["Z4_OUTBOX_URL", "Z4_OUTBOX_PASSWORD_FILE"].into_iter().filter_map(variable).collect();
+    let mut settings = Settings::new(&resolve(&flags, &environment, None)?)?;
     settings.host.sizes.segment_bytes = SEGMENT_BYTES;
     settings.host.disk = Arc::new(MemoryDisk::default());
     settings.host.clock = Arc::new(MovableClock::default());

@@ -14,6 +14,11 @@ use z4_ops::MoreMetrics;
 use z4_port::Port;
 use z4_service::Service;
 
+/// How the outbox of this process is doing. That door has no port and no callers, so `run.rs` starts it.
+#[cfg(feature = "outbox")]
+pub(super) static OUTBOX: std::sync::LazyLock<Arc<z4_outbox::Health>> =
+    std::sync::LazyLock::new(Arc::default);
+
 /// The doors of a host. None of them listens yet.
 pub(super) struct Doors {
     /// Everything on the service port.
@@ -32,8 +37,14 @@ pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retentio
     let sql = z4_mysql::open(&mut port, sql);
     let measured = sql.clone();
     let more: MoreMetrics = Arc::new(move || {
-        let (store, sql) = (store.clone(), measured.metrics());
-        Box::pin(async move { [store.metrics().await, sql, super::shortages::metrics()].concat() })
+        let store = store.clone();
+        let others = [
+            measured.metrics(),
+            super::shortages::metrics(),
+            #[cfg(feature = "outbox")]
+            OUTBOX.metrics(),
+        ];
+        Box::pin(async move { [store.metrics().await, others.concat()].concat() })
     });
     port.add_routes(z4_ops::metrics_route(service.clone(), Arc::clone(&more)));
     let dashboard = Dashboard::new(service.clone(), port.local());

@@ -116,6 +116,11 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
     if let Some(issuers) = issuers {
         issuers.start(&calls);
     }
+    #[cfg(feature = "outbox")]
+    if let Some(mut outbox) = settings.outbox.take() {
+        outbox.is_dev = purpose == Purpose::Dev;
+        z4_outbox::start(outbox, &calls, Arc::clone(&doors::OUTBOX));
+    }
     // The very first task must have its attempts too. Other hosts may come much later, so nobody waits for those.
     if is_founder {
         calls.until_founded().await;

@@ -154,6 +154,26 @@ async fn a_task_is_stuck_when_it_takes_far_longer_than_others() {
 }
 
 #[tokio::test]
+async fn a_stuck_dead_letter_and_a_forgotten_batch_need_attention() {
+    let (_server, client) = start().await;
+    client.create_queue("dead", QueuePatch::new().max_backlog(1)).await.expect("creates");
+    client.create_queue("mail", QueuePatch::new().dead_letter_queue("dead")).await.expect("creates");
+    push(&client, "dead", 1, NewTask::new("")).await;
+    push(&client, "mail", 1, NewTask::new("").max_attempts(1)).await;
+    work(&client, "mail", 1, failure).await;
+    let stuck = concern_after(&client, 2 * MINUTE, "mail", Attention::OutgoingStuck).await.expect("is named");
+    assert!(stuck.text.ends_with("into queue dead"), "z4t and the dashboard read this: {}", stuck.text);
+    work(&client, "dead", 1, |_| Verdict::Ack).await;
+    until("it has moved", async || concern(&client, "mail", Attention::OutgoingStuck).await.is_none()).await;
+
+    let batch = client.open_batch(z4_client::NewBatch::new("pages")).await.expect("opens");
+    assert_eq!(concern_after(&client, 50 * MINUTE, "pages", Attention::BatchOpen).await, None);
+    assert!(concern_after(&client, 11 * MINUTE, "pages", Attention::BatchOpen).await.is_some());
+    client.close_batch(batch).await.expect("closes");
+    assert_eq!(concern(&client, "pages", Attention::BatchOpen).await, None);
+}
+
+#[tokio::test]
 async fn whoever_polls_or_holds_a_lease_is_a_consumer() {
     let (_server, client) = start().await;
     push(&client, "mail", 5, NewTask::new("")).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_client::{Client, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
+use z4_client::{Client, KeyPolicy, Lease, NewBatch, NewTask, QueuePatch, SchedulePatch, TaskId, Verdict};
 use z4_proto::etcd::{PutRequest, RequestOp, TxnRequest, request_op};
 use z4_testkit::{TIMEOUT, http, until};
 use z4_types::queue_settings::SETTINGS;
@@ -13,6 +13,7 @@ const PAGES: &[(&str, &str)] = &[
     ("queues", "shop/mail"),
     ("queue?name=shop/mail", "<figure"),
     ("failures?name=shop/mail", "mailbox is full"),
+    ("batches?name=reports", "the yearly report"),
     ("groups?name=shop/mail", "tenant-7"),
     ("consumers?name=reports", "poller-1"),
     ("settings?name=shop/mail", "for 4 min"),
@@ -94,6 +95,7 @@ async fn fill(client: &Client) -> TaskId {
         .delay(Duration::from_secs(3_600));
     client.create(QUEUE, later).await.expect("a task");
 
+    client.open_batch(NewBatch::new("reports").description("the yearly report")).await.expect("a batch");
     client.create("reports", NewTask::new("held")).await.expect("a task");
     client.lease(Lease { consumer: "poller-1".into(), ..Lease::one("reports") }).await.expect("it is due");
 

@@ -42,7 +42,7 @@ async fn the_columns_of_settings_keep_their_places_and_units() {
     servers.start().await.expect("starts");
     let client = servers[0].admin_builder().timeout(TIMEOUT).build().expect("an address");
     let limits = QueuePatch::new().rate(0.5, None).group_rate(2.5, None).group_serial(true);
-    let settings = limits.retention(Duration::from_secs(7), Some(9));
+    let settings = limits.retention(Duration::from_secs(7), Some(9)).dead_letter_queue("dead");
     client.create_queue("mail", settings).await.expect("a queue");
 
     let answer = client.sql("SELECT * FROM queues", false).await.expect("an answer");
@@ -54,6 +54,7 @@ async fn the_columns_of_settings_keep_their_places_and_units() {
     let expected = "cancelled_total=0 lease_ms=30000 max_attempts=20 default_priority=128 max_backlog=NULL \
         concurrency=NULL rate_per_second=0.5 retry_initial_ms=1000 retry_max_ms=3600000 ttl_ms=NULL \
         retention_ms=7000 retention_count=9 ageing_ms=NULL events_kept=0 group_concurrency=NULL \
-        group_rate_per_second=2.5 group_serial=1 pause_note=NULL time_limit_ms=NULL dead_retention_ms=NULL";
+        group_rate_per_second=2.5 group_serial=1 pause_note=NULL time_limit_ms=NULL dead_retention_ms=NULL \
+        dead_letter_queue=dead";
     assert!(row.contains(expected), "{row}");
 }

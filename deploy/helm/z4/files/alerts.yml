@@ -28,7 +28,10 @@ groups:
           guide: docs/guide/monitoring.md#z4queuelate
 
       - alert: Z4QueueStuckOrFull
-        expr: max by (job, queue, reason) (max_over_time(z4_queue_needs_attention{reason=~"stuck|full"}[1m])) > 0
+        expr: |
+          max by (job, queue, reason) (
+            max_over_time(z4_queue_needs_attention{reason=~"stuck|full|outgoing_stuck|batch_open"}[1m])
+          ) > 0
         for: 5m
         labels:
           severity: warning
@@ -110,6 +113,27 @@ groups:
         annotations:
           summary: "Standby host {{ $labels.standby }} is {{ $value | humanizeDuration }} behind."
           guide: docs/guide/monitoring.md#z4standbybehind
+
+      # The ranges bridge the gap when another host takes over. `cargo xtask e2e outbox --long` makes these faults.
+      - alert: Z4OutboxStuck
+        expr: |
+          max by (job) (max_over_time(z4_outbox_oldest_row_age_seconds[1m])) > 60
+          or max by (job) (max_over_time(z4_outbox_failing[1m])) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Rows wait in the outbox, or a host cannot use it."
+          guide: docs/guide/monitoring.md#z4outboxstuck
+
+      - alert: Z4OutboxHasBadRows
+        expr: max by (job) (max_over_time(z4_outbox_bad_rows[1m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} rows of the outbox were refused, and have no task."
+          guide: docs/guide/monitoring.md#z4outboxhasbadrows
 
       - alert: Z4HostDown
         expr: up{job=~"z4.*"} == 0

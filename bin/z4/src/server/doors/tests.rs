@@ -64,7 +64,7 @@ fn with_token<T>(message: T, token: Option<&str>) -> Request<T> {
 
 /// Returns a request that is valid enough to reach the check of rights. The names of its fields decide.
 fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
-    const PARTS: &str = "task tasks open settlements ack update settings policy schedule \
+    const PARTS: &str = "task tasks open settlements ack update settings policy schedule schedules \
         selection grace create_request success request_put leader scaledObjectRef";
     let mut message = DynamicMessage::new(descriptor.clone());
     for field in descriptor.fields() {
@@ -81,7 +81,7 @@ fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
             (
                 FieldKind::String,
                 "queue" | "name" | "group" | "pattern" | "host" | "shard" | "kind" | "from" | "to"
-                | "server_id",
+                | "server_id" | "set",
             ) if !is_nested => Value::String("a".into()),
             (FieldKind::String, "address") => Value::String("127.0.0.1:1".into()),
             (FieldKind::String, "peerURLs") => Value::String("http://127.0.0.1:1".into()),
@@ -91,7 +91,7 @@ fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
             (FieldKind::String, "cron") => Value::String("@daily".into()),
             (FieldKind::String, "statement") => Value::String("SELECT * FROM queues".into()),
             (FieldKind::Bytes, "key" | "name" | "payload") => Value::Bytes("a".into()),
-            (FieldKind::Uint32, "max_attempts") => Value::U32(1),
+            (FieldKind::Uint32, "max_attempts" | "epoch") => Value::U32(1),
             (FieldKind::Uint64, "token") => Value::U64(1),
             (FieldKind::Message(part), name) if PARTS.split(' ').any(|known| known == name) => {
                 Value::Message(example(&part))

@@ -22,13 +22,13 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/doors/test
 
 /// Methods that take some space even above a quota, and what limits that.
 const BOUNDED: [(&str, &str); 3] = [
-    ("LeaseTasks RunTasks RedriveTasks CancelTasks", "one state for each task"),
+    ("LeaseTasks RunTasks RedriveTasks CancelTasks SendBackTasks", "one state for each task"),
     ("UpdateQueue PauseQueue PauseSchedule", "one row for each queue or schedule"),
     ("DeleteRange LeaseRevoke Resign Unlock", "one old version for each key"),
 ];
 
 /// The daily work of programs, which would flood the trail.
-const UNAUDITED: &str = "CreateTask BatchCreateTasks Push LeaseTasks Settle UpdateTask FreeKey \
+const UNAUDITED: &str = "CreateTask BatchCreateTasks Push LeaseTasks Settle UpdateTask FreeKey OpenBatch \
     Put Txn LeaseGrant LeaseRevoke Campaign Proclaim Resign Lock Unlock";
 
 /// The bytes of the rows of `queues` and of `keys`.
@@ -54,6 +54,7 @@ impl Walk {
 
         match method.parent_service().name() {
             "Auth" | "Access" => words.extend(self.create_user(&name).await?),
+            "Steps" => words.extend(self.create_steps(&name).await?),
             "Admin" | "Cluster" | "Upgrades" => {}
             _ if method.full_name().contains("pb.") => words.extend(self.create_keys(&name).await?),
             _ => match &self.unchanged {
@@ -125,6 +126,23 @@ impl Walk {
             words.push((word, admin.create(queue, NewTask::new("").delay(delay)).await?.to_string()));
         }
         Ok(words)
+    }
+
+    /// The queue is full, so that nothing moves in the background while we compare sizes.
+    async fn create_steps(&self, queue: &str) -> anyhow::Result<[(&'static str, String); 2]> {
+        self.admin.create_queue(queue, QueuePatch::new().max_backlog(1)).await?;
+        self.admin.create(queue, NewTask::new("")).await?;
+        let letter = NewTask::new("").metadata(z4_types::labels::DEAD_QUEUE, queue);
+        let letter = self.admin.create(&format!("{queue}-dead"), letter).await?;
+
+        let task = z4_proto::v1::FollowUp { queue: queue.into(), task: None };
+        let open =
+            z4_proto::v1::OpenBatchRequest { queue: queue.into(), tasks: vec![task], ..Default::default() };
+        let token = self.doors.add_user(queue, admin_with(Quota::default())).await;
+        let batch = z4_proto::v1::steps_client::StepsClient::new(self.doors.channel.clone())
+            .open_batch(super::with_token(open, Some(&token)))
+            .await?;
+        Ok([("BATCH", batch.into_inner().id), ("LETTER", letter.to_string())])
     }
 
     /// Adds up all rows by itself, so that it does not rely on what quotas count.

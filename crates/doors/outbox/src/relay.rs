@@ -1,0 +1,147 @@
+//! The loop of one host: connect, wait for its turn, and hand rows over until something fails.
+//!
+//! All hosts could relay at once without harm, but most of their offers would be refused. So they take turns, by a row
+//! in the database. Whoever can write that row has the setting, runs, and reaches the primary. A host that doubts its
+//! own fitness still relays while nobody else does, but leaves the turn open for a better one.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use z4_service::{Caller, HandOver, NextRound, Service, Session};
+use z4_types::{Failure, Kind};
+
+use crate::connection::unavailable;
+use crate::database::Database;
+use crate::health::Health;
+use crate::table::Table;
+
+/// How often a host asks for the turn, and how long it waits after an error.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The pause while rows keep coming. Without it, each row would cost two more commits.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// The shortest pause after a poll that has found nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
+/// That pause is so many times as long as the poll, which deleted rows can make slow.
+const IDLE_FACTOR: u32 = 10;
+/// For how long a host leaves the turn open after an offer got no answer. The others need four seconds to take it.
+const DOUBT: Duration = Duration::from_secs(5);
+
+/// The settings `Z4_OUTBOX_…`.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Where the table is.
+    pub database: Database,
+    /// The user of z4 whose rights and quotas apply. Without one, those of a client without a login do.
+    pub user: Option<String>,
+    /// Whether this is `z4 dev`. It has a new life at each start, and still owns the table of the last one.
+    pub is_dev: bool,
+}
+
+struct Relay {
+    config: Config,
+    service: Service,
+    health: Arc<Health>,
+}
+
+/// Runs the relay until the host stops, and keeps `health` and the host's warnings up to date.
+pub fn start(config: Config, service: &Service, health: Arc<Health>) {
+    let relay = Arc::new(Relay { config, service: service.clone(), health });
+    tokio::spawn(async move {
+        // A task of its own, so that even a panic ends in a warning.
+        let running = tokio::spawn(Arc::clone(&relay).run());
+        tokio::select! {
+            () = relay.health.warn(&relay.service) => {}
+            () = relay.service.stopping() => {}
+        }
+        running.abort();
+    });
+}
+
+impl Relay {
+    async fn run(self: Arc<Self>) {
+        // A host that has just started needs a moment, and its first rows should not wait for a second.
+        let mut pause = IDLE_PAUSE;
+        loop {
+            let Err(failure) = self.connect_and_relay().await;
+            self.health.failed(failure.message);
+            sleep(pause).await;
+            pause = (pause * 2).min(INTERVAL);
+        }
+    }
+
+    async fn connect_and_relay(&self) -> Result<Infallible, Failure> {
+        // A cluster that may not relay must not become the owner either.
+        self.service.session(Caller::Host).call().may_hand_over().await?;
+        let session = match &self.config.user {
+            Some(user) => self.service.session_of(user)?,
+            None => self.service.session(Caller::Anonymous),
+        };
+        let mut table = self.open(&session).await?;
+
+        // What we knew of receipts may not hold for this server.
+        let mut hand_over = HandOver::new(session, table.source()?);
+        let host = &self.service.handle().identity().host.0;
+        // A host that can connect but always fails afterwards must not keep the turn.
+        let mut doubts_until = Instant::now() + INTERVAL;
+        loop {
+            let is_fit = Instant::now() >= doubts_until && self.is_well_placed();
+            if table.take_turn(host, is_fit).await? {
+                self.health.saw(Some(table.backlog().await?));
+                if !self.relay_for_a_while(&mut hand_over, &mut table).await? {
+                    doubts_until = Instant::now() + DOUBT;
+                }
+            } else {
+                self.health.saw(None);
+                sleep(INTERVAL).await;
+            }
+            self.health.worked();
+        }
+    }
+
+    /// Opens the table at the first address where that works.
+    async fn open(&self, session: &Session) -> Result<Table, Failure> {
+        let life = self.service.handle().registry().life();
+        let life = life.ok_or_else(|| unavailable("the cluster is starting"))?;
+        let life = if self.config.is_dev { "dev".to_owned() } else { life.to_string() };
+
+        let login = self.config.database.login().await?;
+        let mut errors = Vec::new();
+        for address in self.config.database.addresses() {
+            let open =
+                async { Table::open(address.connect(&login).await?, session.clone(), life.clone()).await };
+            match open.await {
+                Ok(table) => return Ok(table),
+                Err(failure) => errors.push(format!("{address}: {}", failure.message)),
+            }
+        }
+        Err(unavailable(errors.join("; ")))
+    }
+
+    /// Runs rounds until the turn must be renewed. Returns false if an offer got no answer.
+    async fn relay_for_a_while(&self, hand_over: &mut HandOver, table: &mut Table) -> Result<bool, Failure> {
+        let end = Instant::now() + INTERVAL;
+        let mut is_answered = true;
+        while Instant::now() < end {
+            let next = hand_over.round(table).await?;
+            if let Some((queue, failure)) = hand_over.obstacle.take() {
+                is_answered &= !matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown);
+                self.health.held_up(format!("queue {queue}: {}", failure.message));
+            }
+
+            let idle_pause = (table.select_took * IDLE_FACTOR).clamp(IDLE_PAUSE, INTERVAL);
+            match next {
+                _ if table.has_more => {}
+                NextRound::Now => sleep(BUSY_PAUSE).await,
+                NextRound::Soon | NextRound::Idle => sleep(idle_pause).await,
+            }
+        }
+        Ok(is_answered)
+    }
+
+    fn is_well_placed(&self) -> bool {
+        let handle = self.service.handle();
+        !handle.registry().is_standby(&handle.identity().host) && handle.impairment().is_none()
+    }
+}

@@ -1,0 +1,246 @@
+//! All statements about the two tables of an outbox, and what becomes of a row.
+//!
+//! # Invariants
+//! - Each statement checks that it runs on a primary, in the outbox that we have opened, and that we still own it.
+//!   Behind a pool, the database can change while our connection stays.
+//! - Each cleanup writes something. Otherwise a repeated delete would not wait for the synchronous standby.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, Type};
+use z4_proto::convert::{queue_name, request_id};
+use z4_service::{Resource, Session, SourceRows, Verb};
+use z4_tasks::{Cleanup, RowId, Source, SourceRow};
+use z4_types::{Duration, Failure, Kind, QueueName, cut, labels, reason};
+
+use crate::connection::{Connection, Parameter, failure, unavailable};
+use crate::health::{BAD_ROWS_MAX, Backlog};
+
+/// The limits of one select. Its last row may exceed the bytes.
+const ROWS_MAX: usize = 1_000;
+const BYTES_MAX: i64 = 8 << 20;
+/// An error can quote the options, which can be long.
+const ERROR_BYTES_MAX: usize = 500;
+/// A host that has not renewed its turn for so long loses it.
+const TURN: &str = "interval '3 seconds'";
+/// What the column `owner` must be, if `$1` is our life. A dump and its restore change the oid.
+const OWNER: &str = "concat_ws('/', $1, current_database(), 'z4_outbox'::regclass::oid)";
+/// The age of a row in seconds. Subtracting the times themselves would fail for `infinity`.
+const AGE: &str = "date_part('epoch', clock_timestamp()) - date_part('epoch', created_at)";
+
+/// An outbox that this cluster owns.
+pub(crate) struct Table {
+    connection: Connection,
+    session: Session,
+    life: String,
+    /// The random id of the outbox.
+    id: String,
+    /// Whether the last select has reached one of its limits.
+    pub(crate) has_more: bool,
+    /// How long it has taken.
+    pub(crate) select_took: std::time::Duration,
+}
+
+impl Table {
+    /// Takes the outbox if nobody owns it. This always writes, so it fails on a standby, and on a former primary that
+    /// has lost its synchronous one.
+    pub(crate) async fn open(
+        connection: Connection,
+        session: Session,
+        life: String,
+    ) -> Result<Self, Failure> {
+        let sql = format!(
+            "UPDATE z4_outbox_identity SET owner = coalesce(owner, {OWNER})
+             RETURNING id::text, quote_literal(owner) AS owner, quote_literal({OWNER}) AS we"
+        );
+        let row = connection.run(&sql, &[(&life, Type::TEXT)]).await?.pop();
+        let row = row
+            .ok_or_else(|| unavailable("z4_outbox_identity is empty; run what `z4t outbox schema` prints"))?;
+
+        let owner: &str = get(&row, "owner")?;
+        let we: &str = get(&row, "we")?;
+        if owner != we {
+            return Err(unavailable(format_args!(
+                "the table belongs to another cluster, or is a copy (its owner is {owner}). If this cluster should \
+                 empty it from now on, run `UPDATE z4_outbox_identity SET owner = {we}`"
+            )));
+        }
+        Ok(Self {
+            connection,
+            session,
+            life,
+            id: get(&row, "id")?,
+            has_more: false,
+            select_took: std::time::Duration::ZERO,
+        })
+    }
+
+    pub(crate) fn source(&self) -> Result<Source, Failure> {
+        uuid_number(&self.id).map(Source::Outbox)
+    }
+
+    /// Returns whether no other host has the turn. If so, and if `keeps` is set, it is ours for the next seconds.
+    pub(crate) async fn take_turn(&self, host: &str, keeps: bool) -> Result<bool, Failure> {
+        // A time far in the future is from a clock that was wrong.
+        let is_free =
+            format!("(relay <> $3 AND relayed_at BETWEEN now() - {TURN} AND now() + {TURN}) IS NOT TRUE");
+        let sql = format!(
+            "kept AS (
+                UPDATE z4_outbox_identity SET relay = $3, relayed_at = now()
+                WHERE $4 AND {is_free} AND EXISTS (TABLE ours)
+            )
+            SELECT {is_free} AS is_free FROM ours"
+        );
+        get(&self.run(&sql, &[(&host, Type::TEXT), (&keeps, Type::BOOL)]).await?[0], "is_free")
+    }
+
+    pub(crate) async fn backlog(&self) -> Result<Backlog, Failure> {
+        let sql = format!(
+            "oldest AS (SELECT queue, {AGE} AS age FROM z4_outbox WHERE error IS NULL ORDER BY seq LIMIT 1),
+            bad AS NOT MATERIALIZED (SELECT error FROM z4_outbox WHERE error IS NOT NULL ORDER BY seq DESC)
+            SELECT coalesce(queue, '') AS queue, coalesce(age, 0) AS age,
+                (SELECT count(*) FROM (SELECT FROM bad LIMIT {BAD_ROWS_MAX}) counted) AS bad_rows,
+                coalesce((SELECT left(error, {ERROR_BYTES_MAX}) FROM bad LIMIT 1), '') AS error
+            FROM ours LEFT JOIN oldest ON true"
+        );
+        let row = &self.run(&sql, &[]).await?[0];
+        Ok(Backlog {
+            oldest_age: age(row)?,
+            oldest_queue: get(row, "queue")?,
+            bad_rows: get::<i64>(row, "bad_rows")?.cast_unsigned(),
+            newest_error: get(row, "error")?,
+        })
+    }
+
+    /// Runs a statement that continues `WITH ours AS (…),`, and whose parameters begin at `$3`. It must return rows
+    /// if, and only if, `ours` has one.
+    async fn run(&self, rest: &str, more: &[Parameter<'_>]) -> Result<Vec<Row>, Failure> {
+        let sql = format!(
+            "WITH ours AS (
+                SELECT * FROM z4_outbox_identity WHERE owner = {OWNER} AND id = $2::uuid AND NOT pg_is_in_recovery()
+            ), {rest}"
+        );
+        let own: &[Parameter<'_>] = &[(&self.life, Type::TEXT), (&self.id, Type::TEXT)];
+        let rows = self.connection.run(&sql, &[own, more].concat()).await?;
+        if rows.is_empty() {
+            return Err(unavailable("the table has a new owner, or its server is no longer the primary"));
+        }
+        Ok(rows)
+    }
+
+    /// Returns the task of a row. If the row is bad, the error is `Invalid` or `Denied`.
+    fn convert(&self, id: RowId, row: &Row) -> Result<SourceRow, Failure> {
+        let queue = queue_name(get(row, "queue")?, "queue")?;
+        self.session.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
+
+        let invalid = |field: &str, what: &str| Failure::invalid(field, reason::FIELD_INVALID, what);
+        let mut task = z4_api::task_from_json(get(row, "options")?, &queue, "options")?;
+        if !task.payload.is_empty() {
+            return Err(invalid("options.payload", "is not an option; use the column `payload`"));
+        }
+        if task.batch().is_some() {
+            return Err(invalid("options.metadata", "a row cannot join a batch; push the task directly"));
+        }
+
+        let uuid: &str = get(row, "id")?;
+        task.payload = get::<Vec<u8>>(row, "payload")?.into();
+        labels::set(&mut task.metadata, labels::OUTBOX_ROW, uuid.into());
+        // The receipt does not help if an asynchronous standby brings deleted rows back.
+        task.request = task.request.or(request_id(uuid, &queue, "id")?);
+
+        // The check comes first, because it would refuse a TTL that is used up.
+        task.check_for_hand_over().map_err(|why| invalid(why.field, &why.problem))?;
+        task.count_wait(age(row)?);
+        Ok(SourceRow { id, queue, task })
+    }
+}
+
+impl SourceRows for Table {
+    async fn clean_up(&mut self, cleanup: Cleanup) -> Result<(), Failure> {
+        let taken = cleanup.taken.iter().map(|row| (row, None));
+        let refused = cleanup.refused.iter().map(|(row, error)| (row, Some(error)));
+        let (numbers, ids, errors): (Vec<_>, Vec<_>, Vec<_>) = taken
+            .chain(refused)
+            .map(|(row, error)| {
+                let error = error.map(|text| cut(text, ERROR_BYTES_MAX).replace(char::is_control, " "));
+                (row.number.cast_signed(), format!("{:032x}", row.tag), error)
+            })
+            .collect();
+
+        // The id is compared too, because a sequence can go back after a restore. A join would be shorter, but wrong
+        // statistics could make it read the whole backlog.
+        let sql = "written AS (
+                UPDATE z4_outbox_identity SET relay = relay WHERE owner = (SELECT owner FROM ours) RETURNING 1
+            ),
+            found AS (
+                SELECT * FROM unnest($3, $4::uuid[], $5) AS given (seq, id, error)
+                WHERE EXISTS (TABLE written) AND id = (SELECT id FROM z4_outbox WHERE seq = given.seq)
+            ),
+            deleted AS (DELETE FROM z4_outbox WHERE seq = ANY(ARRAY(SELECT seq FROM found WHERE error IS NULL))),
+            marked AS (
+                UPDATE z4_outbox SET error = $5[array_position($3, seq)]
+                WHERE seq = ANY(ARRAY(SELECT seq FROM found WHERE error IS NOT NULL))
+            )
+            TABLE written";
+        self.run(sql, &[(&numbers, Type::INT8_ARRAY), (&ids, Type::TEXT_ARRAY), (&errors, Type::TEXT_ARRAY)])
+            .await
+            .map(drop)
+    }
+
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<SourceRow>, Failure> {
+        let sql = format!(
+            "oldest AS (
+                SELECT seq, id::text, queue, payload, options::text, {AGE} AS age
+                FROM z4_outbox WHERE error IS NULL AND queue <> ALL($3) ORDER BY seq LIMIT {ROWS_MAX}
+            ),
+            sized AS (SELECT *, octet_length(payload) + octet_length(options) AS bytes FROM oldest),
+            summed AS (SELECT *, sum(bytes) OVER (ORDER BY seq) AS total FROM sized)
+            SELECT summed.* FROM ours LEFT JOIN summed ON total - bytes < {BYTES_MAX}"
+        );
+        let skipped = Vec::from_iter(skipped.iter().map(QueueName::as_str));
+        let began = Instant::now();
+        let rows = self.run(&sql, &[(&skipped, Type::TEXT_ARRAY)]).await?;
+        self.select_took = began.elapsed();
+        self.has_more = rows.len() == ROWS_MAX;
+
+        let mut good = Vec::new();
+        let mut refused = Vec::new();
+        for row in rows {
+            // An empty outbox gives one row of nulls.
+            let Some(seq) = get::<Option<i64>>(&row, "seq")? else { break };
+            self.has_more |= get::<i64>(&row, "total")? >= BYTES_MAX;
+            let id = RowId { number: seq.cast_unsigned(), tag: uuid_number(get(&row, "id")?)? };
+            match self.convert(id, &row) {
+                Ok(row) => good.push(row),
+                Err(why) if matches!(why.kind, Kind::Invalid | Kind::Denied) => {
+                    refused.push((id, why.message))
+                }
+                Err(failure) => return Err(failure),
+            }
+            // This thread also serves calls.
+            tokio::task::coop::consume_budget().await;
+        }
+
+        if !refused.is_empty() {
+            self.clean_up(Cleanup { taken: Vec::new(), refused }).await?;
+        }
+        Ok(good)
+    }
+}
+
+/// Returns a column. Somebody may have changed its type.
+fn get<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Result<T, Failure> {
+    row.try_get(column).map_err(failure)
+}
+
+fn age(row: &Row) -> Result<Duration, Failure> {
+    // The cast turns a negative age into 0.
+    Ok(Duration((get::<f64>(row, "age")? * 1_000.0) as u64))
+}
+
+fn uuid_number(text: &str) -> Result<u128, Failure> {
+    u128::from_str_radix(&text.replace('-', ""), 16)
+        .map_err(|_| unavailable("the column `id` must be a uuid"))
+}
