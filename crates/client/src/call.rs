@@ -103,6 +103,8 @@ where
         rules.timeout
     };
     let until = Instant::now() + timeout;
+    crate::first_host::find(endpoints, timeout, false).await;
+
     let (mut backoff, mut round) = (Backoff::default(), Round::default());
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
@@ -427,6 +429,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn if_a_host_is_stopping_another_one_is_asked_at_once() {
         let endpoints = Endpoints::new(&["h:1".to_owned(), "h:2".to_owned()]).expect("address");
+        endpoints.searched.set(()).expect("these hosts need no ping");
         let rules = Rules { timeout: Duration::from_secs(5), fail_fast: false };
         let attempts = std::sync::atomic::AtomicU32::new(0);
         let answer = |_: Channel, _: Request<()>| {

@@ -240,6 +240,11 @@ impl Client {
         self.inner.rules.fail_fast
     }
 
+    /// Waits until a new client has chosen a host, for a stream. Calls do that by themselves.
+    pub(crate) async fn find_host(&self, steady: bool) {
+        crate::first_host::find(self.endpoints(), self.timeout(), steady).await;
+    }
+
     pub(crate) async fn call<Req, Rep, Send, Answer>(
         &self,
         about: RouteKey<'_>,

@@ -66,6 +66,7 @@ impl ClusterWatch {
     /// again after any error.
     pub async fn next(&mut self) -> Result<ClusterChanges, Error> {
         let until = Instant::now() + if self.began { TIMEOUT } else { self.client.timeout() };
+        self.client.find_host(false).await;
         let (mut backoff, mut round) = (Backoff::default(), Round::default());
         loop {
             let (other, channel) = self.client.endpoints().to(RouteKey::Nothing);

@@ -46,7 +46,7 @@ use crate::call::SPAN_MAX;
 use crate::{Client, Error, Task};
 pub use attempt::Attempt;
 pub use handlers::Handlers;
-pub use outcome::{Done, HandlerError};
+pub use outcome::{Done, HandlerError, Success};
 use sources::Sources;
 
 /// How many handlers run at the same time by default.
@@ -111,6 +111,7 @@ pub struct ConsumerBuilder {
     total: Option<u64>,
     lease: Option<Duration>,
     drain_timeout: Duration,
+    warn: fn(&str),
 }
 
 impl ConsumerBuilder {
@@ -125,6 +126,7 @@ impl ConsumerBuilder {
             total: None,
             lease: None,
             drain_timeout: DRAIN_TIMEOUT_DEFAULT,
+            warn: |text| tracing::warn!("{text}"),
         }
     }
 
@@ -194,6 +196,12 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Says where to report what holds up the work: an isolated task, or a quota. Default: a warning of `tracing`.
+    pub fn on_warning(mut self, warn: fn(&str)) -> Self {
+        self.warn = warn;
+        self
+    }
+
     /// Starts the consumer. If the handler returns `Ok`, the task is acknowledged, with a result if there is one. If it
     /// returns an error or panics, the task has failed.
     ///
@@ -239,7 +247,8 @@ pub struct Consumer {
 
 impl Consumer {
     /// Takes no more tasks, tells the running handlers and lets them finish, gives back the other tasks, and waits
-    /// until everything is settled.
+    /// until everything is settled. If no host answers, it gives up after twice the client's timeout, counted from the
+    /// end of the last handler.
     ///
     /// # Errors
     /// As [`Consumer::wait`]. Settlements that were not confirmed are not an error: [`Counts::unsettled`] counts them.

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use z4_proto::reason;
@@ -65,6 +66,8 @@ pub(crate) struct Endpoints {
     cluster: Cluster,
     /// None if the client speaks no TLS.
     login: Option<Login>,
+    /// Set when the search of `first_host.rs` is over.
+    pub(crate) searched: OnceCell<()>,
 }
 
 /// What a call is about. This tells us which host is the leader for it.
@@ -217,6 +220,7 @@ impl Endpoints {
             state: Mutex::new(State { list, current: 0, leaders, look_at }),
             cluster: Cluster::default(),
             login: None,
+            searched: OnceCell::new(),
         })
     }
 
@@ -250,9 +254,23 @@ impl Endpoints {
     /// Does the same as [`Endpoints::to`], but the connection is served by a thread of its own. So it sends and answers
     /// pings even while the program blocks its runtime.
     pub(crate) fn steady_to(&self, route_key: RouteKey<'_>) -> (String, Channel) {
-        // A channel and all its connections stay in the runtime in which it was created.
-        let _inside = STEADY.as_ref().map(Handle::enter);
         self.channel_to(route_key, true)
+    }
+
+    /// Returns the address at a position in the list, and a channel to it.
+    pub(crate) fn nth(&self, at: usize, steady: bool) -> Option<(String, Channel)> {
+        Some(self.channel_of(self.state.lock().list.get_mut(at)?, steady))
+    }
+
+    /// Makes calls go to `address`, if there is one, and closes the connections that were tried beside it.
+    pub(crate) fn begin_with(&self, address: Option<&str>) {
+        let mut state = self.state.lock();
+        let current = address.and_then(|address| state.find(address)).unwrap_or(state.current);
+        state.current = current;
+        for (_, other) in state.list.iter_mut().enumerate().filter(|(at, _)| *at != current) {
+            other.channel = None;
+            other.steady = None;
+        }
     }
 
     /// Lets the consumers' connection to `address` close when its last stream ends.
@@ -271,7 +289,12 @@ impl Endpoints {
     fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {
         let mut state = self.state.lock();
         let at = state.leader(route_key, Instant::now()).unwrap_or(state.current);
-        let address = &mut state.list[at];
+        self.channel_of(&mut state.list[at], steady)
+    }
+
+    fn channel_of(&self, address: &mut Address, steady: bool) -> (String, Channel) {
+        // A channel and all its connections stay in the runtime in which it was created.
+        let _inside = steady.then(|| STEADY.as_ref().map(Handle::enter));
         let connect = || Channel::new(&address.endpoint, self.cluster.clone(), self.login.as_ref());
         let channel = if steady { &mut address.steady } else { &mut address.channel };
         let channel = channel.get_or_insert_with(connect).clone();

@@ -318,6 +318,7 @@ async fn open(client: &Client, wish: &WatchEvents) -> Result<Open, (String, Erro
         task_id: wish.task.map(|task| task.to_string()).unwrap_or_default(),
         heartbeat: Some(pb_duration(wish.heartbeat)),
     };
+    client.find_host(false).await;
     let (address, channel) = client.endpoints().to(RouteKey::Queue(&wish.queue));
     let opened = timeout(client.timeout(), async { events(channel).watch(request).await }).await;
     match opened {

@@ -66,6 +66,8 @@ mod error;
 mod events;
 #[cfg(test)]
 mod fake;
+mod first_host;
+mod follow_up;
 mod groups;
 mod history;
 mod insights;
@@ -81,6 +83,7 @@ mod recovery;
 mod schedules;
 mod shards;
 mod sql;
+mod steps;
 mod stored;
 mod task;
 mod tls;
@@ -93,17 +96,21 @@ pub use builder::ClientBuilder;
 pub use changes::{Matched, Selection, TaskPatch, Updated};
 pub use client::{Client, Health, Lease, ListTasks, Page, Ping, Sorted};
 pub use cluster_changes::ClusterWatch;
-pub use consumer::{Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError, Handlers};
+pub use consumer::{
+    Attempt, Connection, Consumer, ConsumerBuilder, Counts, Done, HandlerError, Handlers, Success,
+};
 pub use dev::DevServer;
 pub use error::Error;
 pub use events::{Event, EventBatch, EventStream, EventsFrom, WatchEvents};
+pub use follow_up::FollowUp;
 pub use groups::GroupPatch;
 pub use kv::KeyWatch;
 pub use producer::{Producer, ProducerBuilder, Receipt};
 pub use pull::{Pull, PullStream};
 pub use queues::{PurgedPart, QueuePatch, QueueStatsPage};
 pub use random::request_id;
-pub use schedules::{SchedulePatch, ScheduleRun};
+pub use schedules::{SchedulePatch, ScheduleRun, ScheduleSet};
+pub use steps::NewBatch;
 pub use stored::{Freshness, Queue, StoredAttempt, StoredTask};
 pub use task::{
     AttemptDetails, Created, KeyPolicy, NewTask, OnFailure, RetryPolicy, Settlement, Task, Verdict,
@@ -128,12 +135,14 @@ pub use z4_proto::v1::{
     Attention, AttentionCount, GetHistoryResponse as History, GetOverviewRequest as OverviewRequest,
     GetOverviewResponse as Overview, HistoryStep, QueueSummary, Span,
 };
+pub use z4_proto::v1::{Batch, BatchState, Predecessor};
 pub use z4_proto::v1::{
     Breaker, ExplainQueueResponse, Explanation, Group, GroupSettings, Obstacle, Pause, Policy, PurgeState,
     QueueConfig, QueueSettings, QueueStats, QueueStatus,
 };
 pub use z4_proto::v1::{ClusterChange, ClusterChanges, HostReport, Placement, placement};
 pub use z4_proto::v1::{ConsumerInfo, ListConsumersResponse as ConsumerList};
+pub use z4_proto::v1::{DeclareSchedulesResponse as DeclaredSchedules, ScheduleName};
 pub use z4_proto::v1::{
     InfoResponse as Info, Member, Moves, ReplicaDigest, ReplicaPlacement, ReplicaRole, Shard, ShardPlacement,
     ShardVerdict,

@@ -204,6 +204,7 @@ impl PullStream {
 
     /// Opens a stream at the host that probably is the leader. Does not ask for tasks yet.
     async fn open_once(client: &Client, pull: &Pull) -> (Self, Result<pull_reply::Opened, Error>) {
+        client.find_host(pull.managed).await;
         let (endpoints, about) = (client.endpoints(), RouteKey::Queue(&pull.queue));
         let (address, channel) = if pull.managed { endpoints.steady_to(about) } else { endpoints.to(about) };
         let link = Duplex::new(REQUESTS_QUEUED_MAX, Some(detach()), |requests| async move {

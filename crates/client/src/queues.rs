@@ -100,6 +100,12 @@ impl QueuePatch {
         self.with("dead_retention", |settings| settings.dead_retention = Some(pb_duration(age)))
     }
 
+    /// Sets the queue to which tasks move that die from now on. [`Client::send_back`] brings them back.
+    pub fn dead_letter_queue(self, queue: impl Into<String>) -> Self {
+        let queue = queue.into();
+        self.with("dead_letter_queue", |settings| settings.dead_letter_queue = Some(queue))
+    }
+
     /// Sets how long one attempt may take, for tasks that have no limit of their own: at least 100 ms.
     pub fn time_limit(self, limit: Duration) -> Self {
         self.with("time_limit", |settings| settings.time_limit = Some(pb_duration(limit)))

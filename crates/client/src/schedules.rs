@@ -175,6 +175,43 @@ impl SchedulePatch {
     }
 }
 
+/// All schedules of a program, for [`Client::declare_schedules`].
+///
+/// ```
+/// # use z4_client::{SchedulePatch, ScheduleSet};
+/// let set = ScheduleSet::new("shop")
+///     .schedule("reports", "nightly", SchedulePatch::new().cron("30 2 * * *"))
+///     .schedule("carts", "sweep", SchedulePatch::new().cron("@every 10m"));
+/// ```
+#[derive(Debug, Clone, PartialEq)]
+#[must_use]
+pub struct ScheduleSet(v1::DeclareSchedulesRequest);
+
+impl ScheduleSet {
+    /// Returns a set with this name, and without schedules.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self(v1::DeclareSchedulesRequest { set: name.into(), ..Default::default() })
+    }
+
+    /// Adds a schedule. Fields that `patch` does not set get their defaults, and its etag is not used.
+    pub fn schedule(
+        mut self,
+        queue: impl Into<String>,
+        name: impl Into<String>,
+        patch: SchedulePatch,
+    ) -> Self {
+        let schedule = Some(patch.schedule);
+        self.0.schedules.push(v1::CreateScheduleRequest { queue: queue.into(), name: name.into(), schedule });
+        self
+    }
+
+    /// Makes the declaration only say what it would do.
+    pub fn dry_run(mut self) -> Self {
+        self.0.dry_run = true;
+        self
+    }
+}
+
 /// What [`Client::run_schedule`] has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -243,6 +280,17 @@ impl Client {
         let reply = self.call(about, Idempotency::IfNotDone, request, send).await?;
         self.endpoints().leads(about, &reply.forwarded_to);
         status(reply.schedule)
+    }
+
+    /// Creates or changes the schedules of a set, and deletes those that it had before and has no longer. A schedule
+    /// that is the same keeps its next time, and a pause stays.
+    ///
+    /// # Errors
+    /// `Invalid` as [`Client::create_schedule`]; `AlreadyExists` if a schedule belongs to another set. After any other
+    /// kind, a part may have been done, and repeating the call does the rest.
+    pub async fn declare_schedules(&self, set: ScheduleSet) -> Result<v1::DeclareSchedulesResponse, Error> {
+        let send = |c, r| async move { schedules(c).declare_schedules(r).await };
+        self.call(RouteKey::Nothing, Idempotency::Always, set.0, send).await
     }
 
     /// Returns a schedule with its next times.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_proto::convert;
 use z4_proto::v1::{self, AttemptOutcome, TaskState};
-use z4_types::{Millis, TaskId, Token};
+use z4_types::{Millis, TaskId, Token, labels};
 
 use crate::task::pb_duration;
 use crate::{Error, NewTask, RetryPolicy, trace};
@@ -131,7 +131,7 @@ impl StoredAttempt {
 
 impl StoredTask {
     /// Returns a new task that does the same work and is due now, or `None` if the payload is hidden. It has no key, no
-    /// TTL of its own and no tasks to wait for, and does not belong to the same trace.
+    /// TTL of its own and no tasks to wait for, and does not belong to the same trace or batch.
     #[must_use]
     pub fn copy(&self) -> Option<NewTask> {
         if self.payload_hidden {
@@ -140,6 +140,7 @@ impl StoredTask {
 
         let mut metadata = self.metadata.clone();
         metadata.retain(|name, _| ![trace::PARENT, trace::STATE].contains(&name.as_str()));
+        metadata.retain(|name, _| name != labels::BATCH && !name.starts_with(labels::DEAD_PREFIX));
         Some(NewTask(v1::NewTask {
             payload: self.payload.clone(),
             metadata,

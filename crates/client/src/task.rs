@@ -8,10 +8,10 @@ use bytes::Bytes;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1;
 use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTES_MAX};
-use z4_types::{Millis, TaskId, Token, cut_middle};
+use z4_types::{Millis, TaskId, Token, cut_middle, labels};
 
 use crate::stored::time;
-use crate::{Attempt, Care, Error};
+use crate::{Attempt, Care, Error, FollowUp};
 
 /// A task to create. The server checks the values, and its error names the field.
 ///
@@ -115,7 +115,7 @@ impl NewTask {
     /// ```
     /// # use z4_client::{NewTask, OnFailure, TaskId};
     /// # let (cut, subtitles) = (TaskId(1), TaskId(2));
-    /// let publish = NewTask::new("publish").after([cut, subtitles]);
+    /// let publish = NewTask::new("publish").after([cut, subtitles]).on_failure(OnFailure::Wait);
     /// let report = NewTask::new("report").after([cut, subtitles]).on_failure(OnFailure::Run);
     /// ```
     #[must_use]
@@ -130,9 +130,16 @@ impl NewTask {
         self.0.on_failure = match policy {
             OnFailure::Cancel => v1::OnFailure::Cancel,
             OnFailure::Run => v1::OnFailure::Run,
+            OnFailure::Wait => v1::OnFailure::Wait,
         }
         .into();
         self
+    }
+
+    /// Adds the task to a batch. See [`NewBatch`](crate::NewBatch).
+    #[must_use]
+    pub fn batch(self, id: TaskId) -> Self {
+        self.metadata(labels::BATCH, id.to_string())
     }
 
     /// Keeps the key reserved for this long after the task has ended.
@@ -190,6 +197,9 @@ pub enum OnFailure {
     Cancel,
     /// The task is delivered anyway, as soon as all tasks for which it waits have ended.
     Run,
+    /// The task goes on waiting while the other one is dead, and runs if that is redriven and succeeds. It is cancelled
+    /// if the other one is cancelled, purged or expires. Most chains of steps want this. It needs cluster version 2.
+    Wait,
 }
 
 /// The answer to a create request: the id of the task, and whether the task existed before.
@@ -215,7 +225,8 @@ pub enum KeyPolicy {
     /// The old task is cancelled. But if a consumer holds it, the new task is refused with `KEY_TAKEN`.
     Replace,
     /// The old task gets the payload and metadata of the new one, and the later of the two due times. The id of the
-    /// old task is returned. But if a consumer holds it, the new task is refused with `KEY_TAKEN`.
+    /// old task is returned. But if a consumer holds it, the new task waits until it has ended. In cluster version 1,
+    /// or with `after`, it is refused with `KEY_TAKEN` then.
     Debounce,
     /// At most one task with the key runs and one waits. If one is waiting, it gets the payload and metadata of
     /// the new one, and its id is returned. If there is only a running one, the new task waits until it has ended.
@@ -317,6 +328,10 @@ pub struct Task {
     /// How a [managed](crate::Pull::managed) stream must begin the task. A [`Consumer`](crate::Consumer) does that for
     /// you.
     pub care: Care,
+    /// How often in a row its lease has ended without a report. A server of 0.1.0 always says 0.
+    pub interruptions: u32,
+    /// Whether its TTL ends within five minutes. A server of 0.1.0 never says so.
+    pub expires_soon: bool,
     /// Whether the attempt has a time limit.
     pub has_time_limit: bool,
     /// In a handler: says when to stop, and takes reports of progress and lines for the log.
@@ -349,6 +364,8 @@ impl Task {
             key: None,
             group: None,
             care: Care::Ordinary,
+            interruptions: 0,
+            expires_soon: false,
             has_time_limit: false,
             attempt: Attempt::default(),
         }
@@ -356,11 +373,13 @@ impl Task {
 
     pub(crate) fn from_pb(task: v1::LeasedTask, queue: &Arc<str>) -> Result<Self, Error> {
         Ok(Self {
+            interruptions: task.interruptions,
             care: match task.care() {
                 v1::Care::Unspecified => Care::Ordinary,
                 v1::Care::Confirm => Care::Confirm,
                 v1::Care::Isolate => Care::Isolate,
             },
+            expires_soon: task.expires_soon,
             has_time_limit: task.has_time_limit,
             attempt: Attempt::default(),
             id: convert::task_id(&task.id, "tasks.id")?,
@@ -381,6 +400,12 @@ impl Task {
         })
     }
 
+    /// Returns the id of the batch that the task belongs to.
+    #[must_use]
+    pub fn batch(&self) -> Option<TaskId> {
+        self.metadata.get(labels::BATCH)?.parse().ok()
+    }
+
     /// Returns the settlement that reports `verdict` for this delivery.
     #[must_use]
     pub fn settle(&self, verdict: Verdict) -> Settlement {
@@ -397,6 +422,14 @@ pub enum Verdict {
     AckWith {
         /// The result, at most 64 KiB.
         result: Bytes,
+    },
+    /// The task is done, and these tasks are created if, and only if, this ack counts. If they are refused with
+    /// `FOLLOW_UPS_REFUSED`, the attempt has failed. This needs cluster version 2.
+    AckThen {
+        /// The result, at most 64 KiB. It can be empty.
+        result: Bytes,
+        /// At most 1,000 tasks, with 1 MiB together.
+        follow_ups: Vec<FollowUp>,
     },
     /// The task has failed. This counts towards `max_attempts`.
     Nack {
@@ -479,10 +512,13 @@ impl Settlement {
         Self { id, token, verdict, details: AttemptDetails::default() }
     }
 
-    /// Estimates the size of its result and texts in a request, in bytes.
+    /// Estimates the size of its result, follow-ups and texts in a request, in bytes.
     fn bytes(&self) -> usize {
         let of_verdict = match &self.verdict {
             Verdict::AckWith { result } => result.len(),
+            Verdict::AckThen { result, follow_ups } => {
+                result.len() + follow_ups.iter().map(FollowUp::bytes).sum::<usize>()
+            }
             Verdict::Nack { reason, .. } | Verdict::NackDead { reason } => cut(reason).len(),
             Verdict::ExtendWith { progress, .. } => cut(progress).len(),
             _ => 0,
@@ -500,7 +536,14 @@ impl Settlement {
         let stack_trace = cut_middle(&self.details.stack_trace, STACK_TRACE_BYTES_MAX).into_owned();
         let verdict = match &self.verdict {
             Verdict::Ack => Pb::Ack(v1::Ack::default()),
-            Verdict::AckWith { result } => Pb::Ack(v1::Ack { result: result.clone() }),
+            Verdict::AckWith { result } => {
+                Pb::Ack(v1::Ack { result: result.clone(), follow_ups: Vec::new() })
+            }
+            // A host of 0.1.0 would take a plain ack, and drop its follow-ups.
+            Verdict::AckThen { result, follow_ups } => Pb::AckWithFollowUps(v1::Ack {
+                result: result.clone(),
+                follow_ups: follow_ups.iter().map(|follow_up| follow_up.0.clone()).collect(),
+            }),
             Verdict::Nack { delay, slow_group, reason } => Pb::Nack(v1::Nack {
                 delay: delay.map(pb_duration),
                 slow_group: slow_group.map(pb_duration),
@@ -526,7 +569,7 @@ impl Settlement {
 
         let mut settlement =
             v1::Settlement { id: self.id.to_string(), token: self.token.0, ..Default::default() };
-        if matches!(verdict, Pb::Ack(_) | Pb::Nack(_)) {
+        if matches!(verdict, Pb::Ack(_) | Pb::AckWithFollowUps(_) | Pb::Nack(_)) {
             // Zero would mean that the time is not known.
             let micros = self.details.run_time.map_or(0, |span| span.as_micros().max(1));
             settlement.run_micros = u64::try_from(micros).unwrap_or(u64::MAX);

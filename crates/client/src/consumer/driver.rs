@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
-use z4_worker::{Action, LaneId, Lease, Rules, Share, Stop};
+use z4_worker::{Action, BESIDE_WARNING, LaneId, Lease, Rules, SUSPECT_WARNING, Share, Stop};
 
 use super::lane::Lane;
 use super::outcome::{self, Outcome};
@@ -22,9 +22,10 @@ use super::sources::{Found, SEARCH_EVERY};
 use super::{Attempt, Connection, ConsumerBuilder, Counts, Done, HandlerError, stack_trace};
 use crate::{AttemptDetails, Error, Settlement, Task, Verdict, trace};
 
-/// How long to wait for the last confirmations after the drain timeout: this many times the client's deadline for
-/// a call.
+/// How long to wait for the last confirmations: this many times the client's deadline for a call.
 const DRAIN_DEADLINES: u32 = 2;
+/// How long a stopped consumer waits for its streams to close, when everything is confirmed. The host may be frozen.
+const GOODBYE_MAX: Duration = Duration::from_secs(1);
 
 type Search = Pin<Box<dyn Future<Output = Result<Found, Error>> + Send>>;
 
@@ -51,6 +52,8 @@ pub(super) struct Driver<H> {
     reports: (mpsc::UnboundedSender<Lease>, mpsc::UnboundedReceiver<Lease>),
     /// Once the consumer drains: when running handlers are cut off.
     cut_off: Option<Instant>,
+    /// Once the consumer drains: when it ends, even if no host answers.
+    give_up: Option<Instant>,
 }
 
 impl<H, F, D> Driver<H>
@@ -81,6 +84,7 @@ where
             runs: HashMap::new(),
             reports: mpsc::unbounded_channel(),
             cut_off: None,
+            give_up: None,
         };
         sources.named().for_each(|(queue, share)| driver.add_lane(queue, share, false));
         if sources.has_patterns() {
@@ -92,11 +96,18 @@ where
 
     pub(super) async fn run(mut self) -> Result<Counts, Error> {
         let (mut neighbours, mut stop) = (self.books.neighbours(), self.stop.clone());
+        let client = self.rules.client.clone();
+        tokio::select! {
+            () = client.find_host(true) => {}
+            _ = stop.changed() => {}
+        }
+
         let mut alarm = pin!(sleep_until(Instant::now()));
         loop {
             let now = Instant::now();
-            self.step(now)?;
-            let give_up = self.cut_off.map(|at| at + self.rules.client.timeout() * DRAIN_DEADLINES);
+            let is_stopped = self.stop.has_changed().unwrap_or(true);
+            self.step(is_stopped, now)?;
+            let give_up = self.plan_end(is_stopped, now);
             let is_done = self.lanes.is_empty() && self.runs.is_empty();
             if give_up.is_some_and(|at| is_done || at <= now) {
                 let unsettled = self.lanes.values().map(Lane::unsettled).sum();
@@ -109,20 +120,32 @@ where
             if let Some(at) = timer.filter(|at| *at < alarm.deadline() || alarm.is_elapsed()) {
                 alarm.as_mut().reset(at);
             }
-            let is_draining = self.cut_off.is_some();
             tokio::select! {
                 biased;
                 polled = poll_fn(|cx| self.poll(cx)) => polled?,
                 // This also happens if the `Consumer` was dropped.
-                _ = stop.changed(), if !is_draining => {}
+                _ = stop.changed(), if !is_stopped => {}
                 _ = neighbours.changed() => {}
                 () = &mut alarm, if timer.is_some() => {}
             }
         }
     }
 
-    fn step(&mut self, now: Instant) -> Result<(), Error> {
-        let is_stopped = self.stop.has_changed().unwrap_or(true);
+    /// Returns when a draining consumer ends at the latest. The drain timeout is for handlers, so whoever has stopped
+    /// the consumer does not wait for it once they have ended.
+    fn plan_end(&mut self, is_stopped: bool, now: Instant) -> Option<Instant> {
+        let confirming = self.rules.client.timeout() * DRAIN_DEADLINES;
+        let mut end = self.give_up.unwrap_or(self.cut_off? + confirming);
+        if is_stopped && self.runs.is_empty() {
+            let is_confirmed = self.lanes.values().all(Lane::is_settled);
+            end = end.min(now + if is_confirmed { GOODBYE_MAX } else { confirming });
+        }
+
+        self.give_up = Some(end);
+        self.give_up
+    }
+
+    fn step(&mut self, is_stopped: bool, now: Instant) -> Result<(), Error> {
         let has_had_all = self.books.pool.is_closing() && self.runs.is_empty();
         if self.cut_off.is_none() && (is_stopped || has_had_all) {
             self.cut_off = Some(now + self.rules.drain_timeout);
@@ -151,6 +174,12 @@ where
             Action::Begin { lease, task } => self.begin(lease, task),
             Action::GiveBack(lease) => self.settle(lease, Verdict::Unstarted, AttemptDetails::default()),
             Action::Alone { lease, alone } => self.lane(lease.lane).say_alone(lease, alone),
+            Action::Suspect(lease) => (self.rules.warn)(&format!("task {} {SUSPECT_WARNING}", lease.id)),
+            Action::Beside(lease) => {
+                (self.rules.warn)(&format!("task {} {BESIDE_WARNING}", lease.id));
+                self.lane(lease.lane).say_alone(lease, true);
+                self.lane(lease.lane).say_alone(lease, false);
+            }
             Action::Credit { lane, tasks } => {
                 // A lane that has left may still get credit, until the pool knows that it is closing.
                 self.lanes.entry(lane).and_modify(|lane| lane.credit(tasks));
@@ -177,7 +206,7 @@ where
             }
             let attempt = task.attempt.clone();
             let _stopwatch = attempt.stopwatch();
-            let handling = async { trace::process(task, &*handler).await.map(D::into_result) };
+            let handling = async { trace::process(task, &*handler).await.map(D::into_success) };
             stack_trace::with_panics_of(attempt.clone(), handling).await
         });
         self.leases.insert(handle.id(), lease);

@@ -8,10 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 
-use bytes::Bytes;
-
 use super::outcome::Outcome;
-use super::{Done, HandlerError};
+use super::{Done, HandlerError, Success};
 use crate::Task;
 
 type Handler = Box<dyn Fn(Task) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync>;
@@ -70,10 +68,7 @@ impl Handlers {
     ///
     /// # Errors
     /// Those of the handler, or that there is none.
-    pub fn handle(
-        &self,
-        task: Task,
-    ) -> impl Future<Output = Result<Option<Bytes>, HandlerError>> + Send + use<> {
+    pub fn handle(&self, task: Task) -> impl Future<Output = Result<Success, HandlerError>> + Send + use<> {
         let own = self.by_type.get(task.task_type.as_deref().unwrap_or_default());
         match own.or(self.otherwise.as_ref()) {
             Some(handler) => handler(task),
@@ -106,6 +101,6 @@ where
 {
     Box::new(move |task| {
         let running = handler(task);
-        Box::pin(async move { running.await.map(D::into_result) })
+        Box::pin(async move { running.await.map(D::into_success) })
     })
 }

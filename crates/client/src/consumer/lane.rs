@@ -20,7 +20,7 @@ use z4_proto::reason;
 use z4_proto::v1::{self, pull_reply};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
 use z4_types::{Kind, Token};
-use z4_worker::{Delivery, LaneId, Lease, Stop};
+use z4_worker::{Care, Delivery, LaneId, Lease, Stop};
 
 use super::leases::Leases;
 use super::link::{Link, answers, silence};
@@ -47,6 +47,7 @@ const DENIED_PAUSE: Duration = Duration::from_secs(60);
 /// An idle worker whose attempts keep timing out waits for a random time: up to this long for each of them.
 const SPREAD_STEP_MS: u64 = 3_000;
 const SPREAD_MS_MAX: u64 = 10_000;
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 type Settling = Pin<Box<dyn Future<Output = Result<Vec<Result<(), Error>>, Error>> + Send>>;
 
@@ -74,6 +75,9 @@ pub(super) struct Lane {
     timeouts: u32,
     leases: Leases,
     outbox: Outbox,
+    warn: fn(&str),
+    /// When a quota that keeps refusing is mentioned again.
+    warn_at: Instant,
 }
 
 impl Lane {
@@ -97,6 +101,8 @@ impl Lane {
             timeouts: 0,
             leases: Leases::new(lease.unwrap_or(Duration::from_millis(LEASE_MS_DEFAULT))),
             outbox: Outbox::default(),
+            warn: rules.warn,
+            warn_at: Instant::now(),
         }
     }
 
@@ -136,7 +142,7 @@ impl Lane {
         self.outbox.unsettled()
     }
 
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.leases.is_empty() && self.outbox.is_empty()
     }
 
@@ -313,7 +319,12 @@ impl Lane {
                 Ok(task) => {
                     self.leases.add(&task, bytes, now);
                     let (id, token, care, payload) = (task.id, task.token, task.care, task.payload.clone());
-                    deliveries.push(Delivery { id, token, care, payload, task });
+                    // A server of 0.1.0 does not say how often a suspect was interrupted, so we assume the worst.
+                    let is_unknown = care == Care::Isolate && task.interruptions == 0;
+                    let interruptions =
+                        if is_unknown { task.deliveries.saturating_sub(1) } else { task.interruptions };
+                    let expires_soon = task.expires_soon;
+                    deliveries.push(Delivery { id, token, care, interruptions, expires_soon, payload, task });
                 }
                 // We cannot settle a task without an id. It is delivered again when this stream ends.
                 Err(error) => tracing::warn!(%error, "delivery cannot be read"),
@@ -370,6 +381,11 @@ impl Lane {
             return self.answered(seq, |_| Some(error.clone()), books);
         }
         tracing::debug!(%error, "settlements will be sent again");
+        if error.reason() == reason::QUOTA_EXCEEDED && self.warn_at <= Instant::now() {
+            self.warn_at = Instant::now() + WARN_EVERY;
+            (self.warn)(&format!("cannot store outcomes, and will try again: {error}"));
+        }
+
         match error.kind() {
             Kind::OutcomeUnknown => self.outbox.lost(seq),
             _ => self.outbox.unsent(seq),

@@ -7,7 +7,7 @@
 //! - Each settlement is in `waiting` or in exactly one frame of `in_flight`, until the server answers it.
 //! - Settlements in doubt go first and keep their order: an extension must not come after the acknowledgement of the
 //!   same lease.
-//! - A frame has at most 1,000 settlements and about 1 MiB of results, stack traces and logs.
+//! - A frame has at most 1,000 settlements and about 1 MiB of results, follow-ups, stack traces and logs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -15,9 +15,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use z4_proto::v1;
 use z4_types::limits::SETTLE_BATCH_MAX;
-use z4_types::{Kind, Token};
+use z4_types::{Kind, Token, reason};
 
 use crate::consumer::Counts;
+use crate::consumer::outcome::follow_ups_refused;
 use crate::task::fitting;
 use crate::{Error, Settlement, Stop, Verdict};
 
@@ -46,7 +47,9 @@ impl Word {
             && match self.settlement.verdict {
                 // After an ack, the task is gone. If it still exists, the ack was not done, because the lease had
                 // ended before.
-                Verdict::Ack | Verdict::AckWith { .. } => error.kind() == Kind::NotFound,
+                Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
+                    error.kind() == Kind::NotFound
+                }
                 // These settlements end the lease and keep the task. Another consumer may have finished it since.
                 Verdict::Nack { .. }
                 | Verdict::NackDead { .. }
@@ -74,6 +77,7 @@ pub(super) struct Answer {
 /// would stay leased for as long as we are connected.
 fn fallback(refused: &Verdict, error: &Error) -> Option<Verdict> {
     match refused {
+        Verdict::AckThen { .. } => Some(follow_ups_refused(error)),
         Verdict::AckWith { .. } => Some(Verdict::NackDead {
             reason: format!("the handler succeeded, but its result cannot be stored: {error}"),
         }),
@@ -225,10 +229,15 @@ impl Outbox {
                     continue;
                 }
             }
+
+            // The server has turned such an ack into a failure itself.
+            let has_failed =
+                failure.as_ref().is_some_and(|error| error.reason() == reason::FOLLOW_UPS_REFUSED);
             match &word.settlement.verdict {
                 Verdict::Extend { .. } | Verdict::ExtendWith { .. } | Verdict::Alone { .. } => {}
+                _ if has_failed => counts.failed += 1,
                 _ if failure.is_some() => counts.lost += 1,
-                Verdict::Ack | Verdict::AckWith { .. } => counts.acked += 1,
+                Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => counts.acked += 1,
                 Verdict::Nack { .. } | Verdict::NackDead { .. } => counts.failed += 1,
                 Verdict::Release { .. } | Verdict::Unstarted => counts.released += 1,
             }
@@ -242,7 +251,6 @@ impl Outbox {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use z4_proto::reason;
     use z4_types::TaskId;
 
     impl Outbox {
@@ -306,6 +314,19 @@ mod tests {
             outbox.push(Settlement::new(TaskId(1), Token(number), verdict.clone()));
         }
         assert_eq!(outbox.next(1, 1, Instant::now()).expect("a frame").1.len(), 16);
+    }
+
+    #[test]
+    fn follow_ups_count_towards_the_size_of_a_frame_and_are_never_in_a_plain_ack() {
+        let mut outbox = Outbox::default();
+        let follow_ups = vec![crate::FollowUp::new("next", crate::NewTask::new(vec![0; 64 << 10])); 4];
+        let verdict = Verdict::AckThen { result: "".into(), follow_ups };
+        for number in 0..100 {
+            outbox.push(Settlement::new(TaskId(1), Token(number), verdict.clone()));
+        }
+        let (_, frame) = outbox.next(1, 1, Instant::now()).expect("a frame");
+        assert_eq!(frame.len(), 4);
+        assert!(matches!(frame[0].verdict, Some(v1::settlement::Verdict::AckWithFollowUps(_))));
     }
 
     #[test]

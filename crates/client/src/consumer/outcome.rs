@@ -11,16 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::task::JoinError;
 use z4_types::TaskId;
-use z4_types::limits::{RESULT_BYTES_MAX, SLOW_GROUP_MS_MAX};
+use z4_types::limits::{BATCH_BYTES_MAX, FOLLOW_UP_BYTES_MAX, RESULT_BYTES_MAX, SLOW_GROUP_MS_MAX};
 
 use super::stack_trace::StackTrace;
-use crate::Verdict;
+use crate::{FollowUp, NewTask, Verdict};
 
 /// The longest delay of a retry. Much longer ones would end after the last date that the API can name.
 const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
 /// What a handler has returned.
-pub(super) type Outcome = Result<Option<Bytes>, HandlerError>;
+pub(super) type Outcome = Result<Success, HandlerError>;
 
 /// Why a handler failed. `?` turns any error into this.
 ///
@@ -129,10 +129,68 @@ impl<E: std::error::Error> From<E> for HandlerError {
 
 /// What a handler returns for a task that is done: nothing, or a result of at most 64 KiB. The result goes to those
 /// who wait for the task, and is stored if the task is kept. A larger result makes the task dead, with an error that
-/// says so.
+/// says so. For follow-ups, return a [`Success`].
 pub trait Done: Send + 'static {
     /// Returns the result, if there is one.
     fn into_result(self) -> Option<Bytes>;
+
+    /// Returns the result with the follow-ups.
+    fn into_success(self) -> Success
+    where
+        Self: Sized,
+    {
+        Success { result: self.into_result(), follow_ups: Vec::new() }
+    }
+}
+
+/// What a handler returns to create follow-ups. They exist if, and only if, its ack counts. So they are created once,
+/// however often the handler runs. If they cannot be accepted, the attempt has failed, and its error says why.
+///
+/// ```
+/// # use z4_client::{HandlerError, NewTask, Success, Task};
+/// async fn charge(order: Task) -> Result<Success, HandlerError> {
+///     Ok(Success::new().result("paid").follow_up("shipping", NewTask::new(order.payload)))
+/// }
+/// ```
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Success {
+    /// The result, at most 64 KiB.
+    pub result: Option<Bytes>,
+    /// At most 1,000 tasks, with 1 MiB together.
+    pub follow_ups: Vec<FollowUp>,
+}
+
+impl Success {
+    /// Returns a success without a result or follow-ups.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the result.
+    #[must_use]
+    pub fn result(mut self, result: impl Into<Bytes>) -> Self {
+        self.result = Some(result.into());
+        self
+    }
+
+    /// Adds a follow-up. See [`FollowUp::new`].
+    #[must_use]
+    pub fn follow_up(mut self, queue: impl Into<String>, task: NewTask) -> Self {
+        self.follow_ups.push(FollowUp::new(queue, task));
+        self
+    }
+}
+
+impl Done for Success {
+    fn into_result(self) -> Option<Bytes> {
+        self.result
+    }
+
+    fn into_success(self) -> Success {
+        self
+    }
 }
 
 impl Done for () {
@@ -182,10 +240,8 @@ pub(super) fn of_broken(error: JoinError) -> Outcome {
 /// Returns what to report for the task `id`.
 pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
     match outcome {
-        Ok(None) => Verdict::Ack,
-        Ok(Some(result)) if result.len() <= RESULT_BYTES_MAX => Verdict::AckWith { result },
         // The work is done, so the task must not run again. But whoever needs the result has to learn that it is lost.
-        Ok(Some(result)) => {
+        Ok(Success { result: Some(result), .. }) if result.len() > RESULT_BYTES_MAX => {
             let reason = format!(
                 "the handler succeeded, but its result cannot be stored: it has {} bytes, and the limit is \
                  {RESULT_BYTES_MAX}. Store the data elsewhere, and return its address",
@@ -194,10 +250,31 @@ pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
             tracing::error!(%id, "{reason}");
             Verdict::NackDead { reason }
         }
+        Ok(success) => ack(success),
         Err(HandlerError { delay, slow_group, reason, manner, .. }) => match manner {
             Manner::Failed => Verdict::Nack { delay, slow_group, reason },
             Manner::ForGood => Verdict::NackDead { reason },
             Manner::GivenBack => Verdict::Release { delay: delay.unwrap_or_default() },
         },
     }
+}
+
+/// Returns the verdict for an attempt whose follow-ups cannot be created.
+pub(super) fn follow_ups_refused(why: impl fmt::Display) -> Verdict {
+    Verdict::Nack { delay: None, slow_group: None, reason: format!("the follow-ups were refused: {why}") }
+}
+
+fn ack(Success { result, follow_ups }: Success) -> Verdict {
+    if follow_ups.is_empty() {
+        return result.map_or(Verdict::Ack, |result| Verdict::AckWith { result });
+    }
+
+    // The server checks the exact limits. But a frame that it cannot read would end the stream, again and again.
+    let bytes: usize = follow_ups.iter().map(FollowUp::bytes).sum();
+    if bytes > BATCH_BYTES_MAX / 2 {
+        let why =
+            format!("they have {bytes} bytes, and the limit is {FOLLOW_UP_BYTES_MAX}; push them separately");
+        return follow_ups_refused(why);
+    }
+    Verdict::AckThen { result: result.unwrap_or_default(), follow_ups }
 }

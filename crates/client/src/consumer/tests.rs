@@ -224,7 +224,8 @@ async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
 #[tokio::test]
 async fn p10_long_reasons_are_cut_to_the_length_that_is_kept() {
     let mut fake = Fake::start().await;
-    let handler = |_| async { Err::<(), _>(HandlerError::new("é".repeat(9_000))) };
+    // With RUST_BACKTRACE, a thousand traces would keep the only thread busy until the stream times out.
+    let handler = |_| async { Err::<(), _>(HandlerError::new("é".repeat(9_000)).stack_trace("")) };
     let consumer = builder(&fake).concurrency(1_000).run(handler).expect("consumer");
     let mut session = fake.pull().await;
     assert_eq!(opened(&mut session).await, 1_000);

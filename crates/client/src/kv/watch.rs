@@ -98,6 +98,7 @@ impl KeyWatch {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             none => {
+                self.client.find_host(false).await;
                 let (address, channel) = self.client.endpoints().to(RouteKey::Nothing);
                 self.address = address;
                 let create =

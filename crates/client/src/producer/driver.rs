@@ -79,6 +79,8 @@ impl Driver {
     }
 
     pub(super) async fn run(mut self) {
+        self.rules.client.find_host(false).await;
+
         let mut open = true;
         loop {
             while let Ok(job) = self.inbox.try_recv() {

@@ -62,7 +62,10 @@ async fn after_a_reconnect_a_handler_learns_of_its_lost_lease_and_its_result_set
     refuse(&session, seq, 0, Kind::Conflict, reason::LEASE_LOST).await;
     assert_eq!(attempt.stopped().await, Stop::LeaseLost);
     end.send(Ok("done".into())).expect("it runs");
-    assert_eq!(next_one(&mut session).await, (9, Pb::Ack(v1::Ack { result: "done".into() })));
+    assert_eq!(
+        next_one(&mut session).await,
+        (9, Pb::Ack(v1::Ack { result: "done".into(), follow_ups: Vec::new() }))
+    );
     assert!(runs.is_empty(), "it has run once");
     assert_eq!(
         drained(consumer, session).await,

@@ -1,0 +1,37 @@
+//! Tasks that z4 creates because something else has happened: an ack, or the beginning or the end of a batch.
+
+use z4_proto::convert::task_bytes;
+use z4_proto::v1;
+
+use crate::NewTask;
+use crate::trace::Sending;
+
+/// How many bytes a label or an id in `after` takes at most in a request, besides the text of the label.
+const ENTRY_BYTES: usize = 32;
+
+/// A task and its queue, for [`Verdict::AckThen`](crate::Verdict::AckThen).
+#[derive(Debug, Clone, PartialEq)]
+pub struct FollowUp(pub(crate) v1::FollowUp);
+
+/// A task has no floating-point numbers.
+impl Eq for FollowUp {}
+
+impl FollowUp {
+    /// Returns a follow-up. The task cannot have `after`, and can join only the batch of the task that is acked. If its
+    /// key is taken and its policy refuses it, it is created as a dead task without the key.
+    #[must_use]
+    pub fn new(queue: impl Into<String>, mut task: NewTask) -> Self {
+        let queue = queue.into();
+        let _span = Sending::begin(&queue, std::slice::from_mut(&mut task));
+        Self(v1::FollowUp { queue, task: Some(task.0) })
+    }
+
+    /// Estimates its size in a request, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        let of_task = |task: &v1::NewTask| {
+            let entries = task.metadata.len() + task.after.len();
+            task_bytes(task) + task.key.len() + task.request_id.len() + entries * ENTRY_BYTES
+        };
+        self.0.queue.len() + self.0.task.as_ref().map_or(0, of_task)
+    }
+}
