@@ -8,6 +8,7 @@
 //! in its last line, and `z4t --help` explains them.
 
 mod access;
+mod batch;
 mod connection;
 mod consent;
 mod consume;
@@ -36,6 +37,7 @@ use crate::output::Format;
 use crate::time::parse_span;
 
 pub(crate) use access::{Audit, QuotaFlags, RoleVerb, Targets, UserCreate, UserVerb};
+pub(crate) use batch::{BatchOpen, BatchVerb};
 pub(crate) use connection::{ConnectionFlags, ContextVerb};
 pub(crate) use consent::{Consent, Saving};
 pub(crate) use consume::Consume;
@@ -107,6 +109,10 @@ pub(crate) enum Verb {
     /// Look at queues, change their settings, pause and purge them
     #[command(subcommand, visible_alias = "queues", after_help = "Example:\n  z4t queue list")]
     Queue(QueueVerb),
+
+    /// Count many tasks together, and get a callback when they have ended
+    #[command(subcommand, visible_alias = "batches", after_help = "Example:\n  z4t batch list shop/mail")]
+    Batch(BatchVerb),
 
     /// Create tasks at regular times
     #[command(subcommand, visible_alias = "schedules")]
@@ -216,6 +222,10 @@ Examples:
 For what has happened to tasks, see `z4t queue events`.")]
     Events(ClusterEvents),
 
+    /// Set up the outbox, with which a transaction in PostgreSQL can create tasks
+    #[command(subcommand, after_help = "Example:\n  z4t outbox schema")]
+    Outbox(OutboxVerb),
+
     /// Move the clock of `z4 dev`, the server for tests
     #[command(subcommand, after_help = "Example:\n  z4t clock advance 3d")]
     Clock(ClockVerb),
@@ -283,6 +293,17 @@ A worker that consumes several queues has a line for each.")]
         #[arg(value_name = "QUEUE")]
         queue: Option<String>,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum OutboxVerb {
+    /// Print the SQL that creates the tables
+    #[command(after_help = "\
+Example:
+  z4t outbox schema
+
+Run it with psql, or add it to your migrations. Then start the hosts with Z4_OUTBOX_URL.")]
+    Schema,
 }
 
 #[derive(Debug, Subcommand)]

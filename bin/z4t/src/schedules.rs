@@ -155,6 +155,7 @@ fn pairs(status: &ScheduleStatus, runs: &Runs, clock: Clock) -> Vec<(&'static st
     let mut pairs = vec![
         ("queue", status.queue.clone()),
         ("name", status.name.clone()),
+        ("set", status.set.clone()),
         ("cron", schedule.cron.clone()),
         ("time-zone", zone.to_owned()),
     ];
@@ -246,6 +247,7 @@ pub(crate) fn status_json(status: &ScheduleStatus) -> Value {
     json!({
         "queue": status.queue,
         "name": status.name,
+        "set": (!status.set.is_empty()).then_some(&status.set),
         "etag": status.etag,
         "cron": schedule.cron,
         "time_zone": schedule.time_zone,

@@ -44,6 +44,7 @@ pub(crate) fn value_json(value: SettingValue) -> Option<Value> {
     Some(match value {
         SettingValue::Duration(span) => json!(span_text(span)),
         SettingValue::Count(count) => json!(count),
+        SettingValue::Queue(name) => json!(name),
         SettingValue::Switch(is_on) => json!(is_on),
         SettingValue::Reasons(list) => json!(list.reasons),
         SettingValue::Rate(rate) => json!({ "per_second": rate.per_second, "burst": rate.burst }),

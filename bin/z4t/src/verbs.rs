@@ -3,6 +3,7 @@
 mod add_peer;
 mod attention;
 mod backup;
+mod batch;
 mod ca;
 mod clock;
 mod cluster_events;
@@ -56,6 +57,7 @@ mod restore;
 mod restore_queue;
 mod role;
 mod schedule_create;
+mod schedule_declare;
 mod schedule_delete;
 mod schedule_get;
 mod schedule_history;
@@ -64,6 +66,7 @@ mod schedule_next;
 mod schedule_pause;
 mod schedule_run;
 mod schedule_set;
+mod send_back;
 mod shard_change;
 mod shard_list;
 mod shard_salvage;
@@ -83,6 +86,7 @@ mod task_list;
 mod task_redrive;
 mod task_run;
 mod task_search;
+mod task_steps;
 mod task_tail;
 mod task_update;
 mod task_wait;
@@ -93,8 +97,8 @@ mod version;
 mod whoami;
 
 use crate::args::{
-    Cli, ClockVerb, ConsumerVerb, GroupVerb, HostVerb, KeyVerb, KvVerb, QueueVerb, ScheduleVerb, ShardVerb,
-    TaskVerb, Verb,
+    Cli, ClockVerb, ConsumerVerb, GroupVerb, HostVerb, KeyVerb, KvVerb, OutboxVerb, QueueVerb, ScheduleVerb,
+    ShardVerb, TaskVerb, Verb,
 };
 use crate::failure::Failure;
 use crate::output::Format;
@@ -107,6 +111,9 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     let verb = cli.verb.unwrap_or(Verb::Status);
     if let Verb::Completions { shell } = verb {
         return completions::run(shell);
+    }
+    if let Verb::Outbox(OutboxVerb::Schema) = verb {
+        return crate::output::lines(include_str!("verbs/outbox.sql").trim_end());
     }
     if cli.all.output == Some(Format::Csv) && !matches!(verb, Verb::Sql { .. }) {
         return Err(Failure::Usage("only `z4t sql` prints CSV; use -o json".to_owned()));
@@ -159,11 +166,14 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Clock(ClockVerb::Advance { by }) => clock::advance(&z4, by).await,
         Verb::Task(verb) => task(&z4, verb).await,
         Verb::Queue(verb) => queue(&z4, verb).await,
+        Verb::Batch(verb) => batch::run(&z4, verb).await,
         Verb::Schedule(verb) => schedule(&z4, verb).await,
         Verb::Key(verb) | Verb::Kv(KvVerb::Key(verb)) => key(&z4, verb).await,
         Verb::Kv(KvVerb::Watch(watch)) => kv_watch::run(&z4, watch).await,
         Verb::Kv(KvVerb::Txn(consent)) => kv_txn::run(&z4, consent).await,
-        Verb::Completions { .. } | Verb::Context(_) => unreachable!("answered above, without a client"),
+        Verb::Completions { .. } | Verb::Context(_) | Verb::Outbox(_) => {
+            unreachable!("answered above, without a client")
+        }
     };
     done.inspect_err(|failure| z4.tell_of_context(failure))
 }
@@ -178,10 +188,12 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::List(list) => task_list::run(z4, list).await,
         TaskVerb::Search(search) => task_search::run(z4, search).await,
         TaskVerb::Get { one, stale } => task_get::run(z4, one.named()?, stale).await,
+        TaskVerb::Predecessors { id } => task_steps::predecessors(z4, id).await,
         TaskVerb::Explain(one) => task_explain::run(z4, one.named()?).await,
         TaskVerb::Copy(copy) => task_copy::run(z4, copy).await,
         TaskVerb::Run(which) => task_run::run(z4, which).await,
         TaskVerb::Redrive(redrive) => task_redrive::run(z4, redrive).await,
+        TaskVerb::SendBack { ids } => send_back::tasks(z4, &ids).await,
         TaskVerb::Update(update) => task_update::run(z4, *update).await,
         TaskVerb::Cancel { which, saving } => task_cancel::run(z4, which, &saving).await,
         TaskVerb::Tail(tail) => task_tail::run(z4, tail).await,
@@ -208,6 +220,7 @@ async fn queue(z4: &Session, verb: QueueVerb) -> Result<(), Failure> {
         QueueVerb::Set(set) => queue_set::run(z4, *set).await,
         QueueVerb::Purge(purge) => queue_purge::run(z4, purge).await,
         QueueVerb::Redrive(redrive) => queue_redrive::run(z4, redrive).await,
+        QueueVerb::SendBack { queue, filter, consent } => send_back::queue(z4, queue, &filter, consent).await,
         QueueVerb::Events(events) => queue_events::run(z4, events).await,
         QueueVerb::Delete { queue, if_etag, consent, saving } => {
             queue_delete::run(z4, &queue.queue, if_etag, consent, &saving).await
@@ -223,6 +236,7 @@ async fn schedule(z4: &Session, verb: ScheduleVerb) -> Result<(), Failure> {
     match verb {
         ScheduleVerb::Create { named, flags } => schedule_create::run(z4, &named, *flags).await,
         ScheduleVerb::Set(set) => schedule_set::run(z4, *set).await,
+        ScheduleVerb::Declare { set, file, consent } => schedule_declare::run(z4, &set, &file, consent).await,
         ScheduleVerb::Get(named) => schedule_get::run(z4, &named).await,
         ScheduleVerb::List { queue } => schedule_list::run(z4, queue).await,
         ScheduleVerb::Pause { named, note, author } => schedule_pause::pause(z4, &named, &note, author).await,

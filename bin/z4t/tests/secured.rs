@@ -4,6 +4,7 @@
 //! `z4` and `cargo build -p z4` leave it.
 
 mod released;
+mod step_rights;
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -52,6 +52,11 @@ pub(crate) struct Consume {
     #[arg(long, requires = "exec", default_value_t = 1, value_name = "N", value_parser = parse_parallel)]
     pub(crate) parallel: usize,
 
+    /// With --exec: each line of the output becomes a task in this queue, exactly once, when the command has succeeded.
+    /// It is in the same batch as the task
+    #[arg(long, requires = "exec", value_name = "QUEUE", value_parser = parse_queue)]
+    pub(crate) follow_up: Option<String>,
+
     /// With --exec: send this signal to running commands when z4t is told to stop: TERM, INT, HUP, USR1 or USR2
     #[arg(long, requires = "exec", value_name = "SIGNAL", value_parser = parse_signal)]
     pub(crate) stop_signal: Option<Signal>,
@@ -84,6 +89,11 @@ fn parse_rest(text: &str) -> Result<Duration, String> {
         span if span > Duration::from_millis(SLOW_GROUP_MS_MAX) => Err("give at most 24h".to_owned()),
         span => Ok(span),
     }
+}
+
+/// The name is checked here, because each task would fail with it after its command has run.
+fn parse_queue(text: &str) -> Result<String, String> {
+    z4_types::QueueName::new(text).map(|name| name.to_string()).map_err(|why| why.to_string())
 }
 
 fn parse_signal(text: &str) -> Result<Signal, String> {

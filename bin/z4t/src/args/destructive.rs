@@ -7,9 +7,10 @@ use clap::Command;
 /// These can lose data, copies or access. They show a preview, and take `--yes` and `--dry-run`.
 const DESTRUCTIVE: &str = "
     task: cancel import redrive run update
-    queue: delete pause purge redrive resume set
+    queue: delete pause purge redrive resume send-back set
+    batch: cancel
     queue policy: delete set
-    schedule: delete
+    schedule: declare delete
     kv: import txn
     backup: create
     rescue: apply takeover
@@ -23,7 +24,8 @@ const DESTRUCTIVE: &str = "
 
 /// These add something, or change just the one thing that the command line names. `consume` is a worker.
 const DIRECT: &str = "
-    task: copy free-key push
+    task: copy free-key push send-back
+    batch: close open retry
     queue: create
     queue group: set
     schedule: create pause resume run set
@@ -40,7 +42,9 @@ const DIRECT: &str = "
 
 /// These change nothing.
 const READING: &str = "
-    task: explain export get list search tail wait
+    task: explain export get list predecessors search tail wait
+    batch: get list
+    outbox: schema
     consumer: list
     queue: events explain failures forecast get list stats top types
     queue group: get list

@@ -38,12 +38,21 @@ Queues
   queue delete | events QUEUE   delete an empty queue; show past events
   queue group | policy          limits per customer; defaults for many queues
 
+Steps
+  task predecessors ID          show the results that a task has waited for
+  batch open | close            count tasks together, and get a callback
+  batch list | get              show how far batches have come
+  batch retry | cancel ID       try its dead tasks again; cancel its tasks
+  task send-back ID             move a dead letter back to where it died
+  queue send-back QUEUE         the same for a whole dead-letter queue
+  outbox schema                 print the table for tasks from PostgreSQL
+
 Schedules
   schedule create | set         create tasks at regular times
   schedule list | get | next    show schedules and their next times
   schedule pause | resume       stop a schedule; start it again
   schedule run | history        create a task now; show what happened before
-  schedule delete               delete a schedule
+  schedule delete | declare     delete a schedule; replace a whole set
 
 Key-value store (get, set, delete and scan also work without kv)
   kv get | set | delete KEY     read a key; set it to a value; delete it

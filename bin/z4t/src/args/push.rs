@@ -97,6 +97,10 @@ pub(crate) struct Push {
     #[arg(long, value_enum, default_value_t, requires = "after", value_name = "POLICY")]
     pub(crate) on_failure: OnFailure,
 
+    /// Add the task to this batch; see `z4t batch open`
+    #[arg(long, value_parser = parse_id, value_name = "ID")]
+    pub(crate) batch: Option<TaskId>,
+
     /// An ID of your choice, which makes it safe to repeat this command: the same ID creates no second task for ten
     /// minutes
     #[arg(long, conflicts_with = "repeat", value_name = "ID")]
@@ -133,6 +137,8 @@ pub(crate) enum OnFailure {
     Cancel,
     /// Run the new task anyway, when all tasks named by --after have ended
     Run,
+    /// Go on waiting while that task is dead, so that a redrive repairs both. Most chains of steps want this
+    Wait,
 }
 
 impl From<OnFailure> for z4_client::OnFailure {
@@ -140,6 +146,7 @@ impl From<OnFailure> for z4_client::OnFailure {
         match policy {
             OnFailure::Cancel => Self::Cancel,
             OnFailure::Run => Self::Run,
+            OnFailure::Wait => Self::Wait,
         }
     }
 }
@@ -154,7 +161,8 @@ pub(crate) enum KeyPolicy {
     Keep,
     /// Cancel the old task and create the new one
     Replace,
-    /// Give the old task the new payload, and the later of the two delivery times
+    /// Give the old task the new payload, and the later of the two delivery times; if it is running, run the new task
+    /// after it
     Debounce,
     /// If the old task is still waiting, give it the new payload; if it is running, run the new task after it
     Coalesce,

@@ -140,6 +140,22 @@ Examples:
     )]
     Redrive(QueueRedrive),
 
+    /// Move the tasks of a dead-letter queue back to where they died; they get new IDs and all their attempts
+    #[command(after_help = "\
+Examples:
+  z4t queue send-back shop/dead --dry-run
+  z4t queue send-back shop/dead --filter 'metadata[\"z4.dead.error\"]:timeout'")]
+    SendBack {
+        /// Name of the dead-letter queue
+        #[arg(value_name = "QUEUE")]
+        queue: String,
+        /// Choose only tasks that match this filter
+        #[arg(long, default_value = "", hide_default_value = true, value_name = "FILTER")]
+        filter: String,
+        #[command(flatten)]
+        consent: Consent,
+    },
+
     /// Show what happened to the tasks of a queue, oldest first. The queue must have the setting --events-kept
     #[command(after_help = "\
 Examples:

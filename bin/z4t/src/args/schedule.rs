@@ -110,6 +110,26 @@ Examples:
   z4t schedule set shop/reports daily --unset jitter,ttl")]
     Set(Box<ScheduleSet>),
 
+    /// Declare all schedules of a set: create or change those in a file, and delete the others of this set
+    #[command(aliases = ["apply", "sync"])]
+    #[command(after_help = "\
+Example:
+  z4t schedule declare shop schedules.toml --dry-run
+
+The file has a [[schedule]] for each one, with queue, name, and the options of `z4t schedule create`, such as cron = '@daily'.")]
+    Declare {
+        /// Name of the set, such as that of your program
+        #[arg(value_name = "SET")]
+        set: String,
+
+        /// A TOML file with the schedules, or - for standard input
+        #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
+        file: String,
+
+        #[command(flatten)]
+        consent: Consent,
+    },
+
     /// Pause a schedule. Tasks that it would have created during the pause are not created later
     #[command(after_help = "Example:\n  z4t schedule pause shop/reports daily --note 'the warehouse moves'")]
     Pause {

@@ -65,6 +65,7 @@ fn options(setting: &Setting) -> Vec<Arg> {
             let switch = option.num_args(0..=1).require_equals(true).default_missing_value("true");
             vec![switch.value_name("true|false").value_parser(value_parser!(bool))]
         }
+        Kind::Queue => vec![option.value_name("QUEUE")],
         Kind::Reasons => vec![option.value_name("REASON").action(ArgAction::Append)],
         Kind::Rate { burst_flag } => {
             let help =
@@ -90,6 +91,7 @@ fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
     Some(match setting.kind {
         Kind::Duration => Value::Duration(*matches.get_one(flag)?),
         Kind::Count { .. } => Value::Count(*matches.get_one(flag)?),
+        Kind::Queue => Value::Queue(matches.get_one::<String>(flag)?.clone()),
         Kind::Switch => Value::Switch(*matches.get_one(flag)?),
         Kind::Reasons => {
             Value::Reasons(v1::ReasonList { reasons: matches.get_many::<String>(flag)?.cloned().collect() })

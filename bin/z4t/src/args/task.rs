@@ -107,6 +107,16 @@ Examples:
         stale: bool,
     },
 
+    /// Show the states and results of the tasks that a task waits for, or has waited for
+    #[command(after_help = "\
+Example:
+  z4t task predecessors $(z4t push shop/ship 7 --after $(z4t push shop/pay 7))")]
+    Predecessors {
+        /// ID of the task that was pushed with --after
+        #[arg(value_parser = parse_id, value_name = "ID")]
+        id: TaskId,
+    },
+
     /// Say why a task is not running, and what to do about it
     #[command(aliases = ["why", "diagnose"])]
     #[command(override_usage = "z4t task explain <ID>\n       z4t task explain <QUEUE> --key <KEY>")]
@@ -143,14 +153,25 @@ Examples:
 To try all dead tasks of a queue again, use `z4t queue redrive QUEUE`. To run a finished task again, use `z4t task copy`.")]
     Redrive(Redrive),
 
+    /// Move tasks from a dead-letter queue back to where they died; they get new IDs and all their attempts
+    #[command(after_help = "\
+Example:
+  z4t task send-back $LETTER
+For a whole dead-letter queue, or with a filter, use `z4t queue send-back`.")]
+    SendBack {
+        /// IDs of the tasks in the dead-letter queue
+        #[arg(value_parser = parse_id, value_name = "ID", required = true)]
+        ids: Vec<TaskId>,
+    },
+
     /// Push a copy of a task, for example to run a finished one again; prints the new IDs
     #[command(visible_alias = "rerun", aliases = ["clone", "duplicate", "cp"])]
     #[command(after_help = "\
 Example:
   z4t task copy $(z4t task push shop/mail 'hello') --payload 'hello again'
 
-A copy has the same payload, type, labels, group, priority and limits. It has no key and no TTL of its own, and waits \
-for no other task.")]
+A copy has the same payload, type, labels, group, priority and limits. It has no key and no TTL of its own, is in no \
+batch, and waits for no other task.")]
     Copy(TaskCopy),
 
     /// Change the delivery time, priority, payload or labels of waiting or dead tasks

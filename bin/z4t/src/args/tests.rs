@@ -53,11 +53,11 @@ fn every_command_has_examples_that_are_commands() {
         // Enough of a shell for these lines.
         let line = example.split(" && ").next().expect("a command").split(" > ").next().expect("a command");
         let line = line.split(" < ").next().expect("a command");
-        let line = line.replace("$(z4t task push shop/mail 'hello')", "00000000000000000000000007");
-        let line =
-            line.replace("$(z4t task push shop/mail 'hello' --delay 5m)", "00000000000000000000000007");
-        let line =
-            line.replace("$(z4t task push shop/quotes 'order 7' --keep 1h)", "00000000000000000000000007");
+        let id = "00000000000000000000000007";
+        let mut line = line.replace("$LETTER", id);
+        if let (Some(start), Some(end)) = (line.find("$(z4t "), line.rfind(')')) {
+            line.replace_range(start..=end, id);
+        }
         let mut words: Vec<OsString> = Vec::new();
         for (at, part) in line.split('\'').enumerate() {
             match at % 2 {

@@ -26,7 +26,7 @@ use super::values::parse_id;
 
 /// Commands that people shorten, such as `cancel` for `task cancel`. Each entry has the short form, the command
 /// that it means if a task's ID follows, and the command that it means otherwise.
-const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
+const WITHOUT_NOUN: [(&str, &str, &str); 21] = [
     ("wait", "task wait", "task wait"),
     ("push", "task push", "task push"),
     ("run", "task run", "task run"),
@@ -36,6 +36,7 @@ const WITHOUT_NOUN: [(&str, &str, &str); 20] = [
     ("explain", "task explain", "queue explain"),
     ("redrive", "task redrive", "queue redrive"),
     ("retry", "task redrive", "queue redrive"),
+    ("send-back", "task send-back", "queue send-back"),
     ("ls", "queue list", "queue list"),
     ("list", "queue list", "queue list"),
     ("top", "queue top", "queue top"),

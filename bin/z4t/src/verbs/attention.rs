@@ -86,6 +86,8 @@ pub(super) async fn of_work(z4: &Session, queue: &str) -> Vec<Concern> {
         Attention::Expiring,
         Attention::Stuck,
         Attention::ScheduleSkips,
+        Attention::OutgoingStuck,
+        Attention::BatchOpen,
     ];
     concerns.filter(|concern| kinds.contains(&concern.attention())).collect()
 }
@@ -107,6 +109,12 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
         Attention::ScheduleSkips => format!("z4t schedule history {queue} {}", quoted(&concern.schedule)),
         Attention::Expiring => format!("z4t task list {queue} --state expired"),
         Attention::Full => format!("z4t queue get {queue}"),
+        Attention::BatchOpen => format!("z4t batch list {queue}"),
+        // The cause is in the other queue, which only the text names.
+        Attention::OutgoingStuck => {
+            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| target);
+            format!("z4t queue get {}", quoted(target))
+        }
         _ => format!("z4t queue explain {queue}"),
     }
 }

@@ -11,13 +11,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_client::{
-    Client, Connection, Consumer, ConsumerBuilder, Counts, Done, Error, HandlerError, Kind, Task,
+    Client, Connection, Consumer, ConsumerBuilder, Counts, Done, Error, HandlerError, Kind, NewTask, Success,
+    Task,
 };
 use z4_proto::reason;
 
 use super::consume_print::Printer;
 use super::exec::Commands;
 use super::follow::{Signals, at, reader_gone, retry_timeout};
+use super::push::task_for_each_line;
 use crate::args::Consume;
 use crate::failure::Failure;
 use crate::output;
@@ -32,7 +34,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(24 * 3_600);
 type Activity = watch::Sender<(usize, Instant)>;
 
 pub(super) async fn run(z4: &Session, consume: Consume) -> Result<(), Failure> {
-    let builder = builder(&z4.client, &consume)?;
+    let builder = builder(&z4.client, &consume)?.on_warning(|text| output::talk(format_args!("{text}")));
     let mut signals = Signals::listen()?;
     match &consume.exec {
         Some(command) => exec(z4, &consume, builder, command, &mut signals).await,
@@ -99,6 +101,24 @@ async fn print(
     ended
 }
 
+/// Runs the command for a task. If there is a `queue`, the lines of its output become follow-ups there.
+async fn execute(
+    commands: Arc<Commands>,
+    queue: Option<String>,
+    task: Task,
+) -> Result<Success, HandlerError> {
+    let batch = task.batch();
+    let printed = commands.execute(task).await?;
+
+    let mut success = Success::new();
+    if let Some(queue) = queue {
+        for next in task_for_each_line(&printed) {
+            success = success.follow_up(&queue, batch.into_iter().fold(next, NewTask::batch));
+        }
+    }
+    Ok(success.result(printed))
+}
+
 async fn exec(
     z4: &Session,
     consume: &Consume,
@@ -108,10 +128,12 @@ async fn exec(
 ) -> Result<(), Failure> {
     let commands = Arc::new(Commands::prepare(command, consume.stop_signal).await?);
     let handler = Arc::clone(&commands);
+    let follow_up = consume.follow_up.clone();
     // It takes no task in advance. Starting a command takes longer than fetching its task.
     let places = u32::try_from(consume.parallel).unwrap_or(u32::MAX);
     let builder = builder.concurrency(consume.parallel).credit(places).drain_timeout(DRAIN_MAX);
-    let (consumer, activity) = start(builder, move |task| Arc::clone(&handler).execute(task))?;
+    let (consumer, activity) =
+        start(builder, move |task| execute(Arc::clone(&handler), follow_up.clone(), task))?;
     let ended = tokio::select! {
         biased;
         () = signals.stop() => Ok(()),

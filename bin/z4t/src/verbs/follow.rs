@@ -10,7 +10,7 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::event::{Nsecs, PollFd, PollFlags, Timespec, poll};
 use rustix::io::ioctl_fionread;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
@@ -21,12 +21,10 @@ use crate::failure::Failure;
 const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// After printing a line, we check this many times in a row whether it was read. Each check takes some microseconds.
-const LINE_GLANCES: u32 = 100;
-/// If the line was not read at once, we check again at this interval, 20 ms in total. If it takes longer, the
-/// reader is only busy.
-const LINE_LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000 };
-const LINE_LOOKS_MAX: u32 = 200;
+/// How long we wait for a line to be read. If it takes longer, the reader is only busy.
+const LINE_WAIT_NANOS: Nsecs = 20_000_000;
+/// If the kernel cannot wake us for that, we sleep: first this long, and then twice as long each time.
+const FIRST_SLEEP_NANOS: Nsecs = 20_000;
 
 /// Returns how long to try to reconnect to a host that has answered before.
 pub(super) fn retry_timeout(timeout: Duration) -> Duration {
@@ -47,24 +45,41 @@ pub(super) fn has_read_line() -> bool {
         return !is_gone(Timespec::default());
     }
     let is_read = || ioctl_fionread(stdout()).is_ok_and(|unread| unread == 0);
-    // Most readers are quicker than a sleep.
-    for _ in 0..LINE_GLANCES {
-        if is_read() {
-            return true;
-        }
-        std::thread::yield_now();
+    if is_read() {
+        return true;
     }
-    for _ in 0..LINE_LOOKS_MAX {
-        // In this order, because a reader may take the line and then go.
-        let gone = is_gone(LINE_LOOK);
-        if is_read() {
-            return true;
-        }
-        if gone {
-            return false;
+
+    if wait_until_empty().is_err() {
+        let mut tv_nsec = FIRST_SLEEP_NANOS;
+        while tv_nsec < LINE_WAIT_NANOS && !is_gone(Timespec { tv_sec: 0, tv_nsec }) && !is_read() {
+            tv_nsec *= 2;
         }
     }
-    true
+    // In this order, because a reader may take the line and then go.
+    !is_gone(Timespec::default()) || is_read()
+}
+
+/// Waits a moment for our pipe to become empty, or to lose its reader. Fails if more than one page is unread.
+///
+/// `poll` can only wait for room in a pipe. But a pipe of one page has room only when it is empty, so we shrink it.
+#[cfg(target_os = "linux")]
+fn wait_until_empty() -> rustix::io::Result<()> {
+    use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
+
+    let out = stdout();
+    let size = fcntl_getpipe_size(&out)?;
+    fcntl_setpipe_size(&out, 1)?;
+    let wait = Timespec { tv_sec: 0, tv_nsec: LINE_WAIT_NANOS };
+    let polled = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&wait));
+
+    // A reader that waits for our end before it reads relies on the usual size.
+    fcntl_setpipe_size(&out, size)?;
+    polled.map(drop)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn wait_until_empty() -> rustix::io::Result<()> {
+    Err(rustix::io::Errno::NOSYS)
 }
 
 /// Returns whether nobody reads our output any more. Waits up to `wait` for that to happen.

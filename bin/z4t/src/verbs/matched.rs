@@ -212,11 +212,7 @@ where
     if action.loses == Loses::OldValues {
         preview.line("undo", Text::warn("none: the old values are not saved"));
         // Tasks that are pushed from now on are not in the preview.
-        let counted = format!("created_at <= {}", z4.clock().await.now().rfc3339_with_millis());
-        selection.filter = match selection.filter.trim() {
-            "" => counted,
-            filter => format!("({filter}) AND {counted}"),
-        };
+        selection.filter = up_to_now(z4, &selection.filter).await;
     }
 
     let is_harmless = count == 0 || (action.loses == Loses::Nothing && count <= MANY);
@@ -247,6 +243,15 @@ where
         }
     };
     output::line(format_args!("{tasks} {}{rest}", action.done))
+}
+
+/// Limits a filter to the tasks that exist now.
+pub(super) async fn up_to_now(z4: &Session, filter: &str) -> String {
+    let existing = format!("created_at <= {}", z4.clock().await.now().rfc3339_with_millis());
+    match filter.trim() {
+        "" => existing,
+        filter => format!("({filter}) AND {existing}"),
+    }
 }
 
 fn were(number: u64) -> &'static str {

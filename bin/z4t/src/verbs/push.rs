@@ -100,6 +100,9 @@ pub(super) fn template(push: &Push, payload: Vec<u8>) -> Result<NewTask, Failure
             After::List(source) => ids(source)?,
         });
     }
+    if let Some(batch) = push.batch {
+        task = task.batch(batch);
+    }
     if let Some(name) = &push.task_type {
         task = task.task_type(name);
     }
@@ -110,6 +113,12 @@ pub(super) fn template(push: &Push, payload: Vec<u8>) -> Result<NewTask, Failure
         task = traced(task);
     }
     Ok(push.meta.iter().fold(task, |task, (key, value)| task.metadata(key, value)))
+}
+
+/// Returns a task for each line that is not empty.
+pub(super) fn task_for_each_line(text: &[u8]) -> Vec<NewTask> {
+    let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty());
+    lines.map(|line| NewTask::new(line.strip_suffix(b"\r").unwrap_or(line).to_vec())).collect()
 }
 
 /// Adds the W3C trace context of the program that runs us, which OpenTelemetry passes in these variables.

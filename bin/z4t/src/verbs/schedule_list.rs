@@ -21,9 +21,12 @@ pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failu
     }
     let clock = z4.clock().await;
     let of = Column::name("QUEUE");
+    let set = Column::name("SET");
+    let has_sets = found.iter().any(|status| !status.set.is_empty());
     let columns = [
         if of_one { of.only_wide() } else { of },
         Column::name("SCHEDULE"),
+        if has_sets { set.spare() } else { set.only_wide() },
         Column::text("CRON", 12),
         Column::word("ZONE"),
         Column::word("NEXT"),
@@ -38,6 +41,7 @@ pub(super) async fn run(z4: &Session, queue: Option<String>) -> Result<(), Failu
         table.row([
             status.queue.as_str().into(),
             status.name.as_str().into(),
+            status.set.as_str().into(),
             schedule.cron.into(),
             schedule.time_zone.into(),
             next_text(status, clock),

@@ -1,8 +1,10 @@
 //! `task get`: one task, whatever it is doing, and its attempts.
 
 use z4_client::{AttemptOutcome, Freshness, Millis, StoredAttempt, StoredTask};
+use z4_types::labels;
 
 use super::task_list::state;
+use super::task_steps;
 use crate::args::NamedTask;
 use crate::failure::Failure;
 use crate::output::{self, TaskJson, Text};
@@ -12,8 +14,13 @@ use crate::time::{Clock, format_exact, format_run_time};
 
 /// How many characters of a payload or result are shown to people.
 const SHOWN_MAX: usize = 1_000;
-/// How many of the tasks in `after` are shown to people.
-const AFTER_SHOWN_MAX: usize = 10;
+/// Labels of z4 that have a line of their own, and the names of those lines.
+const OWN_LINES: [(&str, &str); 4] = [
+    (labels::BATCH, "batch"),
+    (labels::DEAD_QUEUE, "died in"),
+    (labels::DEAD_TASK, "died as"),
+    (labels::DEAD_ERROR, "died of"),
+];
 
 pub(super) async fn run(z4: &Session, one: NamedTask, stale: bool) -> Result<(), Failure> {
     match one {
@@ -66,15 +73,14 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
         ("key", task.key.clone().into()),
         ("group", task.group.clone().into()),
     ];
-    pairs.extend(task.after.iter().take(AFTER_SHOWN_MAX).map(|id| ("after", id.to_string().into())));
-    if task.after.len() > AFTER_SHOWN_MAX {
-        let more = output::count((task.after.len() - AFTER_SHOWN_MAX) as u64);
-        pairs.push(("after", format!("and {more} more; -o json shows them").into()));
+    pairs.extend(task_steps::before(z4, task, freshness.is_some()).await);
+    if freshness.is_none() && task.ended_at.is_none() {
+        pairs.extend(task_steps::behind(z4, task).await);
     }
-    if task.blockers > 0 {
-        pairs.push(("waits for", format!("{} of these", output::count(task.blockers.into())).into()));
-    }
-    pairs.extend(task.metadata.iter().map(|(key, value)| ("meta", format!("{key}={value}").into())));
+
+    let mut metadata = task.metadata.clone();
+    pairs.extend(OWN_LINES.map(|(label, name)| (name, metadata.remove(label).into())));
+    pairs.extend(metadata.iter().map(|(key, value)| ("meta", format!("{key}={value}").into())));
     pairs.push(("etag", task.etag.as_str().into()));
     pairs.push(("result", task.result.as_deref().map(shown).into()));
     pairs.push((

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use z4_client::{HandlerError, QueuePatch, Stop, Task};
 
 use super::*;
@@ -77,38 +77,6 @@ async fn a_task_that_is_only_held_does_not_begin_after_a_cancel_its_ttl_or_a_pau
         }
     }
     assert!(begun.is_empty());
-}
-
-#[tokio::test]
-async fn twelve_long_tasks_are_shared_by_three_workers() {
-    let _turn = PROCESS.lock().await;
-    let cluster = Cluster::start(1).await;
-    let (begun, mut by_worker) = watch::channel([0; 3]);
-    let start = |worker: usize| {
-        let begun = begun.clone();
-        cluster.client.consumer(QUEUE).concurrency(4).credit(100).run(move |task: Task| {
-            let is_long = task.payload == "long";
-            begun.send_modify(|begun| begun[worker] += usize::from(is_long));
-            async move {
-                if is_long {
-                    task.attempt.stopped().await;
-                }
-                Ok(())
-            }
-        })
-    };
-    // After short tasks, the first worker asks for many more than it has places.
-    let first = start(0).expect("a consumer");
-    cluster.ended(cluster.push_all(QUEUE, vec![once("short"); 50]).await[49]).await;
-    let workers = [first, start(1).expect("a consumer"), start(2).expect("a consumer")];
-    let ids = cluster.push_all(QUEUE, vec![once("long"); 12]).await;
-    until("all have begun", async || *by_worker.borrow_and_update() == [4, 4, 4]).await;
-    for worker in workers {
-        worker.drain().await.expect("drained");
-    }
-    for id in ids {
-        cluster.done_once(id).await;
-    }
 }
 
 #[tokio::test]

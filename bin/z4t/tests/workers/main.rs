@@ -6,6 +6,7 @@ mod attempts;
 mod commands;
 mod handlers;
 mod outages;
+mod steps;
 
 use std::path::Path;
 use std::process::Command;

@@ -1,6 +1,8 @@
-//! Hosts that fall silent or go away. Their clients move on, and no running task fails (promise P13).
+//! A host falls silent. Its clients move on, and no running task fails (promise P13).
+//!
+//! `testing/conformance` has the other outages. This one is about what only Rust has: `z4t`, producers and watches.
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use z4_client::{EventType, EventsFrom, QueuePatch, WatchEvents};
 use z4_testkit::Signal;
 
@@ -70,18 +72,4 @@ async fn p13_a_frozen_leader_fails_no_task_and_every_client_leaves_it() {
             timed("the worker");
         },
     );
-}
-
-#[tokio::test]
-async fn p13_a_server_that_is_away_for_longer_than_the_lease_fails_no_task() {
-    for frozen in [true, false] {
-        let mut cluster = Cluster::start(1).await;
-        let (_worker, id) = running_task(&cluster).await;
-        let server = &mut cluster.servers[0];
-        if frozen { server.signal(Signal::STOP) } else { server.kill() }.expect("it runs");
-        // Long enough for the worker to give up its connection.
-        sleep(if frozen { LEASE * 6 } else { LEASE * 3 }).await;
-        if frozen { server.signal(Signal::CONT) } else { server.start() }.expect("it comes back");
-        ends_well(&cluster, id).await;
-    }
 }

@@ -1,0 +1,31 @@
+//! `task send-back` and `queue send-back`: move dead letters back to the queues in which they first died.
+
+use z4_client::{Selection, TaskId};
+
+use super::matched::{self, Action, Loses};
+use crate::ask::Consent;
+use crate::failure::Failure;
+use crate::session::Session;
+
+const SEND_BACK: Action =
+    Action { question: "Send back", done: "sent back", key: "sent_back", loses: Loses::Nothing };
+
+pub(super) async fn tasks(z4: &Session, ids: &[TaskId]) -> Result<(), Failure> {
+    let call = |targets: Vec<(TaskId, _)>| async move {
+        let ids = Vec::from_iter(targets.into_iter().map(|(id, _)| id));
+        Ok(z4.client.send_back(&ids).await?.into_iter().map(|sent| sent.map(drop)).collect())
+    };
+    matched::each(ids, None, SEND_BACK, z4.is_json(), call).await
+}
+
+pub(super) async fn queue(
+    z4: &Session,
+    queue: String,
+    filter: &str,
+    consent: Consent,
+) -> Result<(), Failure> {
+    // Otherwise we would never finish if the tasks die again as fast as we send them back.
+    let filter = matched::up_to_now(z4, filter).await;
+    let call = |selection| async move { z4.client.send_back_all(&selection).await };
+    matched::all(z4, Selection { queue, filter, ..Selection::default() }, SEND_BACK, consent, call).await
+}
