@@ -29,6 +29,7 @@
 //! Sources: ADR-0033; Oban Web and Sidekiq's Web UI, for what to show.
 
 mod actions;
+mod arguments;
 mod clock;
 mod door;
 mod frame;

@@ -29,6 +29,14 @@ impl Link {
         Self::to("tasks").with("queue", queue).with("state", state)
     }
 
+    pub(crate) fn batch(id: &str) -> Self {
+        Self::to("batch").with("id", id)
+    }
+
+    pub(crate) fn batches(queue: &str) -> Self {
+        Self::to("batches").with("name", queue)
+    }
+
     pub(crate) fn schedule(queue: &str, name: &str) -> Self {
         Self::to("schedule").with("queue", queue).with("name", name)
     }

@@ -3,6 +3,7 @@
 mod attempts;
 mod attention;
 mod audit;
+mod batches;
 mod cluster;
 mod events;
 mod failures;
@@ -17,6 +18,7 @@ mod schedules;
 mod search;
 mod settings;
 mod sql;
+mod steps;
 mod task;
 mod tasks;
 mod timeline;
@@ -37,6 +39,8 @@ pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
         "queues" => Box::pin(queues::page(visit)).await,
         "queue" => Box::pin(queue::page(visit)).await,
         "failures" => Box::pin(failures::page(visit)).await,
+        "batches" => Box::pin(batches::list(visit)).await,
+        "batch" => Box::pin(batches::one(visit)).await,
         "groups" => Box::pin(queue_tabs::groups(visit)).await,
         "consumers" => Box::pin(queue_tabs::consumers(visit)).await,
         "settings" => Box::pin(settings::page(visit)).await,

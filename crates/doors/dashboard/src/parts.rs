@@ -81,6 +81,8 @@ enum Small<'a> {
     Folded { summary: &'a str, part: Html },
     #[template(block = "progress")]
     Progress { done: u64, total: Option<u64> },
+    #[template(block = "shares")]
+    Shares { ends: Vec<(Tone, u64)> },
 }
 
 pub(crate) fn paragraph(line: impl Into<Line>) -> Html {
@@ -125,6 +127,21 @@ pub(crate) fn folded(summary: &str, part: impl Into<Html>) -> Html {
 /// Returns a progress bar. Without a total it only shows that something goes on.
 pub(crate) fn progress(done: u64, total: Option<u64>) -> Html {
     html(&Small::Progress { done, total })
+}
+
+/// Returns a wide bar with a colour for each part of `total`. It is only a picture, so give the numbers too.
+pub(crate) fn shares(parts: &[(Tone, u64)], total: u64) -> Html {
+    // One dead task among a million must be visible, so each part takes at least 1 %.
+    let shown = Vec::from_iter(parts.iter().filter(|(_, number)| *number > 0));
+    let room = 100 - shown.len() as u64;
+
+    let mut ends = Vec::new();
+    let mut sum = 0;
+    for (place, (tone, number)) in (1..).zip(shown) {
+        sum += number;
+        ends.push((*tone, place + sum * room / total.max(1)));
+    }
+    html(&Small::Shares { ends })
 }
 
 /// A box with a title.

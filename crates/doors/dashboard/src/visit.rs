@@ -15,6 +15,7 @@ use z4_proto::v1::queues_client::QueuesClient;
 use z4_proto::v1::recovery_client::RecoveryClient;
 use z4_proto::v1::schedules_client::SchedulesClient;
 use z4_proto::v1::sql_client::SqlClient;
+use z4_proto::v1::steps_client::StepsClient;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_service::{Realm, Resource, Session, Verb};
 use z4_types::{Failure, Kind, reason};
@@ -59,12 +60,17 @@ impl Visit {
         recovery: RecoveryClient, CALL_MS;
         schedules: SchedulesClient, CALL_MS;
         sql: SqlClient, STATEMENT_MS;
+        steps: StepsClient, CALL_MS;
         tasks: TasksClient, CALL_MS;
     }
 
     pub(crate) async fn task(&self, id: &str) -> Result<v1::Task, Failure> {
         let request = v1::GetTaskRequest { id: id.to_owned(), ..Default::default() };
         Ok(self.tasks().get_task(request).await.answer()?.task.unwrap_or_default())
+    }
+
+    pub(crate) async fn batch(&self, id: &str) -> Result<v1::Batch, Failure> {
+        self.steps().get_batch(v1::BatchRequest { id: id.to_owned() }).await.answer()
     }
 
     /// Returns the user that the value `user` names.

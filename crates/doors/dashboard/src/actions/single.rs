@@ -1,4 +1,4 @@
-//! The actions that are one call: on a queue, a task, a schedule or a host.
+//! The actions that are one call: on a queue, a task, a batch, a schedule or a host.
 
 use z4_proto::convert::timestamp;
 use z4_proto::status::FailureExt as _;
@@ -20,6 +20,10 @@ pub(crate) enum Single {
     RescheduleTask,
     RetryTask,
     CancelTask,
+    SendBackTask,
+    CloseBatch,
+    RetryBatch,
+    CancelBatch,
     PauseSchedule,
     ResumeSchedule,
     RunSchedule,
@@ -32,6 +36,7 @@ pub(crate) enum Single {
 enum Subject {
     Queue,
     Task,
+    Batch,
     Schedule,
     Host,
 }
@@ -39,7 +44,7 @@ enum Subject {
 impl Single {
     /// Returns the subject, the text of the button, the words of the command, and what will happen.
     fn words(self) -> (Subject, &'static str, &'static str, &'static str) {
-        use Subject::{Host, Queue, Schedule, Task};
+        use Subject::{Batch, Host, Queue, Schedule, Task};
         match self {
             Self::PauseQueue => (
                 Queue,
@@ -65,6 +70,30 @@ impl Single {
                 "Cancel",
                 "task cancel",
                 "The task is never delivered again. If it is running, its worker is told to stop. This cannot be undone.",
+            ),
+            Self::SendBackTask => (
+                Task,
+                "Send back",
+                "task send-back",
+                "The task moves back to the queue in which it first died. It gets a new id and all its attempts.",
+            ),
+            Self::CloseBatch => (
+                Batch,
+                "Close",
+                "batch close",
+                "The callbacks can come as soon as its tasks have ended. Make sure that nobody is still adding tasks.",
+            ),
+            Self::RetryBatch => (
+                Batch,
+                "Retry",
+                "batch retry",
+                "Its dead tasks get all their attempts again, and are due now.",
+            ),
+            Self::CancelBatch => (
+                Batch,
+                "Cancel",
+                "batch cancel --yes",
+                "Its open and dead tasks are cancelled, and so are their followers. This cannot be undone.",
             ),
             Self::PauseSchedule => (
                 Schedule,
@@ -107,6 +136,7 @@ impl Single {
         match self.words().0 {
             Subject::Queue => Link::queue(visit.get("queue")),
             Subject::Task => Link::task(visit.get("id")),
+            Subject::Batch => Link::batch(visit.get("id")),
             Subject::Schedule if self == Self::DeleteSchedule => Link::to("schedules"),
             Subject::Schedule => Link::schedule(visit.get("queue"), visit.get("name")),
             Subject::Host => Link::to("cluster"),
@@ -118,6 +148,10 @@ impl Single {
         let (section, noun, name, verb, resource) = match subject {
             Subject::Queue => ("queues", "queue", queue, Verb::Configure, Resource::Queue(queue)),
             Subject::Task => ("tasks", "task", visit.get("id"), Verb::Change, queue_or_any("")),
+            Subject::Batch => {
+                let verb = if self == Self::CloseBatch { Verb::Push } else { Verb::Change };
+                ("queues", "batch", visit.get("id"), verb, queue_or_any(""))
+            }
             Subject::Schedule => {
                 ("schedules", "schedule", visit.get("name"), Verb::Configure, Resource::Queue(queue))
             }
@@ -148,6 +182,10 @@ impl Single {
                 let followers = removal::followers_of_tasks(visit, vec![name.to_owned()]).await?;
                 (Vec::new(), Some(stack([cluster(visit).into(), followers])), same)
             }
+            Self::CancelBatch => {
+                let tasks = visit.batch(name).await.ok().map(|batch| things(batch.open + batch.dead, "task"));
+                (Vec::new(), Some(cluster(visit).maybe("Cancels", tasks).into()), same)
+            }
             Self::DeleteSchedule => (Vec::new(), Some(cluster(visit).into()), same),
             _ => (Vec::new(), None, same),
         };
@@ -155,8 +193,11 @@ impl Single {
             if self == Self::DeleteSchedule { Link::schedule(queue, name) } else { self.subject(visit) };
         let form =
             form(visit.link.clone(), &format!("{button} the {noun}"), fields, about, &same).or("Back", &back);
-        let form =
-            if matches!(self, Self::CancelTask | Self::DeleteSchedule) { form.dangerous() } else { form };
+        let form = if matches!(self, Self::CancelTask | Self::CancelBatch | Self::DeleteSchedule) {
+            form.dangerous()
+        } else {
+            form
+        };
         Ok(Question {
             title: format!("{button} {noun} {name}?"),
             section,
@@ -203,6 +244,14 @@ impl Single {
                     .answer()
                     .map(drop)
             }
+            Self::SendBackTask => {
+                let sent = visit.steps().send_back_tasks(v1::SendBackTasksRequest { ids }).await.answer()?;
+                let failure = sent.results.into_iter().find_map(|result| result.failure);
+                failure.map_or(Ok(()), |failure| Err(Failure::from_pb(failure)))
+            }
+            Self::CloseBatch => visit.steps().close_batch(v1::BatchRequest { id }).await.answer().map(drop),
+            Self::RetryBatch => visit.steps().retry_batch(v1::BatchRequest { id }).await.answer().map(drop),
+            Self::CancelBatch => visit.steps().cancel_batch(v1::BatchRequest { id }).await.answer().map(drop),
             Self::PauseSchedule => schedules
                 .pause_schedule(v1::PauseScheduleRequest { queue, name, note, author, etag })
                 .await

@@ -19,6 +19,8 @@ pub(super) fn name(attention: Attention) -> &'static str {
         Attention::Stuck => "stuck",
         Attention::ScheduleSkips => "schedule skips",
         Attention::Full => "full",
+        Attention::OutgoingStuck => "outgoing stuck",
+        Attention::BatchOpen => "batch open",
         Attention::Unspecified => "needs attention",
     }
 }
@@ -51,6 +53,11 @@ pub(super) fn link(queue: &str, concern: &Concern) -> Link {
         Attention::Stuck if !concern.task_id.is_empty() => Link::task(&concern.task_id),
         Attention::ScheduleSkips if !concern.schedule.is_empty() => Link::schedule(queue, &concern.schedule),
         Attention::Full => Link::to("settings").with("name", queue),
+        Attention::BatchOpen => Link::batches(queue),
+        // The cause is in the other queue, which only the text names.
+        Attention::OutgoingStuck => {
+            Link::queue(concern.text.split_once("into queue ").map_or(queue, |(_, target)| target))
+        }
         _ => Link::queue(queue),
     }
 }

@@ -13,12 +13,13 @@ use crate::visit::{Called as _, Visit};
 use crate::words::{about, count, roughly, sentence, shortened, things};
 
 /// The pages of a queue: the name, the page, and the value of its URL that names the queue.
-const TABS: [(&str, &str, &str); 9] = [
+const TABS: [(&str, &str, &str); 10] = [
     ("Summary", "queue", "name"),
     ("Tasks", "tasks", "queue"),
     ("Types", "types", "queue"),
     ("Failures", "failures", "name"),
     ("Events", "events", "queue"),
+    ("Batches", "batches", "name"),
     ("Groups", "groups", "name"),
     ("Consumers", "consumers", "name"),
     ("Schedules", "schedules", "queue"),

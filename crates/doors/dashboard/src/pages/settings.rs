@@ -44,13 +44,14 @@ fn facts(config: &QueueConfig, section: Section) -> Facts {
 fn phrase(shown: &Shown, value: Option<Value>) -> String {
     match value {
         Some(value) if shown.off.is_none() || !is_off(&value) => shown.on.replace("{}", &text(value)),
-        _ => shown.off.unwrap_or_default().to_owned(),
+        _ => shown.off.unwrap_or("none").to_owned(),
     }
 }
 
 fn is_off(value: &Value) -> bool {
     match value {
         Value::Count(number) => *number == 0,
+        Value::Queue(name) => name.is_empty(),
         Value::Switch(is_on) => !is_on,
         Value::Reasons(list) => list.reasons.is_empty(),
         Value::Retention(kept) => span(kept.age).0 == 0,
@@ -64,6 +65,7 @@ fn text(value: Value) -> String {
         Value::Count(number) => count(number),
         Value::Switch(is_on) => if is_on { "yes" } else { "no" }.to_owned(),
         Value::Reasons(list) => list.reasons.join(", "),
+        Value::Queue(name) => name,
         Value::Rate(limit) => rate(limit),
         Value::Retention(kept) => retention(kept),
         Value::Retry(policy) => retry(policy),

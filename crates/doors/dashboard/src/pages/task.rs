@@ -1,23 +1,21 @@
 //! One task: why it has not run, what has happened to it, and what it holds.
 
 use z4_filter::quote;
-use z4_proto::v1::{self, Obstacle, OnFailure, Task, TaskState};
+use z4_proto::v1::{self, Obstacle, Task, TaskState};
 use z4_service::{Resource, Verb};
+use z4_types::labels::DEAD_QUEUE;
 use z4_types::{Failure, Kind};
 
 use super::queue::explanation;
 use super::settings::retry;
 use super::tasks::{KEPT, badge, tone};
-use super::{attempts, audit, timeline};
+use super::{attempts, audit, batches, steps, timeline};
 use crate::frame::Page;
 use crate::link::Link;
-use crate::parts::{Card, Empty, Facts, Html, Span, Table, Tone, beside, code, paragraph, row, stack};
-use crate::payload;
+use crate::parts::{Card, Empty, Facts, Span, Tone, beside, code, paragraph, stack};
 use crate::visit::{Called as _, Visit};
-use crate::words::{count, exactly, span, things};
-
-/// How many of the tasks that a task waits for are looked up.
-const AFTER_MAX: usize = 10;
+use crate::words::{count, exactly, span};
+use crate::{arguments, payload};
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (id, mut client) = (visit.get("id"), visit.tasks());
@@ -28,13 +26,23 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (task, said) = match task.and_then(|task| Ok((task, said.answer()?.explanation.unwrap_or_default())))
     {
         Err(failure) if failure.kind == Kind::NotFound => {
+            // The search cannot tell the id of a batch from that of a task.
+            if let Ok(page) = Box::pin(batches::one(visit)).await {
+                return Ok(page);
+            }
             let page = Page::new(id).below("tasks").status(axum::http::StatusCode::NOT_FOUND);
             let empty = Empty::new("This task is no longer kept, or never existed", KEPT);
             return Ok(page.add(Card::plain().add(empty)));
         }
         both => both?,
     };
-    let (life, after) = tokio::join!(timeline::card(visit, &task), after(visit, &task, &said.blockers));
+    let (life, before, after, batch) = tokio::join!(
+        timeline::card(visit, &task),
+        steps::before(visit, &task, &said.blockers),
+        steps::after(visit, &task),
+        steps::batch(visit, &task),
+    );
+    let has_followers = after.is_some();
     let tone = if said.obstacle() == Obstacle::Next { Tone::Good } else { tone(task.state()) };
     let text = |title, text: &str| (!text.is_empty()).then(|| Card::new(title).add(code(title, text))).into();
     let payload = if task.payload_hidden {
@@ -48,16 +56,32 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let is_shown = task.attempts.iter().any(|attempt| attempt.error == task.last_error);
     let error = text("Last error", if is_shown { "" } else { &task.last_error });
     let attempts = attempts::card(&visit.clock, &task);
-    let left = [text("Progress", &task.progress), attempts.into(), error, life.into(), after];
-    let right = [payload.into(), result.into(), labels(&task).into(), details(&task).into()];
+    let left = [
+        steps::origin(&task).into(),
+        text("Progress", &task.progress),
+        before.into(),
+        after.into(),
+        attempts.into(),
+        error,
+        life.into(),
+    ];
+    let arguments = text("Arguments", &arguments::of(&task).unwrap_or_default());
+    let right =
+        [arguments, payload.into(), result.into(), batch.into(), labels(&task).into(), details(&task).into()];
 
     let mut why = explanation(&visit.clock, tone, &said);
+    if task.state() == TaskState::Dead && has_followers {
+        why = why.line("The steps after it wait for its retry. If you cancel it, they are cancelled too.");
+    }
     if task.state() == TaskState::Dead && task.failures < task.max_attempts {
         let text = "A task dies with attempts left if its consumer gives it up, or if its queue does not retry this error.";
         why = why.line(Span::from(text).faint());
     }
     if task.state() == TaskState::Cancelled {
-        why = why.line(audit::who_cancelled(visit, &task).await);
+        why = why.line(match steps::moved(&task) {
+            Some(line) => line,
+            None => audit::who_cancelled(visit, &task).await,
+        });
     }
 
     let has_type = !task.r#type.is_empty();
@@ -66,6 +90,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         .crumb(&task.queue, &Link::queue(&task.queue))
         .badge(badge(task.state()))
         .badge(has_type.then(|| Span::code(&task.id).faint()));
+    if can_send_back(visit, &task) {
+        page = page
+            .button(Span::button("Send back", &Link::to("send-back-task").with("id", &task.id)).primary());
+    }
     for (text, action) in
         offers(task.state()).iter().filter(|_| visit.may(Verb::Change, Resource::Queue(&task.queue)))
     {
@@ -76,6 +104,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         page = page.button(Span::button(text, &Link::to("copy-task").with("id", &task.id)));
     }
     Ok(page.live().add(why).add(beside(stack(left), stack(right))))
+}
+
+fn can_send_back(visit: &Visit, task: &Task) -> bool {
+    let Some(origin) = task.metadata.get(DEAD_QUEUE) else { return false };
+    let can_leave = task.ended_at.is_none() && task.state() != TaskState::Leased;
+    let may_take = !task.payload_hidden && visit.may(Verb::Change, Resource::Queue(&task.queue));
+    can_leave && may_take && visit.may(Verb::Push, Resource::Queue(origin))
 }
 
 /// Returns the text and the action of each button for a task in this state.
@@ -91,34 +126,6 @@ fn offers(state: TaskState) -> &'static [(&'static str, &'static str)] {
         TaskState::Dead => &[("Retry", "retry-task"), ("Edit and retry", "edit-task"), CANCEL],
         _ => &[],
     }
-}
-
-/// Returns the tasks that `task` waits for, with their states. Those in `blockers` have not ended, and come first.
-async fn after(visit: &Visit, task: &Task, blockers: &[String]) -> Html {
-    let mut rows = Vec::new();
-    for id in blockers.iter().chain(task.after.iter().filter(|id| !blockers.contains(id))).take(AFTER_MAX) {
-        rows.push(match visit.task(id).await {
-            Ok(other) => row![Span::task(id), badge(other.state()), Span::queue(&other.queue)],
-            Err(failure) => {
-                let state = if failure.kind == Kind::NotFound { "ended" } else { "not known" };
-                row![Span::code(id), Span::badge(Tone::Quiet, state), Span::nothing()]
-            }
-        });
-    }
-    let then = if task.on_failure() == OnFailure::Run {
-        "It runs even if one fails"
-    } else {
-        "It is cancelled if one fails"
-    };
-    let cut =
-        if task.after.len() > AFTER_MAX { format!(", and {AFTER_MAX} are shown") } else { String::new() };
-    let note = format!(
-        "{} of {} still to end{cut}. {then}",
-        count(task.blockers.into()),
-        things(task.after.len() as u64, "task")
-    );
-    let table = Table::new("Tasks to wait for").text("Task").text("State").text("Queue").spare().rows(rows);
-    (!task.after.is_empty()).then(|| Card::new("Waits for").note(note).add(table)).into()
 }
 
 fn details(task: &Task) -> Card {

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Callable
 
 from clusters import Cluster
+from servers import until
 from visitors import link
 
 _NUMBERS = itertools.count()
@@ -31,7 +32,7 @@ def prepare(cluster: Cluster, action: str) -> Case:
     queue = f"it's $HOME & 100%/{next(_NUMBERS)}"
     subject = action.rpartition("-")[2]
     makers = {"queue": _queue, "queues": _queues, "schedule": _schedule, "host": _host}
-    makers |= {"task": _task, "tasks": _tasks, "ticked": _ticked}
+    makers |= {"task": _task, "tasks": _tasks, "ticked": _ticked, "batch": _batch}
     makers |= dict.fromkeys(("user", "role", "token", "quota"), _user)
     case = makers[subject](cluster, action, queue)
     assert not case.is_done()
@@ -121,6 +122,8 @@ def _task_form(cluster: Cluster, action: str, queue: str) -> Case:
 def _task(cluster: Cluster, action: str, queue: str) -> Case:
     if action in ("new-task", "copy-task", "edit-task"):
         return _task_form(cluster, action, queue)
+    if action == "send-back-task":
+        return _dead_letter(cluster, queue)
     client, year = cluster.client, datetime.now(timezone.utc).year + 1
     client.create_queue(queue, retention=timedelta(hours=1))
     id = cluster.dead(queue, "no")[0] if action == "retry-task" else client.push(queue, "x", delay=3_600)
@@ -132,6 +135,25 @@ def _task(cluster: Cluster, action: str, queue: str) -> Case:
         "reschedule-task": (lambda: client.get(id).deliver_at == later, {"time": f"{year}-03-04 09:30"}),
     }[action]
     return Case(link("task", id=id), {"id": id}, is_done, typed)
+
+
+def _dead_letter(cluster: Cluster, queue: str) -> Case:
+    client, letters = cluster.client, queue + "/dead"
+    client.create_queue(letters)
+    cluster.z4t("queue", "create", queue, "--dead-letter-queue", letters)
+    cluster.dead(queue, "no")
+    until(lambda: client.queue_stats(letters).waiting, "the move")
+    id = next(client.tasks(letters)).id
+    return Case(link("task", id=id), {"id": id}, lambda: client.queue_stats(queue).waiting == 1)
+
+
+def _batch(cluster: Cluster, action: str, queue: str) -> Case:
+    """The batch is open, and has a dead task."""
+    id = cluster.rows("batch", "open", queue)[0]["id"]
+    cluster.z4t("push", queue, "x", "--batch", id)
+    cluster.z4t("consume", queue, "--count", 1, "--nack", "no", "--dead")
+    wanted = {"close-batch": ("state", "failed"), "retry-batch": ("open", 1), "cancel-batch": ("cancelled", 1)}[action]
+    return Case(link("batch", id=id), {"id": id}, lambda: wanted in cluster.rows("batch", "get", id)[0].items())
 
 
 def _tasks(cluster: Cluster, action: str, queue: str, everywhere: bool = False) -> Case:

@@ -75,6 +75,13 @@ PAGES = [
     ("new-schedule", "new-schedule?queue=reports&name=weekly&zone=Asia/Tokyo&cron=0+8+*+*+MON"),
     *((it, it + "?host=peer3") for it in ("drain-host", "undrain-host")),
 ]
+#: These would need attention in the demo, so they come from the fixture `steps`.
+STEP_PAGES = [
+    *((f"task-{it}", f"task?id={{{it}}}") for it in ("step", "letter")),
+    ("send-back-task", "send-back-task?id={letter}"),
+    ("batches", "batches?name=catalogue"),
+    *((it, it + "?id={batch}") for it in ("batch", "close-batch", "retry-batch", "cancel-batch")),
+]
 STATUS = {"tasks-mistake": 400, "not-found": 404}
 
 #: The name, the colours, the width and the height.
@@ -116,11 +123,38 @@ def demo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Demo]:
             process.wait(WITHIN)
 
 
+@pytest.fixture(scope="module")
+def steps(cluster: Cluster) -> dict[str, str]:
+    """Adds a batch with a dead step in the middle of three, and a dead letter. Returns their ids."""
+
+    def z4t(words: str, *more: str) -> str:
+        return cluster.z4t(*words.split(), *more)
+
+    batch = z4t("batch open catalogue --description", "The spring catalogue")
+    first = z4t(f"push catalogue page --batch {batch} --type render_page --repeat 12").split()[0]
+    z4t("consume catalogue --count 12")
+    step = z4t(f"push catalogue book --batch {batch} --type bind --on-failure wait --after {first}")
+    z4t(f"push printing book --batch {batch} --type print --on-failure wait --after {step} --repeat 3")
+    z4t("consume catalogue --count 1 --dead --nack", "the font Garamond is missing")
+    z4t(f"batch close {batch}")
+
+    z4t("queue create returns/dead")
+    z4t("queue create returns --dead-letter-queue returns/dead")
+    z4t("push returns parcel --type refund --key return-17")
+    z4t("consume returns --count 1 --dead --nack", "no such customer")
+    until(lambda: cluster.client.queue_stats("returns/dead").waiting, "the move")
+    return {"batch": batch, "step": step, "letter": next(cluster.client.tasks("returns/dead")).id}
+
+
 def check(page: Page, name: str) -> None:
-    """Fails if axe-core finds anything or if the page scrolls sideways, in any look."""
+    """Fails if axe-core finds anything or if the page scrolls sideways, in any look.
+
+    The forms of actions are many and alike. Unless screenshots are wanted, they get only the narrowest look.
+    """
+    is_brief = name_of(page.url) in ACTIONS and "Z4_SCREENSHOTS" not in os.environ
     found = []
     page.evaluate(AXE_SCRIPT)
-    for look, colours, width, height in LOOKS:
+    for look, colours, width, height in LOOKS[-1:] if is_brief else LOOKS:
         page.set_viewport_size({"width": width, "height": height})
         page.emulate_media(color_scheme=colours)
         page.evaluate("document.getAnimations().filter(it => it instanceof CSSTransition).forEach(it => it.finish())")
@@ -135,13 +169,19 @@ def check(page: Page, name: str) -> None:
 
 
 def test_no_page_is_left_out() -> None:
-    assert names_in("pages.rs") | ACTIONS <= {name_of(url) for _, url in PAGES} | {"login", "logout"}
+    assert names_in("pages.rs") | ACTIONS <= {name_of(url) for _, url in PAGES + STEP_PAGES} | {"login", "logout"}
 
 
 @pytest.mark.parametrize(("name", "url"), PAGES, ids=[name for name, _ in PAGES])
 def test_page(page: Page, demo: Demo, name: str, url: str) -> None:
     assert page.goto(demo.url + url.format(**demo.ids)).status == STATUS.get(name, 200)
     check(page, name)
+
+
+def test_pages_of_steps(page: Page, cluster: Cluster, steps: dict[str, str]) -> None:
+    for name, url in STEP_PAGES:
+        assert page.goto(cluster.url + url.format(**steps)).status == 200
+        check(page, name)
 
 
 def test_the_login_and_an_empty_cluster(page: Page, tmp_path: Path) -> None:
@@ -161,7 +201,7 @@ def test_under_a_path_prefix(visitor: Callable[..., Page], demo: Demo, strips: b
     with proxy(int(demo.url.strip("/").rpartition(":")[2]), "/tools/z4/", strips) as url:
         # Each link is relative or not, whatever the proxy does. So one of the two tests follows them all.
         seen = {name_of(it) for it, _ in crawl(page, url)} if strips else names_in("pages.rs")
-        assert names_in("pages.rs") - seen <= {"login", "logout", "search"}
+        assert names_in("pages.rs") - seen <= {"login", "logout", "search", "batch"}
         # Forms, and the redirections that answer them.
         page.goto(url + link("search", q="webhooks"))
         for action in ("pause-queue", "resume-queue"):
@@ -270,3 +310,16 @@ def test_job_who_cancelled_these_tasks(page: Page, click: Callable[[Locator], No
     click(named(page, "Cancelled"))
     click(offer(rows(page, "Tasks").filter(has_text="sync_contact"), "task"))
     expect(main(page).locator(".notice")).to_contain_text("Cancelled by a client without a login · cancel 8 tasks")
+
+
+def test_a_batch_leads_to_its_dead_task_and_its_steps(page: Page, cluster: Cluster, steps: dict[str, str]) -> None:
+    page.goto(cluster.url + link("search", q=steps["batch"]))
+    for tile, count in (("Succeeded", 12), ("Open", 3)):
+        main(page).get_by_role("link", name=tile, exact=True).click()
+        expect(rows(page, "Tasks")).to_have_count(count)
+        page.go_back()
+    main(page).get_by_role("link", name="Dead", exact=True).click()
+    offer(rows(page, "Tasks"), "task").first.click()
+    expect(main(page)).to_contain_text("The steps after it wait for its retry.")
+    expect(rows(page, "Tasks to wait for")).to_contain_text(["done"])
+    expect(rows(page, "Followers")).to_contain_text(["blocked"] * 3)

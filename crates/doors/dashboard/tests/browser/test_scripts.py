@@ -51,6 +51,7 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
         try:
             until(lambda: cluster.states([done, dead]) == {"done", "dead"} and client.get(running).progress, "the work")
             blocked = client.push(QUEUE, "x", after=[running])
+            batch = cluster.rows("batch", "open", QUEUE, "--description", evil("batch"))[0]["id"]
             waiting = client.push(QUEUE + "/paused", "x")
             client.pause_queue(QUEUE + "/paused", evil("note"), author=evil("author"))
             client.create_schedule(QUEUE, evil("schedule"), "@yearly", evil("payload"))
@@ -68,6 +69,8 @@ def pages(cluster: Cluster) -> Iterator[dict[str, str]]:
                 link("tasks", state="leased"): "queue payload key",
                 link("failures", name=QUEUE): "error",
                 link("groups", name=QUEUE): "group",
+                link("batches", name=QUEUE): "batch",
+                link("batch", id=batch): "batch queue",
                 link("consumers", name=QUEUE): "consumer",
                 link("settings", name=QUEUE): "queue",
                 link("task", id=running): "queue payload key group label value consumer progress",

@@ -155,6 +155,7 @@ def test_a_viewer_sees_no_buttons_and_no_payloads(
     private += [link("sql", statement=f"SELECT payload FROM all_tasks WHERE queue = '{queue}'")]
     offering = ["cluster", "schedules", link("queue", name=queue), link("failures", name=queue)]
     offering += ["queues", "users", link("user", user="vera")]
+    offering += [prepare(cluster, action).start for action in ("retry-batch", "send-back-task")]
 
     for token in (admin, viewer):
         page, offered = visitor(), set()

@@ -5,6 +5,7 @@ use z4_service::{Resource, Verb};
 use z4_types::Millis;
 
 use super::{OFFERS, badge};
+use crate::arguments;
 use crate::clock::millis;
 use crate::link::Link;
 use crate::parts::{Direction, Line, Span, Table, Ticks, row};
@@ -67,8 +68,9 @@ fn cells(visit: &Visit, task: &Task) -> [Line; 5] {
     let labels = task.metadata.iter().map(|(name, value)| format!("{name}={}", shortened(value, 80)));
     let marks = [task.key.clone(), task.group.clone()].into_iter().chain(labels).filter(|it| !it.is_empty());
     let marks = shortened(&Vec::from_iter(marks).join(" · "), 160);
-    let mut content =
-        vec![if task.payload_hidden { Span::from("hidden").faint() } else { glimpse(&task.payload) }];
+    let arguments = arguments::of(task);
+    let content = arguments.as_ref().map_or(&task.payload[..], String::as_bytes);
+    let mut content = vec![if task.payload_hidden { Span::from("hidden").faint() } else { glimpse(content) }];
     content.extend((!marks.is_empty()).then(|| Span::from(marks).below().clipped()));
     content.extend((!task.last_error.is_empty()).then(|| Span::error(&task.last_error)));
 
