@@ -1,15 +1,21 @@
 //! Simulates crashing workers on a failing cluster, and checks that no task is blamed for a failure that it did not
 //! have (P13).
 //!
-//! The workers use the same logic as the Rust client (`z4-worker`). Their tasks are short or long, fail, hang, or crash
+//! Some workers run the rules of `z4-worker` themselves, as the Rust client does (`worker.rs`). For the others, a host
+//! runs them (`hosted.rs`), and they come back at another one if that fails.
+//!
+//! Their tasks are short or long, fail, hang, or crash
 //! their process. One upset follows another: the leader dies or freezes, all hosts lose their power or stand still, a
-//! worker is too busy to talk, or is killed. The simulation knows what each attempt has really done, and compares
-//! (`truth.rs`).
+//! worker loses its host or its connection, is too busy to talk, or is killed. The simulation knows what each attempt
+//! has really done, and compares (`truth.rs`).
 //!
 //! # Not here
 //! - Partitions that keep a worker from all hosts for long. It loses its leases then, as it should.
 //! - The door, which ends the stream of a worker whose machine has fallen silent.
 
+mod hosted;
+mod process;
+mod stream;
 mod truth;
 mod worker;
 
@@ -27,8 +33,10 @@ use crate::calls::{create_tasks, get_task, made};
 use crate::checks::{Checked, Violation, ensure};
 use crate::client::REQUEST_OVERHEAD;
 use crate::full_api::{FullApi, Tap};
+use hosted::HostedWorker;
+use process::{Inbox, Process};
 use truth::{Job, Nature, Truth};
-use worker::{Inbox, Worker};
+use worker::Worker;
 
 /// The only shard with tasks.
 const SHARD: ShardId = ShardId(1);
@@ -46,6 +54,9 @@ enum Upset {
     FreezeLeader,
     PowerLossOfAll,
     FreezeAll,
+    KillWorkersHost,
+    FreezeWorkersHost,
+    CutConnection,
     BusyWorker,
     KillWorker,
 }
@@ -75,8 +86,16 @@ impl Scenario for Workers {
         // The other judges know nothing of managed consumers, so they get no entries.
         world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
         let queues = ["first", "second"].map(|name| QueueName::new(name).expect("a valid name"));
-        let workers =
-            (0..=world.rng.below(3)).map(|number| Worker::new(number, &queues, &mut world.rng)).collect();
+        let last = world.rng.below(3);
+        let new = |number| -> Box<dyn Process> {
+            let rng = &mut world.rng;
+            if rng.chance(1, 2) {
+                Box::new(Worker::new(number, &queues, rng))
+            } else {
+                Box::new(HostedWorker::new(number, &queues, rng))
+            }
+        };
+        let workers = (0..=last).map(new).collect();
         let mut run = Run { world, queues, workers, truth: Truth::default() };
         let violation = run.live().err();
         run.world.finish(violation)
@@ -86,7 +105,7 @@ impl Scenario for Workers {
 struct Run {
     world: World,
     queues: [QueueName; 2],
-    workers: Vec<Worker>,
+    workers: Vec<Box<dyn Process>>,
     truth: Truth,
 }
 
@@ -94,6 +113,10 @@ impl World {
     /// Returns the host that leads the shard with tasks and answers.
     fn task_leader(&self) -> Option<usize> {
         self.nodes.iter().position(|node| self.now() >= node.paused_until && node.leads(SHARD))
+    }
+
+    fn answers(&self, host: usize) -> bool {
+        self.nodes[host].is_up() && self.now() >= self.nodes[host].paused_until
     }
 
     fn now_ms(&self) -> Millis {
@@ -155,7 +178,17 @@ impl Run {
     fn strike(&mut self) -> Checked {
         use Upset::*;
 
-        let all = [KillLeader, FreezeLeader, PowerLossOfAll, FreezeAll, BusyWorker, KillWorker];
+        let all = [
+            KillLeader,
+            FreezeLeader,
+            PowerLossOfAll,
+            FreezeAll,
+            KillWorkersHost,
+            FreezeWorkersHost,
+            CutConnection,
+            BusyWorker,
+            KillWorker,
+        ];
         let upset = all[self.world.rng.below(all.len() as u64) as usize];
         let (leader, worker) =
             (self.find_leader()?, self.world.rng.below(self.workers.len() as u64) as usize);
@@ -163,22 +196,24 @@ impl Run {
         let hosts = match upset {
             KillLeader | FreezeLeader => vec![leader],
             PowerLossOfAll | FreezeAll => (0..self.world.nodes.len()).collect(),
-            BusyWorker | KillWorker => Vec::new(),
+            KillWorkersHost | FreezeWorkersHost => vec![self.workers[worker].host().unwrap_or(leader)],
+            CutConnection | BusyWorker | KillWorker => Vec::new(),
         };
         let until = self.world.now() + TROUBLE_MS * 1_000_000;
         match upset {
-            KillLeader | PowerLossOfAll => {
+            KillLeader | PowerLossOfAll | KillWorkersHost => {
                 self.world.lose_power(&hosts)?;
                 hosts.iter().for_each(|at| self.world.nodes[*at].down_until = until);
             }
-            FreezeLeader | FreezeAll => {
+            FreezeLeader | FreezeAll | FreezeWorkersHost => {
                 hosts.iter().for_each(|at| self.world.nodes[*at].paused_until = until)
             }
+            CutConnection => self.workers[worker].disconnect(&mut self.world),
             BusyWorker => self.workers[worker].keep_busy(&mut self.truth, Millis(until / 1_000_000)),
             KillWorker => self.workers[worker].die(&mut self.world, &mut self.truth, None),
         }
         if !hosts.is_empty() {
-            self.workers.iter_mut().for_each(Worker::note_outage);
+            self.workers.iter_mut().for_each(|worker| worker.note_outage());
         }
         Ok(())
     }

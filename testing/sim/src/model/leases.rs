@@ -286,7 +286,7 @@ impl Model {
     pub fn settle_unknown(&mut self, settlement: &Settlement) {
         let Settlement { id, token, verdict, .. } = settlement;
         match verdict {
-            Verdict::Ack | Verdict::AckWith { .. } => self.acks.unknown += 1,
+            Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => self.acks.unknown += 1,
             Verdict::Nack { .. } | Verdict::NackDead { .. } => self.nacks.unknown += 1,
             Verdict::Release { .. }
             | Verdict::Unsent

@@ -5,80 +5,22 @@
 //! crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use parking_lot::Mutex;
 use z4_env::SeededRng;
-use z4_host::{Error, Reply};
-use z4_task_shard::{ConsumerId, Deliver, Delivery, Recall, TaskProposal, Terms, Write};
+use z4_task_shard::{ConsumerId, Delivery, Recall, TaskProposal, Terms, Write, arrived};
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_tasks::{Owner, Revocation};
 use z4_types::{Duration, Millis, QueueName, TaskId};
-use z4_worker::{Action, Care, LaneId, Lease, Pool, Process, Rules, Share, Stop};
+use z4_worker::{Action, LaneId, Lease, Pool, Rules, Share, Stop};
 
 use super::World;
+use super::process::{Inbox, Mail, Process, RESTART, Running, SILENCE, Sink};
 use super::truth::{Nature, Truth};
 use crate::calls::settled;
 use crate::checks::Checked;
 use crate::client::CREDIT_BYTES;
 use crate::cluster::swarm::choose;
-
-/// How long a client needs to give up a host that does not answer.
-const SILENCE: Duration = Duration(4_000);
-/// How long a worker needs to start again.
-const RESTART: Duration = Duration(500);
-
-/// Collects what a host sends. Clones share it.
-pub(super) struct Inbox<T>(Arc<Mutex<Vec<T>>>);
-
-impl<T> Default for Inbox<T> {
-    fn default() -> Self {
-        Self(Arc::default())
-    }
-}
-
-impl<T> Inbox<T> {
-    fn put(&self, mail: T) {
-        self.0.lock().push(mail);
-    }
-
-    pub(super) fn take(&self) -> Vec<T> {
-        std::mem::take(&mut self.0.lock())
-    }
-}
-
-impl<T: Send + 'static> Inbox<T> {
-    /// Returns a reply that puts its answer here, converted by `wrap`.
-    pub(super) fn reply<A>(&self, wrap: impl FnOnce(Result<A, Error>) -> T + Send + 'static) -> Reply<A> {
-        let inbox = Self(Arc::clone(&self.0));
-        Box::new(move |answer| inbox.put(wrap(answer)))
-    }
-}
-
-enum Mail {
-    Tasks(LaneId, Vec<Delivery>),
-    Recall(LaneId, Recall),
-    Settled(Result<Outcome, Error>),
-    Closed,
-}
-
-struct Sink(LaneId, Inbox<Mail>);
-
-impl Deliver for Sink {
-    fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
-        self.1.put(Mail::Tasks(self.0, tasks));
-        true
-    }
-
-    fn recall(&mut self, recall: Recall) {
-        self.1.put(Mail::Recall(self.0, recall));
-    }
-
-    fn closed(&mut self, _why: Error) {
-        self.1.put(Mail::Closed);
-    }
-}
 
 /// A connection to one life of a host.
 struct Link {
@@ -91,18 +33,11 @@ struct Link {
     in_flight: usize,
 }
 
-struct Running {
-    since: Millis,
-    /// Whether its failure was reported to the truth already.
-    is_overdue: bool,
-    outlived: Option<&'static str>,
-}
-
 /// One life of a worker.
 struct Life {
     id: String,
-    process: Process,
-    pool: Pool<()>,
+    process: z4_worker::Process,
+    pool: Pool<Delivery, u64>,
     lanes: Vec<LaneId>,
     link: Option<Link>,
     /// The leases that the worker knows, until their settlement is answered.
@@ -132,7 +67,7 @@ pub(super) struct Worker {
 
 impl Life {
     fn new(id: String, concurrency: u32, queues: usize) -> Self {
-        let mut process = Process::default();
+        let mut process = z4_worker::Process::default();
         let mut pool = Pool::new(Rules { concurrency, hold: 2 * concurrency, total: None }, &mut process);
         let lanes = (0..queues).map(|_| pool.add_lane(Share::default())).collect();
         let (held, running, alone, outbox) = Default::default();
@@ -167,12 +102,12 @@ impl Worker {
             life,
         }
     }
+}
 
-    /// Keeps the worker from doing anything, as a handler does that holds the GIL. Its connection stays.
-    ///
+impl Process for Worker {
     /// It cannot report what it has finished, or begin what it has said to run alone. If such a task has a time limit,
     /// the server cannot tell that from a handler that hangs.
-    pub(super) fn keep_busy(&mut self, truth: &mut Truth, until: Millis) {
+    fn keep_busy(&mut self, truth: &mut Truth, until: Millis) {
         self.busy_until = until;
         for lease in self.life.alone.iter().chain(self.life.outbox.iter().map(|(lease, _)| lease)) {
             if truth.job(lease.id).limit.is_some() && !self.life.running.contains_key(lease) {
@@ -182,12 +117,11 @@ impl Worker {
         self.life.running.values_mut().for_each(|run| run.outlived = Some("run outlived a busy worker"));
     }
 
-    pub(super) fn note_outage(&mut self) {
+    fn note_outage(&mut self) {
         self.life.running.values_mut().for_each(|run| run.outlived = Some("run outlived an outage"));
     }
 
-    /// Ends the process, because of a `poison` task or from outside.
-    pub(super) fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>) {
+    fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>) {
         world.note(format_args!("worker {} dies of {poison:?}", self.number));
         self.disconnect(world);
         self.counter += 1;
@@ -204,10 +138,9 @@ impl Worker {
         self.busy_until = world.now_ms() + RESTART;
     }
 
-    /// Does what the worker does in one moment.
-    pub(super) fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked {
+    fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked {
         let now = world.now_ms();
-        self.watch_limits(truth, now);
+        self.life.running.iter_mut().for_each(|(lease, run)| run.watch_limit(lease.id, truth, now));
         if now < self.busy_until {
             return Ok(());
         }
@@ -225,18 +158,21 @@ impl Worker {
         Ok(())
     }
 
-    /// Notes attempts that have run past their time limit.
-    fn watch_limits(&mut self, truth: &mut Truth, now: Millis) {
-        for (lease, run) in self.life.running.iter_mut().filter(|(_, run)| !run.is_overdue) {
-            let job = truth.job(lease.id);
-            run.is_overdue =
-                job.nature == Nature::Hangs || job.limit.is_some_and(|limit| run.since + limit <= now);
-            if run.is_overdue {
-                truth.failed(lease.id);
-            }
+    fn disconnect(&mut self, world: &mut World) {
+        let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
+        for (lane, consumer) in streams {
+            self.write(world, Write::Leave { consumer, how: z4_task_shard::Departure::Broken });
+            self.life.pool.disconnected(lane);
         }
+        self.life.link = None;
     }
 
+    fn host(&self) -> Option<usize> {
+        self.life.link.as_ref().map(|link| link.host)
+    }
+}
+
+impl Worker {
     fn keep_connected(&mut self, world: &mut World, now: Millis) {
         if let Some(link) = &mut self.life.link {
             let node = &world.nodes[link.host];
@@ -259,7 +195,7 @@ impl Worker {
                 is_managed: true,
                 ..Terms::default()
             };
-            let sink = Box::new(Sink(lane, Inbox(Arc::clone(&inbox.0))));
+            let sink = Box::new(Sink(lane, inbox.clone()));
             let (queue, name) = (queue.clone(), life.id.clone());
             world.write_to(host, Write::Open { consumer, queue, name, lease: self.lease, terms, sink });
             world.write_to(host, Write::Credit { consumer, tasks: 0, bytes: CREDIT_BYTES });
@@ -270,15 +206,6 @@ impl Worker {
             Some(Link { host, life: world.nodes[host].lives, streams, inbox, heard_at: now, in_flight: 0 });
         life.extensions.values_mut().for_each(|at| *at = now);
         self.read_at = now;
-    }
-
-    fn disconnect(&mut self, world: &mut World) {
-        let Some(streams) = self.life.link.as_ref().map(|link| link.streams.clone()) else { return };
-        for (lane, consumer) in streams {
-            self.write(world, Write::Leave { consumer, how: z4_task_shard::Departure::Broken });
-            self.life.pool.disconnected(lane);
-        }
-        self.life.link = None;
     }
 
     /// Sends a request, which is lost if the host has died.
@@ -332,14 +259,7 @@ impl Worker {
                 _ => world.reached.reach("task interrupted"),
             }
         }
-        let convert = |Delivery { pick, body, .. }: &Delivery| {
-            let care = match body.care {
-                z4_tasks::Care::Ordinary => Care::Ordinary,
-                z4_tasks::Care::Confirm => Care::Confirm,
-                z4_tasks::Care::Isolate => Care::Isolate,
-            };
-            z4_worker::Delivery { id: pick.id, token: pick.token, care, payload: (), task: () }
-        };
+        let convert = |task: &Delivery| arrived(task.clone()).delivery;
         self.life.pool.delivered(lane, tasks.iter().map(convert), self.read_at);
         Ok(())
     }
@@ -375,36 +295,28 @@ impl Worker {
 
     /// Ends the handlers whose time has come. Returns a task that crashes the process, if there is one.
     fn finish_handlers(&mut self, world: &mut World, truth: &mut Truth, now: Millis) -> Option<TaskId> {
-        let is_over = |(lease, run): &(&Lease, &Running)| run.since + truth.job(lease.id).takes <= now;
+        let is_over = |(lease, run): &(&Lease, &Running)| run.is_over(lease.id, truth, now);
         let over: Vec<Lease> = self.life.running.iter().filter(is_over).map(|(lease, _)| *lease).collect();
         for lease in over {
-            let verdict = match truth.job(lease.id).nature {
-                Nature::Hangs => continue,
-                Nature::Poison => return Some(lease.id),
-                Nature::Healthy => Verdict::Ack,
-                Nature::Fails => {
-                    truth.failed(lease.id);
-                    Verdict::Nack { delay: None, slow_group: None, reason: String::new() }
-                }
-            };
+            if truth.job(lease.id).nature == Nature::Poison {
+                return Some(lease.id);
+            }
             let run = self.life.running.remove(&lease).expect("it was found there");
-            run.outlived.into_iter().for_each(|state| world.reached.reach(state));
+            let verdict = run.verdict(lease.id, world, truth);
             let reported = self.life.pool.finished(lease, verdict == Verdict::Ack, now);
             self.life.outbox.extend(reported.map(|lease| (lease, verdict)));
         }
         None
     }
 
-    fn carry_out(&mut self, action: Action<()>, world: &mut World, truth: &mut Truth) -> Checked {
+    fn carry_out(&mut self, action: Action<Delivery>, world: &mut World, truth: &mut Truth) -> Checked {
         if !matches!(action, Action::Credit { .. }) {
             world.note(format_args!("worker {}: {action:?}", self.number));
         }
         match action {
             Action::Begin { lease, .. } => {
                 truth.begun(lease.id)?;
-                self.life
-                    .running
-                    .insert(lease, Running { since: world.now_ms(), is_overdue: false, outlived: None });
+                self.life.running.insert(lease, Running::new(world.now_ms()));
             }
             Action::GiveBack(lease) => {
                 world.reached.reach("task given back unstarted");
@@ -420,8 +332,13 @@ impl Worker {
                     self.life.link.as_ref().expect("only connected lanes get credit").streams[&lane];
                 self.write(world, Write::Credit { consumer, tasks, bytes: 0 });
             }
-            Action::Tell { .. } => {}
-            Action::Abandon(lease) => drop(self.life.running.remove(&lease)),
+            Action::Beside(lease) => {
+                let verdicts =
+                    [true, false].map(|is_alone| (lease, Verdict::Alone { ttl: self.lease, is_alone }));
+                self.life.outbox.extend(verdicts);
+            }
+            Action::Tell { .. } | Action::Suspect(_) => {}
+            Action::Abandon(lease) => _ = self.life.running.remove(&lease),
         }
         Ok(())
     }

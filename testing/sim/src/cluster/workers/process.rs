@@ -1,0 +1,139 @@
+//! What both kinds of simulated workers have: handlers that only take time, mail from hosts, and the same upsets.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use z4_host::{Error, Reply};
+use z4_task_shard::{Deliver, Delivery, Recall};
+use z4_tasks::command::Verdict;
+use z4_tasks::outcome::Outcome;
+use z4_types::{Duration, Millis, TaskId};
+use z4_worker::LaneId;
+
+use super::World;
+use super::truth::{Nature, Truth};
+use crate::checks::Checked;
+
+/// How long a client needs to give up a host that does not answer.
+pub(super) const SILENCE: Duration = Duration(4_000);
+/// How long a worker needs to start again.
+pub(super) const RESTART: Duration = Duration(500);
+
+/// The process of a worker.
+pub(super) trait Process {
+    /// Does what the worker does in one moment.
+    fn act(&mut self, world: &mut World, truth: &mut Truth) -> Checked;
+
+    /// Returns the host that it is connected to.
+    fn host(&self) -> Option<usize>;
+
+    /// Breaks its connection.
+    fn disconnect(&mut self, world: &mut World);
+
+    /// Keeps its handlers from going on, as one does that holds the GIL. Its connection stays.
+    fn keep_busy(&mut self, truth: &mut Truth, until: Millis);
+
+    /// Notes that the running handlers have seen an outage.
+    fn note_outage(&mut self);
+
+    /// Ends the process, because of a `poison` task or from outside.
+    fn die(&mut self, world: &mut World, truth: &mut Truth, poison: Option<TaskId>);
+}
+
+/// A handler that runs.
+pub(super) struct Running {
+    since: Millis,
+    /// Whether its failure was reported to the truth already.
+    is_overdue: bool,
+    pub(super) outlived: Option<&'static str>,
+}
+
+impl Running {
+    pub(super) fn new(since: Millis) -> Self {
+        Self { since, is_overdue: false, outlived: None }
+    }
+
+    /// Tells the truth if the attempt runs past its time limit.
+    pub(super) fn watch_limit(&mut self, task: TaskId, truth: &mut Truth, now: Millis) {
+        let job = truth.job(task);
+        let is_overdue =
+            job.nature == Nature::Hangs || job.limit.is_some_and(|limit| self.since + limit <= now);
+        if is_overdue && !self.is_overdue {
+            self.is_overdue = true;
+            truth.failed(task);
+        }
+    }
+
+    /// Returns whether the handler returns or crashes now.
+    pub(super) fn is_over(&self, task: TaskId, truth: &Truth, now: Millis) -> bool {
+        let job = truth.job(task);
+        job.nature != Nature::Hangs && self.since + job.takes <= now
+    }
+
+    /// Returns the verdict of a handler that has returned.
+    pub(super) fn verdict(&self, task: TaskId, world: &mut World, truth: &mut Truth) -> Verdict {
+        self.outlived.into_iter().for_each(|state| world.reached.reach(state));
+        if truth.job(task).nature == Nature::Healthy {
+            return Verdict::Ack;
+        }
+        truth.failed(task);
+        Verdict::Nack { delay: None, slow_group: None, reason: String::new() }
+    }
+}
+
+/// Collects what a host sends. Clones share it.
+pub(super) struct Inbox<T>(Arc<Mutex<Vec<T>>>);
+
+impl<T> Default for Inbox<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T> Clone for Inbox<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Inbox<T> {
+    fn put(&self, mail: T) {
+        self.0.lock().push(mail);
+    }
+
+    pub(super) fn take(&self) -> Vec<T> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+impl<T: Send + 'static> Inbox<T> {
+    /// Returns a reply that puts its answer here, converted by `wrap`.
+    pub(super) fn reply<A>(&self, wrap: impl FnOnce(Result<A, Error>) -> T + Send + 'static) -> Reply<A> {
+        let inbox = self.clone();
+        Box::new(move |answer| inbox.put(wrap(answer)))
+    }
+}
+
+pub(super) enum Mail {
+    Tasks(LaneId, Vec<Delivery>),
+    Recall(LaneId, Recall),
+    Settled(Result<Outcome, Error>),
+    Closed,
+}
+
+pub(super) struct Sink(pub(super) LaneId, pub(super) Inbox<Mail>);
+
+impl Deliver for Sink {
+    fn deliver(&mut self, tasks: Vec<Delivery>) -> bool {
+        self.1.put(Mail::Tasks(self.0, tasks));
+        true
+    }
+
+    fn recall(&mut self, recall: Recall) {
+        self.1.put(Mail::Recall(self.0, recall));
+    }
+
+    fn closed(&mut self, _why: Error) {
+        self.1.put(Mail::Closed);
+    }
+}
