@@ -57,6 +57,7 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             | PlantedBug::StaleReadFromFollower
             | PlantedBug::TxnHalfApplied => find::<cluster::Outcome>(bug, &KV, jobs),
             PlantedBug::EarlyNoticeLost
+            | PlantedBug::SelectBeforeDelete
             | PlantedBug::MoveForgetsDeletes
             | PlantedBug::BackupHoldsNothing
             | PlantedBug::ReleasedBucketThaws => find::<cluster::moving::Outcome>(bug, &CLUSTER, jobs),

@@ -68,6 +68,9 @@ pub const REACHED_BY_WORKERS: &[&str] = &[
     "time limit reached",
     "run outlived an outage",
     "run outlived a busy worker",
+    "run adopted",
+    "lone run adopted",
+    "outcome repeated at another host",
 ];
 
 /// The same for disasters.

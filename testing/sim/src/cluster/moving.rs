@@ -5,15 +5,19 @@
 //! (`moving/links.rs`). They often use an old copy of the registry. On top of the
 //! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
 //!
+//! The cluster has the newest version, and also hands tasks over (`moving/hand_overs.rs`).
+//!
 //! When the faults end, all moves must finish, and every task must be delivered.
 //!
 //! # Not here
 //! - Consumers with streams, and repeating refused calls. These are the work of the doors, whose tests cover them.
 
 mod backups;
+mod hand_overs;
 mod judge;
 mod links;
 mod movers;
+mod promises;
 
 mod states;
 
@@ -21,17 +25,19 @@ use std::sync::Arc;
 
 use z4_env::Rng;
 use z4_host::{Budget, Reply};
-use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
+use z4_registry::{BucketCommand, Command as Change, Placement, Program, Registry, UpgradeCommand, Versions};
 use z4_task_shard::{TaskProposal, Write};
-use z4_tasks::Owner;
-use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
-use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
+use z4_tasks::command::{Command, FollowUp, NewTask, SetMode, SetQueue, Settlement, Verdict};
+use z4_tasks::{Owner, Patch, Settings};
+use z4_types::{BucketId, ClusterVersion, Duration, QueueName, RequestId, ShardId, ShardKind};
 
 use super::World;
 use super::scenario;
 use super::swarm::{Swarm, choose};
 use crate::checks::{Checked, Violation};
 use crate::full_api::{FullApi, Tap};
+use crate::shell::Shell;
+use hand_overs::HandOvers;
 use judge::Judge;
 use links::Links;
 use movers::Movers;
@@ -86,13 +92,15 @@ fn run(seed: u64, trace: bool) -> super::Outcome {
     // The other judges expect queues to stay in their shards, so they get no entries.
     world.full_api = FullApi::new(seed, &world.swarm.work, &Tap::default());
     let first = Arc::new(world.swarm.config(0).first_registry().expect("the peers can form a cluster"));
-    let queues = (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
+    let queues: Vec<_> =
+        (0..QUEUES).map(|n| QueueName::new(&format!("q{seed}-{n}")).expect("valid")).collect();
     let (judge, movers) = (Judge::new(&first), Movers::new(1 << (seed % 5)));
     let mut scenario = Scenario {
         world,
         judge,
         movers,
         links: Links::new(),
+        hand_overs: HandOvers::new(&queues),
         backups: backups::Backups::default(),
         queues,
         routes: first,
@@ -108,6 +116,7 @@ struct Scenario {
     judge: Judge,
     movers: Movers,
     links: Links,
+    hand_overs: HandOvers,
     backups: backups::Backups,
     queues: Vec<QueueName>,
     /// The copy of the registry that clients use.
@@ -121,13 +130,15 @@ impl Scenario {
     fn live(&mut self) -> Checked {
         for _ in 0..self.world.swarm.steps {
             self.world.step()?;
-            self.backups.run(&mut self.world)?;
+            self.backups.run(&mut self.world, self.judge.promises.steps)?;
             self.follow()?;
             match self.world.rng.below(40) {
                 0 => self.change_shards(),
                 1..=3 => self.create(),
                 4..=14 => self.consume(),
                 15..=16 => self.create_after_another_queue(),
+                17 if self.world.rng.chance(1, 2) => self.insert_into_outbox(),
+                18 => self.set_up(),
                 _ => {}
             }
             if self.world.rng.chance(1, self.world.swarm.fault_every) {
@@ -142,6 +153,8 @@ impl Scenario {
             self.consume();
             if self.judge.open_tasks() == 0
                 && !self.judge.has_notices()
+                && !self.judge.has_outgoing(None)
+                && self.hand_overs.is_table_empty()
                 && let Some(registry) = self.settled()
             {
                 self.judge.end(&registry, &self.queues)?;
@@ -156,6 +169,7 @@ impl Scenario {
     fn follow(&mut self) -> Checked {
         self.movers.run(&mut self.world)?;
         self.carry_links();
+        self.hand_over();
         for (shard, entry) in self.world.digests.tap.take()?.iter().filter(|(shard, _)| shard.0 > 0) {
             self.judge.apply(*shard, entry, &mut self.world.reached)?;
         }
@@ -171,6 +185,43 @@ impl Scenario {
         self.world.nodes.iter().find(|node| node.leads(ShardId(0)))?;
         let registry = self.world.newest_registry()?;
         registry.buckets.is_settled().then_some(registry)
+    }
+
+    /// Raises the version of the cluster, as its hosts would. After that, gives a queue its dead-letter queue.
+    fn set_up(&mut self) {
+        if self.routes.has_version(ClusterVersion::NEWEST) {
+            let queue = self.queues[self.world.rng.below(2) as usize].clone();
+            let set = Settings { dead_letter_queue: self.queues.last().cloned(), ..Settings::default() };
+            let set = SetQueue {
+                queue,
+                mode: SetMode::Upsert,
+                etag: None,
+                patch: Patch { set, ..Patch::default() },
+            };
+            return self.send(BucketId::of(&set.queue), &Command::SetQueue(Box::new(set)));
+        }
+
+        let newest = Versions::new(ClusterVersion::NEWEST, Default::default());
+        let program = Program { required: newest.clone(), newest, ..Program::default() };
+        let Some(leader) = self.world.nodes.iter_mut().find(|node| node.leads(ShardId(0))) else { return };
+        for host in self.routes.members() {
+            leader.change(Change::Upgrade(UpgradeCommand::Report {
+                host: host.id.clone(),
+                program: program.clone(),
+            }));
+        }
+    }
+
+    /// Returns a task whose payload no other has.
+    fn follow_up(&mut self) -> FollowUp {
+        self.requests += 1;
+        let task = NewTask { payload: self.requests.to_string().into(), ..NewTask::default() };
+        FollowUp { queue: self.some_queue(), task }
+    }
+
+    /// Returns a leased task that others can wait for, because it will not die.
+    fn predecessor(&self, bucket: BucketId) -> Option<z4_types::TaskId> {
+        self.judge.leases(bucket).map(|(id, _)| id).find(|id| !self.judge.promises.kept.contains(id))
     }
 
     fn change_shards(&mut self) {
@@ -206,7 +257,7 @@ impl Scenario {
             _ => {
                 let queue = self.some_queue();
                 let bucket = BucketId::of(&queue);
-                let after = self.judge.leases(bucket).take(1).map(|(id, _)| id).collect();
+                let after = Vec::from_iter(self.predecessor(bucket));
                 let tasks = vec![
                     NewTask { after, ..NewTask::default() },
                     NewTask { group: Some(format!("g{}", self.requests % 3)), ..NewTask::default() },
@@ -221,8 +272,8 @@ impl Scenario {
 
     fn create_after_another_queue(&mut self) {
         let (queue, other) = (self.some_queue(), BucketId::of(&self.some_queue()));
-        let leased = self.judge.leases(other).next().filter(|_| other != BucketId::of(&queue));
-        if let Some((task, _)) = leased {
+        let leased = self.predecessor(other).filter(|_| other != BucketId::of(&queue));
+        if let Some(task) = leased {
             self.create_linked(queue, task);
         }
     }
@@ -230,6 +281,18 @@ impl Scenario {
     fn consume(&mut self) {
         let queue = self.some_queue();
         let bucket = BucketId::of(&queue);
+        let first = self.judge.leases(bucket).next();
+        if let Some((id, token)) = first.filter(|_| !self.world.healed && self.world.rng.chance(1, 10)) {
+            let verdict = match self.judge.may_die(id) {
+                true => Verdict::NackDead { reason: "poison".into() },
+                false => Verdict::AckThen {
+                    result: Default::default(),
+                    follow_ups: vec![self.follow_up(), self.follow_up()],
+                },
+            };
+            return self.send(bucket, &Command::Settle(vec![Settlement::new(id, token, verdict)]));
+        }
+
         let settle = |verdict: Verdict| {
             let leases = self.judge.leases(bucket).take(2);
             Command::Settle(leases.map(|(id, token)| Settlement::new(id, token, verdict.clone())).collect())
@@ -261,10 +324,13 @@ impl Scenario {
 
     /// Sends a request to the leader of a bucket's shard. It uses the clients' routes, which may be out of date.
     fn write(&mut self, bucket: BucketId, write: Write) {
-        let Some(shard) = self.routes.buckets.holder(bucket) else { return };
-        let leader = self.world.nodes.iter_mut().find(|node| node.leads(shard));
-        if let Some(shell) = leader.and_then(|node| node.shell.as_mut()) {
+        if let Some((shard, shell)) = self.leader_of(bucket) {
             shell.write(shard, write);
         }
+    }
+
+    fn leader_of(&mut self, bucket: BucketId) -> Option<(ShardId, &mut Shell)> {
+        let shard = self.routes.buckets.holder(bucket)?;
+        Some((shard, self.world.nodes.iter_mut().find(|node| node.leads(shard))?.shell.as_mut()?))
     }
 }

@@ -35,10 +35,13 @@ pub(super) struct Backups {
     found: Seen,
     /// What the backup before has found.
     expected: BucketSet,
+    /// How many steps of hand-overs had been applied at each view.
+    hand_overs: Vec<u64>,
+    is_viewing: bool,
 }
 
 impl Backups {
-    pub(super) fn run(&mut self, world: &mut World) -> Checked {
+    pub(super) fn run(&mut self, world: &mut World, hand_overs: u64) -> Checked {
         match self.answer.as_ref().map(Receiver::try_recv) {
             Some(Err(TryRecvError::Empty)) => return Ok(()),
             Some(Err(TryRecvError::Disconnected)) => (self.shards, self.steps) = Default::default(),
@@ -46,16 +49,21 @@ impl Backups {
             None => {}
         }
         self.answer = None;
+        if std::mem::take(&mut self.is_viewing) {
+            self.hand_overs.push(hand_overs);
+        }
         match self.steps.front().copied() {
             Some((Step::View, _)) if !world.rng.chance(1, 8) => {}
             Some((step, shard)) => {
                 self.steps.pop_front();
+                self.is_viewing = step == Step::View;
                 self.take(world, step, shard);
             }
             None if self.shards.is_empty() && !world.rng.chance(1, 150) => {}
             None => {
                 let shards: Vec<_> = world.registry.task_shards().map(|shard| shard.id).collect();
                 if self.shards.is_empty() {
+                    self.hand_overs.clear();
                     self.steps = [Step::Hold, Step::Barrier, Step::View, Step::EndHold]
                         .into_iter()
                         .flat_map(|step| shards.iter().map(move |shard| (step, *shard)))
@@ -68,6 +76,13 @@ impl Backups {
                         missing == BucketSet::NONE,
                         "P14",
                         "backup {} lacks the buckets {missing}",
+                        self.number
+                    );
+                    let stood_still = self.hand_overs.first() == self.hand_overs.last();
+                    ensure!(
+                        stood_still,
+                        "P20",
+                        "tasks were handed over between the views of backup {}",
                         self.number
                     );
                     if world.registry.buckets.current_move().is_some() {

@@ -11,10 +11,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_registry::Registry;
 use z4_tasks::command::{Command, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
-use z4_tasks::{Machine, MemoryStore, MoveState, MoveStep, Phase, Read, Step, decode_entry};
+use z4_tasks::{
+    ListFilter, Machine, MemoryStore, MoveState, MoveStep, Offer, Phase, Read, Source, Step, Taken,
+    decode_entry,
+};
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{BucketId, BucketSet, Entry, Millis, QueueName, RequestId, ShardId, TaskId, Token};
+use z4_types::{
+    BucketId, BucketSet, Entry, Millis, QueueName, RequestId, ShardId, TaskId, TaskStates, Token,
+};
 
+use super::promises::Promises;
 use crate::checks::{Checked, Violation, ensure};
 use crate::report::Reached;
 
@@ -31,6 +37,9 @@ pub(super) struct Judge {
     acked: BTreeSet<TaskId>,
     /// The tasks that each task waits for.
     after: BTreeMap<TaskId, Vec<TaskId>>,
+    /// How many tasks have died.
+    dead: u64,
+    pub(super) promises: Promises,
 }
 
 impl Judge {
@@ -48,6 +57,18 @@ impl Judge {
         self.shards
             .values()
             .any(|(machine, store)| machine.notices(store, &BucketSet::NONE, 1) != Ok(Vec::new()))
+    }
+
+    /// Returns whether this bucket, or any, has outgoing rows.
+    pub(super) fn has_outgoing(&self, bucket: Option<BucketId>) -> bool {
+        let mut all = self.shards.values().map(|(machine, _)| machine.buckets_with_jobs());
+        all.any(|buckets| bucket.map_or(buckets != BucketSet::NONE, |bucket| buckets.contains(bucket)))
+    }
+
+    /// Returns whether this task would move to a dead-letter queue, and has no followers.
+    pub(super) fn may_die(&self, id: TaskId) -> bool {
+        let target = |machine: &Machine| machine.config(machine.queue_of(id)?.0)?.settings.dead_letter_queue;
+        self.promises.kept.contains(&id) && self.shards.values().any(|(machine, _)| target(machine).is_some())
     }
 
     pub(super) fn leases(&self, bucket: BucketId) -> impl Iterator<Item = (TaskId, Token)> {
@@ -83,6 +104,10 @@ impl Judge {
                     );
                     reached.reach("command for a closed bucket refused");
                 }
+                (Command::Offer(offer), Outcome::Taken(taken)) => {
+                    self.offered(shard, &offer, &taken, reached)?
+                }
+                (Command::ForgetOutgoing(..), _) => self.promises.steps += 1,
                 (_, Outcome::LinksTooOld) => reached.reach("create overtaken by a notice"),
                 (Command::CreateLinked { queue, request, tasks, .. }, outcome) => {
                     reached.reach("create with links");
@@ -92,6 +117,56 @@ impl Judge {
             }
         }
         Ok(())
+    }
+
+    /// Finds the tasks that an offer has created. It looks at the rows, and does not trust the answer.
+    fn offered(&mut self, shard: ShardId, offer: &Offer, taken: &Taken, reached: &mut Reached) -> Checked {
+        self.must_own(shard, BucketId::of(&offer.queue))?;
+        self.promises.steps += 1;
+        if offer.rows.first().is_some_and(|(row, _)| !taken.receipt.rows.contains(row)) {
+            reached.reach("outdated offer refused");
+        }
+
+        let (machine, store) = &self.shards[&shard];
+        let filter =
+            ListFilter { states: TaskStates::OPEN, from: None, to: None, tried_from: None, tried_to: None };
+        let page = z4_tasks::list(store, &offer.queue, filter, None, 1_000).expect("memory does not fail");
+        for task in page.tasks {
+            // Tasks that were pushed have no payload.
+            if task.payload.is_empty() || self.promises.kept.contains(&task.id) {
+                continue;
+            }
+            self.promises.keep(&task)?;
+            self.open.insert(task.id, None);
+            self.after.insert(task.id, Vec::new());
+
+            reached.reach(match offer.source {
+                Source::Outbox(_) => "outbox row handed over",
+                Source::Bucket(_) if task.metadata.is_empty() => "follow-up handed over",
+                Source::Bucket(_) => "dead letter handed over",
+            });
+            let moves = machine.move_state();
+            if matches!(moves.phase, Phase::Sending(_)) && moves.buckets.contains(task.id.bucket()) {
+                reached.reach("hand-over into a moving bucket");
+            }
+        }
+        Ok(())
+    }
+
+    fn settled(&mut self, id: TaskId, verdict: &Verdict) {
+        self.open.remove(&id);
+        match verdict {
+            Verdict::Ack => drop(self.acked.insert(id)),
+            Verdict::AckThen { follow_ups, .. } => {
+                self.acked.insert(id);
+                follow_ups.iter().for_each(|follow_up| self.promises.make(&follow_up.task));
+            }
+            Verdict::NackDead { .. } => {
+                self.dead += 1;
+                self.promises.make_for_dead(id);
+            }
+            _ => drop(self.open.insert(id, None)),
+        }
     }
 
     fn stepped(
@@ -178,11 +253,8 @@ impl Judge {
                     self.must_own(shard, one.id.bucket())?;
                     let is_valid = self.open.get(&one.id) == Some(&Some(one.token));
                     ensure!(result.is_ok() == is_valid, "P3", "{one:?} was answered with {result:?}");
-                    if is_valid && one.verdict == Verdict::Ack {
-                        self.open.remove(&one.id);
-                        self.acked.insert(one.id);
-                    } else if is_valid {
-                        self.open.insert(one.id, None);
+                    if is_valid {
+                        self.settled(one.id, &one.verdict);
                     }
                 }
             }
@@ -203,6 +275,7 @@ impl Judge {
 
     /// Checks that routes and counters are right, and that no old rows are left.
     pub(super) fn end(&self, registry: &Registry, queues: &[QueueName]) -> Checked {
+        self.promises.end()?;
         for bucket in BucketId::all() {
             self.must_own(registry.buckets.holder(bucket).expect("the cluster is formed"), bucket)?;
         }
@@ -219,7 +292,7 @@ impl Judge {
         let counted = stats.fold((0, 0), |sum, stats| (sum.0 + stats.pushed, sum.1 + stats.acked));
         let tasks = self.acked.len() as u64;
         ensure!(
-            counted == (tasks, tasks),
+            counted == (tasks + self.dead, tasks),
             "P4",
             "{tasks} tasks were created and acked, but the queues count {counted:?}"
         );

@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use z4_env::Rng;
 use z4_host::Reply;
 use z4_task_shard::Write;
-use z4_tasks::command::{Command, NewTask};
+use z4_tasks::command::{Command, NewTask, OnFailure};
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
 use z4_types::{BucketId, BucketSet, QueueName, RequestId, TaskId};
@@ -46,14 +46,21 @@ impl Scenario {
     pub(super) fn create_linked(&mut self, queue: QueueName, task: TaskId) {
         self.requests += 1;
         let (to, request) = (BucketId::of(&queue), Some(RequestId(self.requests)));
-        let tasks = vec![NewTask { after: vec![task], ..NewTask::default() }];
+        let on_failure = if self.world.rng.chance(1, 2) { OnFailure::Wait } else { OnFailure::Cancel };
+        let tasks = vec![NewTask { after: vec![task], on_failure, ..NewTask::default() }];
+        let awaited = tasks[0].awaited().collect();
         let create =
             move |standings: Standings| (to, Command::CreateLinked { standings, queue, request, tasks });
         let reply = self.links.then(|outcome| match outcome {
             Outcome::Linked(LinkAnswer::Standings(standings)) => vec![create(standings)],
             _ => Vec::new(),
         });
-        self.ask(task.bucket(), &Command::Link(LinkStep::Link(to, vec![task])), reply);
+        self.ask(task.bucket(), &Command::Link(LinkStep::Link(to, awaited)), reply);
+    }
+
+    /// Sends a command much later, and drops its answer.
+    pub(super) fn send_late(&mut self, bucket: BucketId, command: Command) {
+        self.links.steps.push((self.world.now() + self.world.rng.below(LATE_NS), (bucket, command)));
     }
 
     /// Sometimes asks a shard for its notices, and delivers the steps whose time has come.
