@@ -203,6 +203,19 @@ impl Servers {
         for server in self.iter_mut() {
             server.serving(TIMEOUT).await?;
         }
+
+        // A new cluster serves for a moment with version 1, which keeps neither attempts nor finished tasks.
+        for server in self.iter_mut() {
+            let client = server.admin_builder().timeout(ASK_TIMEOUT).build()?;
+            let has_version = async |_: &Process| {
+                let state = client.get_upgrade(Default::default()).await?;
+                let have_reported = state.hosts.iter().all(|host| !host.release.is_empty());
+                anyhow::Ok(have_reported && !state.under_way.contains("is finishing"))
+            };
+            server
+                .until(Wait::at_most(TIMEOUT).every(POLL_INTERVAL), "it has its version", has_version)
+                .await?;
+        }
         Ok(())
     }
 
