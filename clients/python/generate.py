@@ -1,5 +1,5 @@
 """Generates the protobuf modules in src/z4 from the .proto files, and the calls for asyncio from those for threads.
-Run it after you have changed a .proto file, or a file in src/z4/_api. Only the first needs the compiler:
+Run it after you have changed a .proto file, src/z4/_api, or the outbox's schema. Only the first needs the compiler:
 
     pip install grpcio-tools==1.62.3
     python clients/python/generate.py
@@ -18,12 +18,14 @@ from typing import Dict
 HERE = Path(__file__).resolve().parent
 SOURCES = {
     HERE.parent.parent / "crates/proto/proto": [
-        f"z4/v1/{name}" for name in ("tasks", "queues", "schedules", "admin", "events")
+        f"z4/v1/{name}" for name in ("tasks", "workers", "queues", "schedules", "admin", "events", "steps")
     ],
     HERE / "proto": ["z4/wire"],
 }
 STAMP = HERE / "proto/GENERATED"
 API = HERE / "src/z4/_api"
+OUTBOX_SCHEMA = HERE.parent.parent / "bin/z4t/src/verbs/outbox.sql"
+OUTBOX_SCHEMA_COPY = HERE / "src/z4/outbox/schema.sql"
 
 
 def digest() -> str:
@@ -40,6 +42,7 @@ def for_asyncio() -> Dict[Path, str]:
         text = file.read_text()
         text = re.sub(r"self\._(call|run|cluster\.call|cluster\.run)\(", r"await \g<0>", text)
         text = re.sub(r"\b(Iterator|Cluster)\b", r"Async\1", text).replace("z4._api.", "z4._api.aio.")
+        text = text.replace("contextmanager", "asynccontextmanager")
         parts = re.split(r"(?m)^(?=    def )", text)
         text = "".join(
             part.replace("def", "async def", 1) if re.search(r"\b(await|yield) ", part) else part for part in parts
@@ -49,6 +52,7 @@ def for_asyncio() -> Dict[Path, str]:
 
 
 def main() -> None:
+    OUTBOX_SCHEMA_COPY.write_text(OUTBOX_SCHEMA.read_text())
     for file, text in for_asyncio().items():
         file.parent.mkdir(exist_ok=True)
         file.write_text(text)

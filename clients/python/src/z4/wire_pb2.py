@@ -16,7 +16,7 @@ from google.protobuf import any_pb2 as google_dot_protobuf_dot_any__pb2
 from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\rz4/wire.proto\x12\x07z4.wire\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\"N\n\x06Status\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"\x90\x01\n\tErrorInfo\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06\x64omain\x18\x02 \x01(\t\x12\x32\n\x08metadata\x18\x03 \x03(\x0b\x32 .z4.wire.ErrorInfo.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\";\n\tRetryInfo\x12.\n\x0bretry_delay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"3\n\x10LocalizedMessage\x12\x0e\n\x06locale\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x80\x01\n\nBadRequest\x12<\n\x10\x66ield_violations\x18\x01 \x03(\x0b\x32\".z4.wire.BadRequest.FieldViolation\x1a\x34\n\x0e\x46ieldViolation\x12\r\n\x05\x66ield\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"f\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\x12\x0f\n\x07version\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\x0c\"\"\n\x0eResponseHeader\x12\x10\n\x08revision\x18\x03 \x01(\x03\"v\n\x0cRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12\x11\n\tkeys_only\x18\x08 \x01(\x08\x12\x12\n\ncount_only\x18\t \x01(\x08\"u\n\rRangeResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x1e\n\x03kvs\x18\x02 \x03(\x0b\x32\x11.z4.wire.KeyValue\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\r\n\x05\x63ount\x18\x04 \x01(\x03\"7\n\nPutRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\r\n\x05lease\x18\x03 \x01(\x03\"\r\n\x0bPutResponse\"E\n\x12\x44\x65leteRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x0f\n\x07prev_kv\x18\x03 \x01(\x08\"K\n\x13\x44\x65leteRangeResponse\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x03\x12#\n\x08prev_kvs\x18\x03 \x03(\x0b\x32\x11.z4.wire.KeyValue\"r\n\tRequestOp\x12.\n\rrequest_range\x18\x01 \x01(\x0b\x32\x15.z4.wire.RangeRequestH\x00\x12*\n\x0brequest_put\x18\x02 \x01(\x0b\x32\x13.z4.wire.PutRequestH\x00\x42\t\n\x07request\"x\n\nResponseOp\x12\x30\n\x0eresponse_range\x18\x01 \x01(\x0b\x32\x16.z4.wire.RangeResponseH\x00\x12,\n\x0cresponse_put\x18\x02 \x01(\x0b\x32\x14.z4.wire.PutResponseH\x00\x42\n\n\x08response\"\xd5\x01\n\x07\x43ompare\x12.\n\x06result\x18\x01 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareResult\x12.\n\x06target\x18\x02 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareTarget\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x05 \x01(\x03\"\x1a\n\rCompareResult\x12\t\n\x05\x45QUAL\x10\x00\"(\n\rCompareTarget\x12\x0b\n\x07VERSION\x10\x00\x12\n\n\x06\x43REATE\x10\x01\"y\n\nTxnRequest\x12!\n\x07\x63ompare\x18\x01 \x03(\x0b\x32\x10.z4.wire.Compare\x12#\n\x07success\x18\x02 \x03(\x0b\x32\x12.z4.wire.RequestOp\x12#\n\x07\x66\x61ilure\x18\x03 \x03(\x0b\x32\x12.z4.wire.RequestOp\"q\n\x0bTxnResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x11\n\tsucceeded\x18\x02 \x01(\x08\x12&\n\tresponses\x18\x03 \x03(\x0b\x32\x13.z4.wire.ResponseOp\" \n\x11LeaseGrantRequest\x12\x0b\n\x03ttl\x18\x01 \x01(\x03\" \n\x12LeaseGrantResponse\x12\n\n\x02id\x18\x02 \x01(\x03\"C\n\x0cWatchRequest\x12\x33\n\x0e\x63reate_request\x18\x01 \x01(\x0b\x32\x1b.z4.wire.WatchCreateRequest\"\xbe\x01\n\x12WatchCreateRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x16\n\x0estart_revision\x18\x03 \x01(\x03\x12\x37\n\x07\x66ilters\x18\x05 \x03(\x0e\x32&.z4.wire.WatchCreateRequest.FilterType\x12\x10\n\x08watch_id\x18\x07 \x01(\x03\"%\n\nFilterType\x12\t\n\x05NOPUT\x10\x00\x12\x0c\n\x08NODELETE\x10\x01\"\xcb\x01\n\rWatchResponse\x12\x10\n\x08watch_id\x18\x02 \x01(\x03\x12\x0f\n\x07\x63reated\x18\x03 \x01(\x08\x12\x10\n\x08\x63\x61nceled\x18\x04 \x01(\x08\x12\x18\n\x10\x63ompact_revision\x18\x05 \x01(\x03\x12\x15\n\rcancel_reason\x18\x06 \x01(\t\x12,\n\x06\x65vents\x18\x0b \x03(\x0b\x32\x1c.z4.wire.WatchResponse.Event\x1a&\n\x05\x45vent\x12\x1d\n\x02kv\x18\x02 \x01(\x0b\x32\x11.z4.wire.KeyValueb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\rz4/wire.proto\x12\x07z4.wire\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\"N\n\x06Status\x12\x0c\n\x04\x63ode\x18\x01 \x01(\x05\x12\x0f\n\x07message\x18\x02 \x01(\t\x12%\n\x07\x64\x65tails\x18\x03 \x03(\x0b\x32\x14.google.protobuf.Any\"\x90\x01\n\tErrorInfo\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x0e\n\x06\x64omain\x18\x02 \x01(\t\x12\x32\n\x08metadata\x18\x03 \x03(\x0b\x32 .z4.wire.ErrorInfo.MetadataEntry\x1a/\n\rMetadataEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\";\n\tRetryInfo\x12.\n\x0bretry_delay\x18\x01 \x01(\x0b\x32\x19.google.protobuf.Duration\"3\n\x10LocalizedMessage\x12\x0e\n\x06locale\x18\x01 \x01(\t\x12\x0f\n\x07message\x18\x02 \x01(\t\"\x80\x01\n\nBadRequest\x12<\n\x10\x66ield_violations\x18\x01 \x03(\x0b\x32\".z4.wire.BadRequest.FieldViolation\x1a\x34\n\x0e\x46ieldViolation\x12\r\n\x05\x66ield\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\"f\n\x08KeyValue\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x02 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x03 \x01(\x03\x12\x0f\n\x07version\x18\x04 \x01(\x03\x12\r\n\x05value\x18\x05 \x01(\x0c\"\"\n\x0eResponseHeader\x12\x10\n\x08revision\x18\x03 \x01(\x03\"v\n\x0cRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x10\n\x08revision\x18\x04 \x01(\x03\x12\x11\n\tkeys_only\x18\x08 \x01(\x08\x12\x12\n\ncount_only\x18\t \x01(\x08\"u\n\rRangeResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x1e\n\x03kvs\x18\x02 \x03(\x0b\x32\x11.z4.wire.KeyValue\x12\x0c\n\x04more\x18\x03 \x01(\x08\x12\r\n\x05\x63ount\x18\x04 \x01(\x03\"7\n\nPutRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\r\n\x05value\x18\x02 \x01(\x0c\x12\r\n\x05lease\x18\x03 \x01(\x03\"\r\n\x0bPutResponse\"E\n\x12\x44\x65leteRangeRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x0f\n\x07prev_kv\x18\x03 \x01(\x08\"K\n\x13\x44\x65leteRangeResponse\x12\x0f\n\x07\x64\x65leted\x18\x02 \x01(\x03\x12#\n\x08prev_kvs\x18\x03 \x03(\x0b\x32\x11.z4.wire.KeyValue\"r\n\tRequestOp\x12.\n\rrequest_range\x18\x01 \x01(\x0b\x32\x15.z4.wire.RangeRequestH\x00\x12*\n\x0brequest_put\x18\x02 \x01(\x0b\x32\x13.z4.wire.PutRequestH\x00\x42\t\n\x07request\"x\n\nResponseOp\x12\x30\n\x0eresponse_range\x18\x01 \x01(\x0b\x32\x16.z4.wire.RangeResponseH\x00\x12,\n\x0cresponse_put\x18\x02 \x01(\x0b\x32\x14.z4.wire.PutResponseH\x00\x42\n\n\x08response\"\xf4\x01\n\x07\x43ompare\x12.\n\x06result\x18\x01 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareResult\x12.\n\x06target\x18\x02 \x01(\x0e\x32\x1e.z4.wire.Compare.CompareTarget\x12\x0b\n\x03key\x18\x03 \x01(\x0c\x12\x17\n\x0f\x63reate_revision\x18\x05 \x01(\x03\x12\x14\n\x0cmod_revision\x18\x06 \x01(\x03\"\x1a\n\rCompareResult\x12\t\n\x05\x45QUAL\x10\x00\"1\n\rCompareTarget\x12\x0b\n\x07VERSION\x10\x00\x12\n\n\x06\x43REATE\x10\x01\x12\x07\n\x03MOD\x10\x02\"y\n\nTxnRequest\x12!\n\x07\x63ompare\x18\x01 \x03(\x0b\x32\x10.z4.wire.Compare\x12#\n\x07success\x18\x02 \x03(\x0b\x32\x12.z4.wire.RequestOp\x12#\n\x07\x66\x61ilure\x18\x03 \x03(\x0b\x32\x12.z4.wire.RequestOp\"q\n\x0bTxnResponse\x12\'\n\x06header\x18\x01 \x01(\x0b\x32\x17.z4.wire.ResponseHeader\x12\x11\n\tsucceeded\x18\x02 \x01(\x08\x12&\n\tresponses\x18\x03 \x03(\x0b\x32\x13.z4.wire.ResponseOp\" \n\x11LeaseGrantRequest\x12\x0b\n\x03ttl\x18\x01 \x01(\x03\" \n\x12LeaseGrantResponse\x12\n\n\x02id\x18\x02 \x01(\x03\"C\n\x0cWatchRequest\x12\x33\n\x0e\x63reate_request\x18\x01 \x01(\x0b\x32\x1b.z4.wire.WatchCreateRequest\"\xbe\x01\n\x12WatchCreateRequest\x12\x0b\n\x03key\x18\x01 \x01(\x0c\x12\x11\n\trange_end\x18\x02 \x01(\x0c\x12\x16\n\x0estart_revision\x18\x03 \x01(\x03\x12\x37\n\x07\x66ilters\x18\x05 \x03(\x0e\x32&.z4.wire.WatchCreateRequest.FilterType\x12\x10\n\x08watch_id\x18\x07 \x01(\x03\"%\n\nFilterType\x12\t\n\x05NOPUT\x10\x00\x12\x0c\n\x08NODELETE\x10\x01\"\xcb\x01\n\rWatchResponse\x12\x10\n\x08watch_id\x18\x02 \x01(\x03\x12\x0f\n\x07\x63reated\x18\x03 \x01(\x08\x12\x10\n\x08\x63\x61nceled\x18\x04 \x01(\x08\x12\x18\n\x10\x63ompact_revision\x18\x05 \x01(\x03\x12\x15\n\rcancel_reason\x18\x06 \x01(\t\x12,\n\x06\x65vents\x18\x0b \x03(\x0b\x32\x1c.z4.wire.WatchResponse.Event\x1a&\n\x05\x45vent\x12\x1d\n\x02kv\x18\x02 \x01(\x0b\x32\x11.z4.wire.KeyValueb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -60,27 +60,27 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_RESPONSEOP']._serialized_start=1272
   _globals['_RESPONSEOP']._serialized_end=1392
   _globals['_COMPARE']._serialized_start=1395
-  _globals['_COMPARE']._serialized_end=1608
-  _globals['_COMPARE_COMPARERESULT']._serialized_start=1540
-  _globals['_COMPARE_COMPARERESULT']._serialized_end=1566
-  _globals['_COMPARE_COMPARETARGET']._serialized_start=1568
-  _globals['_COMPARE_COMPARETARGET']._serialized_end=1608
-  _globals['_TXNREQUEST']._serialized_start=1610
-  _globals['_TXNREQUEST']._serialized_end=1731
-  _globals['_TXNRESPONSE']._serialized_start=1733
-  _globals['_TXNRESPONSE']._serialized_end=1846
-  _globals['_LEASEGRANTREQUEST']._serialized_start=1848
-  _globals['_LEASEGRANTREQUEST']._serialized_end=1880
-  _globals['_LEASEGRANTRESPONSE']._serialized_start=1882
-  _globals['_LEASEGRANTRESPONSE']._serialized_end=1914
-  _globals['_WATCHREQUEST']._serialized_start=1916
-  _globals['_WATCHREQUEST']._serialized_end=1983
-  _globals['_WATCHCREATEREQUEST']._serialized_start=1986
-  _globals['_WATCHCREATEREQUEST']._serialized_end=2176
-  _globals['_WATCHCREATEREQUEST_FILTERTYPE']._serialized_start=2139
-  _globals['_WATCHCREATEREQUEST_FILTERTYPE']._serialized_end=2176
-  _globals['_WATCHRESPONSE']._serialized_start=2179
-  _globals['_WATCHRESPONSE']._serialized_end=2382
-  _globals['_WATCHRESPONSE_EVENT']._serialized_start=2344
-  _globals['_WATCHRESPONSE_EVENT']._serialized_end=2382
+  _globals['_COMPARE']._serialized_end=1639
+  _globals['_COMPARE_COMPARERESULT']._serialized_start=1562
+  _globals['_COMPARE_COMPARERESULT']._serialized_end=1588
+  _globals['_COMPARE_COMPARETARGET']._serialized_start=1590
+  _globals['_COMPARE_COMPARETARGET']._serialized_end=1639
+  _globals['_TXNREQUEST']._serialized_start=1641
+  _globals['_TXNREQUEST']._serialized_end=1762
+  _globals['_TXNRESPONSE']._serialized_start=1764
+  _globals['_TXNRESPONSE']._serialized_end=1877
+  _globals['_LEASEGRANTREQUEST']._serialized_start=1879
+  _globals['_LEASEGRANTREQUEST']._serialized_end=1911
+  _globals['_LEASEGRANTRESPONSE']._serialized_start=1913
+  _globals['_LEASEGRANTRESPONSE']._serialized_end=1945
+  _globals['_WATCHREQUEST']._serialized_start=1947
+  _globals['_WATCHREQUEST']._serialized_end=2014
+  _globals['_WATCHCREATEREQUEST']._serialized_start=2017
+  _globals['_WATCHCREATEREQUEST']._serialized_end=2207
+  _globals['_WATCHCREATEREQUEST_FILTERTYPE']._serialized_start=2170
+  _globals['_WATCHCREATEREQUEST_FILTERTYPE']._serialized_end=2207
+  _globals['_WATCHRESPONSE']._serialized_start=2210
+  _globals['_WATCHRESPONSE']._serialized_end=2413
+  _globals['_WATCHRESPONSE_EVENT']._serialized_start=2375
+  _globals['_WATCHRESPONSE_EVENT']._serialized_end=2413
 # @@protoc_insertion_point(module_scope)

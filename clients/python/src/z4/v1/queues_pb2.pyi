@@ -24,7 +24,7 @@ PURGE_STATE_DEAD: PurgeState
 PURGE_STATE_FINISHED: PurgeState
 
 class QueueSettings(_message.Message):
-    __slots__ = ("lease_duration", "retry", "max_attempts", "non_retryable_reasons", "retention", "default_ttl", "default_priority", "max_backlog", "rate", "concurrency", "groups", "ageing", "breaker", "events_kept", "time_limit", "dead_retention")
+    __slots__ = ("lease_duration", "retry", "max_attempts", "non_retryable_reasons", "retention", "default_ttl", "default_priority", "max_backlog", "rate", "concurrency", "groups", "ageing", "breaker", "events_kept", "time_limit", "dead_retention", "dead_letter_queue")
     LEASE_DURATION_FIELD_NUMBER: _ClassVar[int]
     RETRY_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
@@ -41,6 +41,7 @@ class QueueSettings(_message.Message):
     EVENTS_KEPT_FIELD_NUMBER: _ClassVar[int]
     TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     DEAD_RETENTION_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_QUEUE_FIELD_NUMBER: _ClassVar[int]
     lease_duration: _duration_pb2.Duration
     retry: _tasks_pb2.RetryPolicy
     max_attempts: int
@@ -57,7 +58,8 @@ class QueueSettings(_message.Message):
     events_kept: int
     time_limit: _duration_pb2.Duration
     dead_retention: _duration_pb2.Duration
-    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., retry: _Optional[_Union[_tasks_pb2.RetryPolicy, _Mapping]] = ..., max_attempts: _Optional[int] = ..., non_retryable_reasons: _Optional[_Union[ReasonList, _Mapping]] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., default_ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., default_priority: _Optional[int] = ..., max_backlog: _Optional[int] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., concurrency: _Optional[int] = ..., groups: _Optional[_Union[GroupSettings, _Mapping]] = ..., ageing: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., breaker: _Optional[_Union[Breaker, _Mapping]] = ..., events_kept: _Optional[int] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_retention: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    dead_letter_queue: str
+    def __init__(self, lease_duration: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., retry: _Optional[_Union[_tasks_pb2.RetryPolicy, _Mapping]] = ..., max_attempts: _Optional[int] = ..., non_retryable_reasons: _Optional[_Union[ReasonList, _Mapping]] = ..., retention: _Optional[_Union[Retention, _Mapping]] = ..., default_ttl: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., default_priority: _Optional[int] = ..., max_backlog: _Optional[int] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., concurrency: _Optional[int] = ..., groups: _Optional[_Union[GroupSettings, _Mapping]] = ..., ageing: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., breaker: _Optional[_Union[Breaker, _Mapping]] = ..., events_kept: _Optional[int] = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_retention: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., dead_letter_queue: _Optional[str] = ...) -> None: ...
 
 class ReasonList(_message.Message):
     __slots__ = ("reasons",)

@@ -62,7 +62,7 @@ class Schedule(_message.Message):
     def __init__(self, cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., start_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., end_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., overlap: _Optional[_Union[OverlapPolicy, str]] = ..., catch_up_window: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., jitter: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., task: _Optional[_Union[_tasks_pb2.NewTask, _Mapping]] = ...) -> None: ...
 
 class ScheduleStatus(_message.Message):
-    __slots__ = ("queue", "name", "schedule", "etag", "created_at", "pause", "next_slots", "buffered_slot", "last_task_id", "last_slot", "counts", "payload_hidden")
+    __slots__ = ("queue", "name", "schedule", "etag", "created_at", "pause", "next_slots", "buffered_slot", "last_task_id", "last_slot", "counts", "payload_hidden", "set")
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
@@ -75,6 +75,7 @@ class ScheduleStatus(_message.Message):
     LAST_SLOT_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
     PAYLOAD_HIDDEN_FIELD_NUMBER: _ClassVar[int]
+    SET_FIELD_NUMBER: _ClassVar[int]
     queue: str
     name: str
     schedule: Schedule
@@ -87,7 +88,8 @@ class ScheduleStatus(_message.Message):
     last_slot: _timestamp_pb2.Timestamp
     counts: ScheduleCounts
     payload_hidden: bool
-    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., etag: _Optional[str] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., pause: _Optional[_Union[_queues_pb2.Pause, _Mapping]] = ..., next_slots: _Optional[_Iterable[_Union[_timestamp_pb2.Timestamp, _Mapping]]] = ..., buffered_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_task_id: _Optional[str] = ..., last_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., counts: _Optional[_Union[ScheduleCounts, _Mapping]] = ..., payload_hidden: bool = ...) -> None: ...
+    set: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ..., schedule: _Optional[_Union[Schedule, _Mapping]] = ..., etag: _Optional[str] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., pause: _Optional[_Union[_queues_pb2.Pause, _Mapping]] = ..., next_slots: _Optional[_Iterable[_Union[_timestamp_pb2.Timestamp, _Mapping]]] = ..., buffered_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., last_task_id: _Optional[str] = ..., last_slot: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., counts: _Optional[_Union[ScheduleCounts, _Mapping]] = ..., payload_hidden: bool = ..., set: _Optional[str] = ...) -> None: ...
 
 class ScheduleCounts(_message.Message):
     __slots__ = ("fired", "overlapped", "late", "refused", "buffered", "dropped")
@@ -146,6 +148,34 @@ class UpdateScheduleResponse(_message.Message):
     schedule: ScheduleStatus
     forwarded_to: str
     def __init__(self, schedule: _Optional[_Union[ScheduleStatus, _Mapping]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
+
+class DeclareSchedulesRequest(_message.Message):
+    __slots__ = ("set", "schedules", "dry_run")
+    SET_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    set: str
+    schedules: _containers.RepeatedCompositeFieldContainer[CreateScheduleRequest]
+    dry_run: bool
+    def __init__(self, set: _Optional[str] = ..., schedules: _Optional[_Iterable[_Union[CreateScheduleRequest, _Mapping]]] = ..., dry_run: bool = ...) -> None: ...
+
+class DeclareSchedulesResponse(_message.Message):
+    __slots__ = ("created", "updated", "deleted")
+    CREATED_FIELD_NUMBER: _ClassVar[int]
+    UPDATED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
+    created: _containers.RepeatedCompositeFieldContainer[ScheduleName]
+    updated: _containers.RepeatedCompositeFieldContainer[ScheduleName]
+    deleted: _containers.RepeatedCompositeFieldContainer[ScheduleName]
+    def __init__(self, created: _Optional[_Iterable[_Union[ScheduleName, _Mapping]]] = ..., updated: _Optional[_Iterable[_Union[ScheduleName, _Mapping]]] = ..., deleted: _Optional[_Iterable[_Union[ScheduleName, _Mapping]]] = ...) -> None: ...
+
+class ScheduleName(_message.Message):
+    __slots__ = ("queue", "name")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    name: str
+    def __init__(self, queue: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class GetScheduleRequest(_message.Message):
     __slots__ = ("queue", "name")

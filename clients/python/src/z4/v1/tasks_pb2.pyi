@@ -14,6 +14,7 @@ class OnFailure(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ON_FAILURE_UNSPECIFIED: _ClassVar[OnFailure]
     ON_FAILURE_CANCEL: _ClassVar[OnFailure]
     ON_FAILURE_RUN: _ClassVar[OnFailure]
+    ON_FAILURE_WAIT: _ClassVar[OnFailure]
 
 class KeyPolicy(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -82,6 +83,7 @@ class Obstacle(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 ON_FAILURE_UNSPECIFIED: OnFailure
 ON_FAILURE_CANCEL: OnFailure
 ON_FAILURE_RUN: OnFailure
+ON_FAILURE_WAIT: OnFailure
 KEY_POLICY_UNSPECIFIED: KeyPolicy
 KEY_POLICY_FAIL: KeyPolicy
 KEY_POLICY_KEEP: KeyPolicy
@@ -422,7 +424,7 @@ class Revocation(_message.Message):
     def __init__(self, token: _Optional[int] = ..., reason: _Optional[_Union[RevocationReason, str]] = ...) -> None: ...
 
 class LeasedTask(_message.Message):
-    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit", "type", "is_last_attempt")
+    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit", "type", "is_last_attempt", "interruptions", "expires_soon")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -446,6 +448,8 @@ class LeasedTask(_message.Message):
     HAS_TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     TYPE_FIELD_NUMBER: _ClassVar[int]
     IS_LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    INTERRUPTIONS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_SOON_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     payload: bytes
@@ -462,7 +466,9 @@ class LeasedTask(_message.Message):
     has_time_limit: bool
     type: str
     is_last_attempt: bool
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ..., type: _Optional[str] = ..., is_last_attempt: bool = ...) -> None: ...
+    interruptions: int
+    expires_soon: bool
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ..., type: _Optional[str] = ..., is_last_attempt: bool = ..., interruptions: _Optional[int] = ..., expires_soon: bool = ...) -> None: ...
 
 class LeaseTasksRequest(_message.Message):
     __slots__ = ("queue", "consumer", "max_tasks", "max_bytes", "lease_duration", "wait")
@@ -489,13 +495,14 @@ class LeaseTasksResponse(_message.Message):
     def __init__(self, tasks: _Optional[_Iterable[_Union[LeasedTask, _Mapping]]] = ..., forwarded_to: _Optional[str] = ...) -> None: ...
 
 class Settlement(_message.Message):
-    __slots__ = ("id", "token", "ack", "nack", "release", "extend", "run_micros", "log")
+    __slots__ = ("id", "token", "ack", "nack", "release", "extend", "ack_with_follow_ups", "run_micros", "log")
     ID_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     ACK_FIELD_NUMBER: _ClassVar[int]
     NACK_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     EXTEND_FIELD_NUMBER: _ClassVar[int]
+    ACK_WITH_FOLLOW_UPS_FIELD_NUMBER: _ClassVar[int]
     RUN_MICROS_FIELD_NUMBER: _ClassVar[int]
     LOG_FIELD_NUMBER: _ClassVar[int]
     id: str
@@ -504,15 +511,26 @@ class Settlement(_message.Message):
     nack: Nack
     release: Release
     extend: Extend
+    ack_with_follow_ups: Ack
     run_micros: int
     log: str
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., nack: _Optional[_Union[Nack, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., extend: _Optional[_Union[Extend, _Mapping]] = ..., ack_with_follow_ups: _Optional[_Union[Ack, _Mapping]] = ..., run_micros: _Optional[int] = ..., log: _Optional[str] = ...) -> None: ...
 
 class Ack(_message.Message):
-    __slots__ = ("result",)
+    __slots__ = ("result", "follow_ups")
     RESULT_FIELD_NUMBER: _ClassVar[int]
+    FOLLOW_UPS_FIELD_NUMBER: _ClassVar[int]
     result: bytes
-    def __init__(self, result: _Optional[bytes] = ...) -> None: ...
+    follow_ups: _containers.RepeatedCompositeFieldContainer[FollowUp]
+    def __init__(self, result: _Optional[bytes] = ..., follow_ups: _Optional[_Iterable[_Union[FollowUp, _Mapping]]] = ...) -> None: ...
+
+class FollowUp(_message.Message):
+    __slots__ = ("queue", "task")
+    QUEUE_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    queue: str
+    task: NewTask
+    def __init__(self, queue: _Optional[str] = ..., task: _Optional[_Union[NewTask, _Mapping]] = ...) -> None: ...
 
 class Nack(_message.Message):
     __slots__ = ("delay", "reason", "dead", "slow_group", "stack_trace")
