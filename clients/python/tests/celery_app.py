@@ -6,19 +6,23 @@ This module does not import z4, as a user's application would not.
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Dict, List
 
 from celery import Celery, shared_task, signals
 from celery.exceptions import Reject
 from celery.worker.control import control_command
+
+START_SECONDS = 180
 
 app = Celery("celery_app", set_as_current="SETTINGS" in os.environ)
 app.conf.update(json.loads(os.environ.get("SETTINGS", "{}")))
@@ -80,11 +84,55 @@ def large(size: int) -> str:
 @shared_task(name="hold", bind=True)
 def hold(self: Any, name: str) -> str:
     """Runs until there is a file with this name beside the notes."""
-    note("hold", name)
     self.update_state(state="HOLDING")
+    note("hold", name)
+    _wait_for(name)
+    return name
+
+
+def _wait_for(name: str) -> None:
     while not Path(os.environ["NOTES"]).with_name(name).exists():
         time.sleep(0.02)
-    return name
+
+
+@shared_task(name="hold_and_retry", bind=True)
+def hold_and_retry(self: Any, name: str) -> int:
+    if not self.request.retries:
+        note("hold", name)
+        _wait_for(name)
+        raise self.retry(countdown=0)
+    return self.request.retries
+
+
+@shared_task(name="report_for_ever", bind=True)
+def report_for_ever(self: Any) -> None:
+    """Reports its state until a time limit ends it. The pause only keeps it from flooding the server."""
+    while True:
+        self.update_state(state="BUSY")
+        time.sleep(0.05)
+
+
+@shared_task(name="block")
+def block(seconds: int) -> None:
+    """Sleeps where gevent does not see it, as the driver of a database does."""
+    note("block", seconds)
+    ctypes.CDLL(None).sleep(seconds)
+
+
+@shared_task(name="need")
+def need(name: str) -> str:
+    """Fails unless there is a file with this name beside the notes."""
+    return Path(os.environ["NOTES"]).with_name(name).read_text()
+
+
+@shared_task(name="leave")
+def leave() -> None:
+    sys.exit(1)
+
+
+@shared_task(name="complain")
+def complain(request: Any, error: BaseException, _traceback: Any) -> None:
+    note("complain", type(error).__name__, request.id)
 
 
 @shared_task(name="flaky", bind=True)
@@ -175,3 +223,22 @@ class Worker(Program):
         """Returns whether it takes tasks. Fails if it has ended."""
         assert self.process.poll() is None, self.log.read_text()
         return [str(self.process.pid)] in notes(self._notes, "ready")
+
+
+def free_port() -> int:
+    """Returns a port for a program that cannot choose one."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+def serve(cleanup: ExitStack, port: int, command: List[Any], log: Path, **variables: str) -> int:
+    """Starts a server, and polls until its port is open. Returns its process."""
+    server = Program(command, log, **variables)
+    cleanup.callback(server.kill)
+    end = time.monotonic() + START_SECONDS
+    while time.monotonic() < end and server.process.poll() is None:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+            return server.process.pid
+        time.sleep(0.1)
+    sys.exit(f"{command[0]} does not start:\n{log.read_text()}")

@@ -16,15 +16,15 @@ import tempfile
 import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Dict, List, Tuple
 
 from celery import Celery
 from celery_app import Worker, notes
-from conftest import _is_complete
-from servers import REPOSITORY, Server, until
+from hosts import Hosts
+from servers import REPOSITORY, until
 
 from z4 import Client
 from z4._requests import call
@@ -47,48 +47,21 @@ class Report:
     faults: List[str] = field(default_factory=list)
 
 
-class Hosts:
-    """Three servers that can be killed and started again."""
-
-    def __init__(self, program: Path, folder: Path, cleanup: ExitStack) -> None:
-        self._program, self._folder, self._cleanup = program, folder, cleanup
-        self._starts = 0
-        self.servers: List[Server] = []
-        for index in range(3):
-            self.servers.append(self._start(index))
-        until(lambda: _is_complete(self.servers), "three replicas of each shard")
-
-    def stats(self) -> Any:
-        """Returns the figures of the queue, and the index of its leader."""
-        with Client(self.servers[0].address, timeout=30) as client:
-            reply = client._cluster.call(call(GetQueueStatsRequest(queue=QUEUE)))
-        ports = [server.port for server in self.servers]
-        return reply.stats, ports.index(int(reply.forwarded_to.rpartition(":")[2])) if reply.forwarded_to else 0
-
-    def restart(self, index: int) -> None:
-        """Starts a server that was killed, with its data and its ports."""
-        old = self.servers[index]
-        self.servers[index] = self._start(index, Z4_SERVICE_PORT=str(old.port), Z4_PEER_PORT=str(old.peer_port))
-
-    def _start(self, index: int, **ports: str) -> Server:
-        self._starts += 1
-        name, join = f"host{index}", self.servers[0] if index else None
-        data = {
-            "Z4_DB_DATA_DIR": str(self._folder / name / "db"),
-            "Z4_PEER_DATA_DIR": str(self._folder / name / "peer"),
-        }
-        server = Server(self._program, self._folder / f"start{self._starts}", name, join, **data, **ports)
-        self._cleanup.callback(server.kill)
-        return server
+def stats_and_leader(hosts: Hosts) -> Any:
+    """Returns the figures of the queue, and the index of its leader."""
+    with Client(hosts.servers[0].address, timeout=30) as client:
+        reply = client._cluster.call(call(GetQueueStatsRequest(queue=QUEUE)))
+    ports = [server.port for server in hosts.servers]
+    return reply.stats, ports.index(int(reply.forwarded_to.rpartition(":")[2])) if reply.forwarded_to else 0
 
 
 def run(program: Path, folder: Path, tasks: int, seconds: float, workers: int) -> Report:
     """Makes the tasks come due within `seconds`. Meanwhile kills a worker every 3 s, and the leader every 15 s."""
     file = folder / "notes"
     with ExitStack() as cleanup:
-        hosts = Hosts(program, folder, cleanup)
+        hosts = cleanup.enter_context(Hosts(program, folder))
         settings = {
-            "broker_url": "z4://" + ",".join(server.address for server in hosts.servers),
+            "broker_url": hosts.url,
             "broker_transport_options": {"lease": LEASE, "timeout": 60},
             "task_acks_late": True,
             "task_reject_on_worker_lost": True,
@@ -113,7 +86,7 @@ def run(program: Path, folder: Path, tasks: int, seconds: float, workers: int) -
                 hosts.restart(down)
                 down = None
             if turn % 5 == 1:
-                down = hosts.stats()[1]
+                down = stats_and_leader(hosts)[1]
                 elections.append(time.time())
                 hosts.servers[down].kill()
             elif team[turn % workers].is_ready():
@@ -126,7 +99,7 @@ def run(program: Path, folder: Path, tasks: int, seconds: float, workers: int) -
 
         due = pushing.result()
         end = max(due) + 60 + seconds
-        while (stats := hosts.stats()[0]).waiting + stats.leased and time.time() < end:
+        while (stats := stats_and_leader(hosts)[0]).waiting + stats.leased and time.time() < end:
             time.sleep(0.2)
     report = _judge(file, due, killed, elections)
     report.figures.update({"acked in z4": stats.acked_total, "dead in z4": stats.dead})
@@ -140,12 +113,17 @@ def _push(settings: Dict[str, Any], tasks: int, began: float, seconds: float) ->
     due = []
     with Celery() as app:
         app.conf.update(settings)
-        with app.producer_or_acquire() as producer, producer.batch(max_size=100):
+        with app.producer_or_acquire() as producer, _batch(producer):
             for number in range(tasks):
                 countdown = max(LEASE + 1, began + seconds * number / tasks - time.time())
                 due.append(time.time() + countdown)
                 app.send_task("work", [number, TASK_SECONDS], countdown=countdown, producer=producer)
     return due
+
+
+def _batch(producer: Any) -> Any:
+    """Batches came with kombu 5.7."""
+    return producer.batch(max_size=100) if hasattr(producer, "batch") else nullcontext()
 
 
 def _judge(file: Path, due: List[float], killed: Dict[str, float], elections: List[float]) -> Report:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import argparse
 import os
-import socket
+import re
 import statistics
 import sys
 import tempfile
@@ -25,8 +25,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Dict, Iterator, List, Tuple
 
-from celery import Celery
-from celery_app import Program, Worker, notes
+from celery import Celery, chord
+from celery_app import Program, Worker, free_port, notes, serve
 from servers import REPOSITORY, Server
 
 import z4
@@ -71,7 +71,7 @@ class OnCelery:
     backlog = 1
 
     def __init__(self, url: str, broker: int, **options: Any) -> None:
-        self.broker = broker
+        self.url, self.broker = url, broker
         self._settings = {"broker_url": url, "broker_transport_options": options, "task_acks_late": True}
         self._app = Celery(set_as_current=False)
         self._app.conf.update(self._settings)
@@ -183,35 +183,17 @@ def _cpu(process: int) -> float:
     return 0.0
 
 
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
-def _serve(cleanup: ExitStack, port: int, command: List[Any], log: Path, **variables: str) -> int:
-    """Starts a server, and waits for its port. Returns its process."""
-    server = Program(command, log, **variables)
-    cleanup.callback(server.kill)
-    end = time.monotonic() + WITHIN
-    while time.monotonic() < end and server.process.poll() is None:
-        with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return server.process.pid
-        time.sleep(0.1)
-    sys.exit(f"{command[0]} does not start:\n{log.read_text()}")
-
-
 def start(program: Path, folder: Path, cleanup: ExitStack) -> Dict[str, Any]:
     """Starts the brokers. Returns the systems by their names."""
     server = Server(program, folder / "z4", "a")
     cleanup.callback(server.kill)
-    redis_port, names_port, rabbit_port = _free_port(), _free_port(), _free_port()
-    redis = _serve(
+    redis_port, names_port, rabbit_port = free_port(), free_port(), free_port()
+    redis = serve(
         cleanup, redis_port, ["redis-server", "--bind", "127.0.0.1", "--port", redis_port], folder / "redis.log"
     )
     # Otherwise RabbitMQ would start Erlang's name server itself, and leave it running.
-    _serve(cleanup, names_port, ["epmd", "-address", "127.0.0.1", "-port", names_port], folder / "epmd.log")
-    rabbit = _serve(
+    serve(cleanup, names_port, ["epmd", "-address", "127.0.0.1", "-port", names_port], folder / "epmd.log")
+    rabbit = serve(
         cleanup,
         rabbit_port,
         [RABBITMQ],
@@ -221,7 +203,7 @@ def start(program: Path, folder: Path, cleanup: ExitStack) -> Dict[str, Any]:
         RABBITMQ_NODENAME="speed@localhost",
         RABBITMQ_NODE_IP_ADDRESS="127.0.0.1",
         RABBITMQ_NODE_PORT=str(rabbit_port),
-        RABBITMQ_DIST_PORT=str(_free_port()),
+        RABBITMQ_DIST_PORT=str(free_port()),
         RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="-kernel inet_dist_use_interface {127,0,0,1}",
         RABBITMQ_MNESIA_BASE=str(folder / "rabbitmq"),
         RABBITMQ_LOG_BASE=str(folder / "rabbitmq"),
@@ -237,25 +219,49 @@ def start(program: Path, folder: Path, cleanup: ExitStack) -> Dict[str, Any]:
     }
 
 
+def chord_seconds(url: str, file: Path, count: int) -> float:
+    """Returns how long a chord takes from its first push to its result, with `url` as the broker and the backend."""
+    settings = {"broker_url": url, "result_backend": url, "task_acks_late": True}
+    worker = Worker(settings, file, "worker", "-c", "2", "--without-mingle", "--without-gossip")
+    try:
+        with Celery() as app:
+            app.conf.update(settings)
+            # The first one waits for the worker.
+            for size in (20, count):
+                began = time.time()
+                result = chord([app.signature("echo", [number]) for number in range(size)], app.signature("echo"))()
+                assert result.get(WITHIN) == list(range(size))
+            return time.time() - began
+    finally:
+        worker.process.terminate()
+        worker.process.wait(WITHIN)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tasks", type=int, default=1000, help="how many tasks each measurement has")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", default="", help="measure only the systems with this text in their names")
+    parser.add_argument("--only", default="", help="measure only the systems whose names match this")
     options = parser.parse_args()
     program = Path(os.environ.get("Z4_BINARY") or REPOSITORY / "target/release/z4").resolve()
     rounds: Dict[str, List[List[float]]] = defaultdict(list)
+    chords: Dict[str, List[float]] = {"Celery on z4": [], "Celery on Redis": []}
     with tempfile.TemporaryDirectory(prefix="z4-speed-") as folder, ExitStack() as cleanup:
         systems = start(program, Path(folder), cleanup)
         for number in range(options.rounds):
-            for name in (name for name in systems if options.only in name):
+            for name in (name for name in systems if re.search(options.only, name)):
                 print(f"round {number + 1}: {name}", file=sys.stderr)
                 rounds[name].append(measure(systems[name], Path(folder) / "notes", options.tasks))
+                if name in chords:
+                    chords[name].append(chord_seconds(systems[name].url, Path(folder) / "chord", options.tasks))
+
     print(f"| | {' | '.join(COLUMNS)} |\n|---|{'--:|' * len(COLUMNS)}")
     for name, figures in rounds.items():
         medians = map(statistics.median, zip(*figures))
         print(f"| {name} | {' | '.join(f'{each:,.0f}' if each >= 100 else f'{each:.1f}' for each in medians)} |")
     print(f"\nMedians of {options.rounds} rounds of {options.tasks} tasks. CPU is for one task, end to end.")
+    for name in (name for name in chords if name in rounds):
+        print(f"A chord of {options.tasks}, with results, {name}: {statistics.median(chords[name]):.2f} s")
 
 
 if __name__ == "__main__":

@@ -11,78 +11,24 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any, Iterator, List
+from typing import Any, Iterator
 
+import celery
 import celery_faults
 import pytest
 from celery import Celery, chain, chord, group
+from celery.contrib.migrate import republish
 from celery.exceptions import BackendStoreError, ChordError, TaskRevokedError
 from celery.exceptions import TimeoutError as ResultTimeout
-from celery_app import Program, Worker, notes
-from kombu import Exchange, Queue
+from celery_app import Program, notes
+from celery_site import Site
+from kombu import Exchange, Producer, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 from servers import WITHIN, Server, until
 from test_security import Secured, hashes
 
 import z4
-from z4.celery._store import below, connect
-
-
-class Site:
-    """An application, its workers, and what z4 shows of it."""
-
-    def __init__(self, url: str, folder: Path, namespace: str) -> None:
-        self.folder, self.namespace, self.workers = folder, namespace, []
-        self.settings = {
-            "broker_url": url,
-            "result_backend": url,
-            "broker_transport_options": {"namespace": namespace},
-            "result_backend_transport_options": {"namespace": namespace},
-            "task_acks_late": True,
-            "task_reject_on_worker_lost": True,
-        }
-        self.app = Celery()
-        self.app.conf.update(self.settings)
-        self.client, self.store = z4.Client(url), connect(url, None, {})
-
-    def start(self, *arguments: str, **settings: Any) -> Worker:
-        worker = Worker({**self.settings, **settings}, self.folder / "notes", f"w{len(self.workers)}", *arguments)
-        self.workers.append(worker)
-        until(worker.is_ready, "the worker")
-        return worker
-
-    def s(self, name: str, *arguments: Any, **options: Any) -> Any:
-        return self.app.signature(name, arguments, **options)
-
-    def send(self, name: str, *arguments: Any, **options: Any) -> Any:
-        return self.s(name, *arguments).apply_async(**options)
-
-    def noted(self, word: str) -> List[str]:
-        return [words[0] for words in notes(self.folder / "notes", word)]
-
-    def tasks(self, state: Any = None, queue: str = "celery") -> List[z4.StoredTask]:
-        return list(self.client.tasks(f"{self.namespace}/{queue}", state))
-
-    def keys(self, kind: str) -> Any:
-        return self.store.read(below(f"{self.namespace}/{kind}/".encode())).kvs
-
-    def command(self, worker: Worker, name: str, **arguments: Any) -> Any:
-        replies = self.app.control.broadcast(name, arguments, [worker.name], reply=True, timeout=WITHIN)
-        return replies[0][worker.name]
-
-    def close(self) -> None:
-        for worker in self.workers:
-            worker.kill()
-            print(worker.log.read_text())
-        self.app.close()
-        self.client.close()
-
-
-@pytest.fixture
-def site(server: Server, tmp_path: Path, queue: str) -> Iterator[Site]:
-    with closing(Site(f"z4://{server.address}", tmp_path, queue)) as site:
-        yield site
 
 
 @pytest.fixture(scope="module")
@@ -115,15 +61,19 @@ def test_a_delayed_task_waits_in_z4_with_labels(site: Site) -> None:
     assert site.tasks() == []
 
 
-def test_batches_and_exchanges(site: Site) -> None:
-    topic = Exchange("media", "topic")
-    site.app.conf.task_queues = [Queue("celery"), Queue("video", topic, "video.#"), Queue("all", topic, "#")]
-    site.app.conf.task_queues.append(Queue("other", Exchange("other"), "known"))
+@pytest.mark.skipif(not hasattr(Producer, "batch"), reason="it came with kombu 5.7")
+def test_batches(site: Site) -> None:
     with site.app.producer_or_acquire() as producer, producer.batch(max_size=4):
         for number in range(6):
             site.send("add", number, producer=producer)
         assert len(site.tasks()) == 4
     assert len(site.tasks()) == 6
+
+
+def test_exchanges(site: Site) -> None:
+    topic = Exchange("media", "topic")
+    site.app.conf.task_queues = [Queue("celery"), Queue("video", topic, "video.#"), Queue("all", topic, "#")]
+    site.app.conf.task_queues.append(Queue("other", Exchange("other"), "known"))
     # In the thread of a web server, `current_app` is not ours.
     with ThreadPoolExecutor() as threads, site.app.connection() as connection:
         threads.submit(site.send, "add", 1, exchange="media", routing_key="video.cut", connection=connection).result()
@@ -155,7 +105,7 @@ def test_results_expire_and_share_their_lease(site: Site) -> None:
 def test_a_member_of_a_chord_that_runs_twice_counts_once(site: Site) -> None:
     backend = site.app.backend
     backend.set_chord_size("g", 2)
-    assert [backend._is_last("g", id, b"") for id in "aabab"] == [False, False, True, False, True]
+    assert [backend._add_part("g", id, b"")[1] for id in "aabab"] == [False, False, True, False, True]
 
 
 def test_a_join_waits_for_thousands_of_large_and_small_results(site: Site) -> None:
@@ -165,6 +115,64 @@ def test_a_join_waits_for_thousands_of_large_and_small_results(site: Site) -> No
     results = backend.get_many(ids, timeout=WITHIN, interval=0.01, on_interval=lambda: backend.mark_as_done(ids[-1], 7))
     assert [next(results)[0] for _ in range(5)] == [*ids[:4], ids[-1]]
     results.close()
+
+
+def test_p1_a_message_that_is_sent_again_is_a_new_task(site: Site) -> None:
+    site.send("add", 1)
+    (old,) = site.tasks()
+    with site.app.connection() as connection, connection.SimpleQueue("celery") as queue:
+        message = queue.get(timeout=WITHIN)
+        republish(connection.Producer(), message)
+        message.ack()
+    (new,) = site.tasks()
+    assert new.id != old.id and new.metadata == old.metadata
+
+
+def test_kombu_alone_needs_no_import(server: Server) -> None:
+    # An editable installation has no .pth file, so we name the folder that has it.
+    program = f"""
+import site, sys
+site.addsitedir({str(Path(z4.__file__).parents[1])!r})
+assert "kombu" not in sys.modules
+import kombu
+with kombu.Connection("z4://{server.address}") as connection, connection.SimpleQueue("plain") as queue:
+    for number in range(3):
+        queue.put(number)
+    queue.get_nowait().ack()
+    assert [queue.get(timeout={WITHIN}).payload for _ in range(2)] == [1, 2]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_sender_finds_the_bindings_that_others_have_declared(site: Site) -> None:
+    with site.app.connection() as listener, site.app.connection() as sender:
+        queue = Queue("video", Exchange("films", "topic"), "video.#")(listener)
+        queue.declare()
+        sender.Producer().publish("cut", "video.cut", exchange="films")
+        assert len(site.tasks(queue="video")) == 1
+        queue.delete()
+    assert not site.keys("bindings")
+
+
+def test_the_state_of_an_earlier_try_does_not_replace_the_outcome(site: Site) -> None:
+    backend = site.app.backend
+    for outcome in ("FAILURE", "SUCCESS"):
+        backend.mark_as_started("a")
+        backend.store_result("a", None, outcome)
+        backend.mark_as_retry("a", KeyError())
+        assert backend.get_state("a") == outcome
+
+
+def test_mget_answers_as_redis_does(site: Site) -> None:
+    backend = site.app.backend
+    backend.mark_as_done("a", 1)
+    missing, found = backend.mget([backend.get_key_for_task(id) for id in "ba"])
+    assert (missing, backend.decode_result(found)["task_id"]) == (None, "a")
+
+
+def test_priorities_that_were_written_for_redis_keep_their_order(site: Site) -> None:
+    site.app.conf.broker_transport_options["priority_steps"] = list(range(10))
+    assert site.task(site.send("add", 1, priority=0)).priority < site.task(site.send("add", 1, priority=9)).priority
 
 
 # With the shared worker
@@ -218,8 +226,6 @@ def test_chains_groups_and_chords(shared: Site) -> None:
     nested = chord([s("echo", 1) | s("add", 1), chord([s("echo", 3)], s("echo"))], s("echo"))
     assert nested.delay().get(WITHIN) == [2, [3]]
     assert chord([s("recruit")], s("echo")).delay().get(WITHIN) == [1, 2]
-    with pytest.raises(ChordError, match="no such thing"):
-        shared.app.AsyncResult(chord([s("echo", 1), s("fail")], s("echo")).delay().id).get(WITHIN)
     saved = group(s("echo", 1), s("echo", 2)).delay()
     saved.save()
     assert shared.app.GroupResult.restore(saved.id).get(WITHIN) == [1, 2]
@@ -263,7 +269,10 @@ def test_queues_are_added_and_removed(shared: Site) -> None:
     shared.command(worker, "add_consumer", queue="extra")
     assert first.get(WITHIN) == 1
     shared.command(worker, "cancel_consumer", queue="extra")
-    until(lambda: "shared/extra" not in [each.queue for each in shared.client.consumers()], "the end of the stream")
+    until(
+        lambda: worker.name not in [each.name for each in shared.client.consumers("shared/extra")],
+        "the end of the stream",
+    )
     second = shared.send("add", 2, queue="extra")
     assert shared.send("add", 3).get(WITHIN) == 3
     assert second.state == "PENDING"
@@ -275,17 +284,57 @@ def test_queues_are_added_and_removed(shared: Site) -> None:
         assert other.send_task("add", [4], queue="all").get(WITHIN) == 4
 
 
-def test_a_cancel_in_z4_stops_a_prefetched_task(shared: Site) -> None:
-    held = [shared.send("hold", "busy") for _ in range(2)]
-    until(lambda: shared.noted("hold").count("busy") == 2, "both processes")
-    result, worker = shared.send("mark", "cancelled"), shared.workers[0]
-    until(lambda: shared.command(worker, "reserved"), "the prefetch")
-    shared.client.cancel(next(task.id for task in shared.tasks() if task.metadata.get("celery_id") == result.id))
-    until(lambda: result.id in shared.command(worker, "revoked"), "that the worker knows")
-    (shared.folder / "busy").touch()
-    with pytest.raises(TaskRevokedError):
-        result.get(WITHIN)
-    assert [each.get(WITHIN) for each in held] == ["busy", "busy"]
+def test_a_chord_raises_the_error_of_its_member_and_goes_on_after_a_redrive(shared: Site) -> None:
+    members = [shared.s("echo", 1), shared.s("need", "one", countdown=0.1), shared.s("need", "two", countdown=0.1)]
+    body = chord(members, shared.s("echo").on_error(shared.s("complain"))).delay()
+    with pytest.raises(FileNotFoundError):
+        body.get(WITHIN, interval=WITHIN)
+    with pytest.raises(ChordError, match="FileNotFoundError"):
+        shared.app.AsyncResult(body.id).get(WITHIN)
+
+    failed = body.parent.results[1:]
+    until(lambda: all(shared.task(each).state == "dead" for each in failed), "the dead members")
+    for name, member in zip(["one", "two"], failed):
+        (shared.folder / name).write_text(name)
+        shared.client.redrive(shared.task(member).id)
+    until(lambda: shared.app.AsyncResult(body.id).result == [1, "one", "two"], "the callback")
+    until(lambda: shared.task(body).result == b"[1, 'one', 'two']", "its result in z4")
+    assert shared.noted("complain") == ["ChordError"]
+
+
+def test_inspect_scheduled_lists_the_tasks_that_wait_in_z4(shared: Site) -> None:
+    result = shared.send("add", 1, 2, countdown=3600)
+    (listed,) = shared.command(shared.workers[0], "scheduled")
+    assert (listed["request"]["id"], listed["request"]["args"]) == (result.id, [1, 2])
+    result.revoke()
+    until(lambda: shared.task(result).state == "cancelled", "that z4 does not show it as done")
+
+
+def test_no_message_or_command_ends_a_worker(shared: Site) -> None:
+    worker, good = shared.workers[0], {"task": "add", "id": "odd"}
+    odd = [
+        ("[[1], {}, {}]", {"task": ["add"], "id": "list"}),
+        ("[[1], {}, {}]", {"task": "add"}),
+        ("[[1], {}, {}]", {**good, "timelimit": 7}),
+        ("[[1], {}, {}]", {**good, "timelimit": ["x", None]}),
+        ("[[1], {}, {}]", {**good, "compression": "application/x-gzip"}),
+        ("[[1], {}, {}]", {"task": "nobody"}),
+        ("7", good),
+        ("{", good),
+        ('{"method": "revoke"}', {}),
+    ]
+    shared.command(worker, "add_consumer", queue="odd")
+    with shared.app.producer_or_acquire() as producer:
+        for body, headers in odd:
+            form = {"headers": headers, "content_type": "application/json", "content_encoding": "utf-8"}
+            producer.publish(body, "odd", **form)
+            producer.publish(body, "", exchange="celery.pidbox", **form)
+    for name in ("a*b", "*", "a\nb", "x" * 1000):
+        shared.command(worker, "add_consumer", queue=name)
+
+    until(lambda: worker.is_ready() and len(shared.tasks("dead", "odd")) == len(odd), "dead tasks")
+    assert shared.app.AsyncResult("odd").state == "FAILURE"
+    assert shared.send("add", 1).get(WITHIN) == 1
 
 
 # With workers of their own
@@ -305,16 +354,17 @@ def test_priorities_and_revokes_from_before_the_worker(site: Site) -> None:
     assert site.noted("mark") == ["high", "middle", "none"]
 
 
-def test_tasks_push_tasks_in_new_processes_and_prefetch_follows_the_pool(site: Site) -> None:
-    worker = site.start("-c", "1", "--max-tasks-per-child", "1", "--prefetch-multiplier", "2")
+@pytest.mark.parametrize("multiplier", [2, 0])
+def test_tasks_push_tasks_in_new_processes_and_the_places_follow_the_pool(site: Site, multiplier: int) -> None:
+    worker = site.start("-c", "1", "--max-tasks-per-child", "1", worker_prefetch_multiplier=multiplier)
     site.send("count_down", 2)
     until(lambda: len(site.noted("count_down")) == 3, "three tasks")
     assert len({process for _, process in notes(site.folder / "notes", "count_down")}) == 3
     for _ in range(6):
         site.send("hold", "never")
-    until(lambda: site.noted("hold") and len(site.tasks("due")) == 4, "two tasks in the worker")
+    until(lambda: site.noted("hold") and len(site.tasks("due")) == 5, "one task in the worker")
     site.command(worker, "pool_grow", n=1)
-    until(lambda: len(site.tasks("due")) == 2, "four tasks in the worker")
+    until(lambda: len(site.tasks("due")) == 4 and len(site.noted("hold")) == 2, "two tasks in the worker")
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
@@ -326,7 +376,6 @@ def test_a_warm_shutdown_finishes_what_runs_and_gives_back_the_rest(site: Site, 
     until(lambda: len(site.noted("hold")) == 2, "two running tasks")
     for _ in range(10):
         site.send("work", 0, 0.3)
-    until(lambda: len(site.tasks("leased")) == 8, "the prefetch")
     worker.process.send_signal(signal.SIGTERM)
     until(lambda: "Warm shutdown" in worker.log.read_text(), "the signal")
     (site.folder / "gate").touch()
@@ -340,12 +389,13 @@ def test_a_cold_shutdown_gives_back_all_that_has_no_ack(site: Site, late: bool) 
     worker = site.start("-c", "1", task_acks_late=late)
     for _ in range(6):
         site.send("hold", "never")
-    until(lambda: site.noted("hold") and len(site.tasks("due")) == 1 + late, "the prefetch")
+    until(lambda: site.noted("hold") and len(site.tasks("due")) == 5, "that only one task is in the worker")
     worker.process.send_signal(signal.SIGQUIT)
     worker.process.wait(WITHIN)
     assert [(task.state, task.failures) for task in site.tasks()] == [("due", 0)] * (5 + late)
 
 
+@pytest.mark.skipif(celery.VERSION < (5, 7), reason="its pool forgets the running tasks then, with any broker")
 def test_a_task_runs_once_although_its_worker_has_to_connect_again(site: Site) -> None:
     worker = site.start("-c", "2")
     result = site.send("hold", "gate")
@@ -362,7 +412,9 @@ def test_a_task_runs_once_although_its_worker_has_to_connect_again(site: Site) -
 def test_a_secured_cluster_with_the_rights_that_the_guide_names(program: Path, tmp_path: Path) -> None:
     server = Secured(program, tmp_path)
     try:
-        server.z4t("role", "create", "celery", "--verbs", "push,consume,read,change", "--queues", "celery/*")
+        server.z4t(
+            "role", "create", "celery", "--verbs", "push,consume,read,read-payloads,change", "--queues", "celery/*"
+        )
         token = server.token("shop", "celery", "--queues", "celery/*")
         server.z4t("user", "grant", "shop", "--role", "key-writer", "--keys", "celery/*")
         url = f"z4://{token}@127.0.0.1:1,{server.address}?ca={hashes(server.z4t('ca'))[0]}"
@@ -416,3 +468,13 @@ def test_failures_need_not_be_dead(site: Site) -> None:
     site.send("fail")
     until(lambda: site.tasks("done"), "the ack")
     assert "KeyError" in site.client.get(site.tasks("done")[0].id).attempts[0].log
+
+
+def test_results_by_rpc(site: Site) -> None:
+    site.app.conf.result_backend = "rpc://"
+    site.start("-c", "1", result_backend="rpc://")
+    first = site.send("add", 1, 2)
+    until(first.ready, "the result by basic_get")
+    assert [first.get(WITHIN), site.send("add", 4).get(WITHIN)] == [3, 4]
+    # Celery would keep its consumer, and later tests would share that one's stream.
+    site.app.backend.result_consumer.stop()

@@ -1,41 +1,64 @@
 """The tasks that one channel takes from z4. The consumer of this package gets them, and Celery is its handler.
 
-A task has one of the consumer's places from its delivery until Celery acks or rejects it. So the number of places is
-Celery's prefetch count. The consumer has a thread of its own, which extends the leases and follows the leader. Celery
-does not notice when a host fails.
+The consumer has a place for each process of the pool, so Celery gets a task only when it can begin it. The host does
+the prefetching. A task that Celery puts aside, as for its `rate_limit`, is *parked*: it gets an extra place, up to the
+prefetch count. So do the messages that a plain consumer of kombu keeps without an ack.
+
+    places ── deliver ──► Celery ── begin ──► the pool ── ended ──►
+                            └─► parked ─┘           ack or reject, at any time
+
+The stream to the host has a thread of its own, so Celery does not notice when a host fails.
+
+Sources: ADR-0056.
 """
 
 from __future__ import annotations
 
+import itertools
 import logging
 import os
+import threading
 import time
+import traceback
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import Any, Callable, Dict, Optional, Tuple
+from typing import Any, Callable, Dict, Optional, Set, Tuple, cast
 
-from celery.worker import state as worker
+import celery
+from celery.exceptions import InvalidTaskError, NotRegistered, Reject
+from celery.worker import state
 
+from z4 import _places as places
+from z4._attempt import CANCELLED, EXPIRED, TIME_LIMIT, Attempt
 from z4._driving import Driver
-from z4._rules import rules
-from z4._verdicts import nack, release
+from z4._rules import Rules, rules, sources
+from z4._verdicts import Verdict, nack, release
+from z4._worker import Worker, joining
 from z4.celery import _messages as messages
+from z4.celery import _process as process
 from z4.celery._inbox import Inbox
 from z4.celery._queues import Queues
+from z4.celery._reports import Reporter, report
 from z4.celery._runs import Run
+from z4.errors import Error
 from z4.tasks import Task
-from z4.v1 import tasks_pb2 as pb
 
 log = logging.getLogger("z4")
 
 PREFETCH_MAX = 10_000
-"""The most credit that the server takes. It also stands for Celery's 0, which means no limit."""
-HOLD_FACTOR = 16
-"""If tasks are very short, the consumer fetches up to so many times the prefetch count, which hides the time that z4
-needs to write a delivery to disk. Celery does not see these tasks, and they are given back if they wait for 200 ms."""
-LINGER = 0.0003
-"""Celery needs at least so many seconds for a task. A busy consumer can collect acks for that long for each place."""
+"""The most places that the server takes. It also stands for Celery's 0, which means no limit."""
+HOLD_FACTOR = 128
+"""If tasks are very short, the host fetches up to so many for each place. That hides the time that z4 needs to write a
+delivery to disk."""
 DRAIN_TIMEOUT = 7 * 24 * 3600.0
 """How long a task may go on after its channel was closed. Celery has time limits of its own."""
+BUFFERED_RUN_MICROS = 500
+"""The host sends enough of such short tasks ahead that their acks can wait for each other."""
+ACKS_TOGETHER = 10
+RESIZE_EVERY = 1.0
+SHORT_RUN = 0.05
+"""While tasks with early acks take less than so many seconds, the host sends the next one during each."""
 
 Callback = Callable[[Any], None]
 
@@ -44,146 +67,387 @@ class Intake:
     """Gives the tasks of some queues to kombu's consumers, and settles them."""
 
     def __init__(self, channel: Any, queues: Queues, inbox: Inbox, options: Dict[str, Any]) -> None:
-        self._channel, self._queues, self._inbox = channel, queues, inbox
-        self._lease: Optional[float] = options.get("lease")
-        self._failures_are_dead = bool(options.get("failures_are_dead", True))
+        self._channel, self._queues, self._inbox, self._options = channel, queues, inbox, options
         self._process = os.getpid()
-        self._places = PREFETCH_MAX
-        self._driver: Optional[Driver] = None
+        self._prefetch = PREFETCH_MAX
+        self._is_closed = False
+
+        self._driver: Optional[_Driver] = None
+        self._reporter: Optional[Reporter] = None
+        #: Celery's `Consumer`, if that is who gets the tasks.
+        self._celery: Any = None
+        self._resizing: Any = None
         #: The consumer of each queue by z4's name, and whether it wants no acks.
         self._consumers: Dict[str, Tuple[Callback, bool]] = {}
-        #: The tasks in the inbox, by delivery tag.
-        self._arrived: Dict[int, Task] = {}
-        #: The tasks that Celery has, by delivery tag.
-        self._handed: Dict[int, Task] = {}
+
+        # Reentrant, because Celery settles tasks in its signal handlers.
+        self._lock = threading.RLock()
+        self._tags = itertools.count(1)
+        #: The runs that have a place, by delivery tag.
         self._runs: Dict[int, Run] = {}
-        self._last_tag = 0
-        self._is_closed = False
+        self._parked: Set[int] = set()
+        #: The runs that have lost their place for their time limit, but still keep a thread of the pool busy.
+        self._hung: Set[int] = set()
+        #: The types of which one task has waited for Celery's rate limit, and was then given back.
+        self._passes: Set[str] = set()
+        self._are_runs_short = False
+
+    # Queues and places
 
     def prefetch(self, count: int) -> None:
         """Sets how many tasks may be here without an ack."""
-        self._places = min(count or PREFETCH_MAX, PREFETCH_MAX)
-        if self._driver:
-            self._driver.change(concurrency=self._places)
+        self._prefetch = min(count, PREFETCH_MAX) if count > 0 else PREFETCH_MAX
+        self._resize()
+
+    def serve(self, consumer: Any) -> None:
+        """Notes that the tasks go to a worker of Celery."""
+        if self._celery is None:
+            self._celery = consumer
+            self._reporter = Reporter(consumer.app, self._queues, self._consumers, self._inbox)
+            state.revoked.update(self._queues.revoked())
+            if not consumer.prefetch_multiplier:
+                # Without a prefetch count, nothing tells us that the pool has grown.
+                self._resizing = consumer.timer.call_repeatedly(RESIZE_EVERY, self._resize)
+            self._resize()
 
     def consume(self, queue: str, callback: Callback, no_ack: bool) -> None:
-        """Begins to take the tasks of a queue. All queues take turns."""
+        """Begins to take the tasks of a queue."""
+        if "*" in queue:
+            raise ValueError(f"the name of the queue {queue!r} must not have a `*`")
         self._consumers[self._queues.prefix + queue] = (callback, no_ack)
-        weights = dict.fromkeys(self._consumers, 1)
         if self._driver:
-            self._driver.change(queues=weights)
+            self._driver.follow(self._sources())
             return
-        cluster, places = self._queues.cluster, self._places
+
         checked = rules(
-            weights,
-            cluster.timeout,
-            concurrency=places,
-            hold=places * HOLD_FACTOR,
-            lease=self._lease,
+            self._sources(),
+            name=process.worker.hostname if process.is_main() else "",
+            concurrency=1,
+            hold=HOLD_FACTOR,
+            lease=self._options.get("lease"),
             drain_timeout=DRAIN_TIMEOUT,
-            may_be_empty=True,
         )
-        ended = partial(self._inbox.put, self._ended)
-        self._driver = Driver(cluster, checked, self._arrive, self._told, ended, LINGER)
+        with joining(self._queues.cluster) as joined:
+            self._driver = _Driver(joined, replace(checked, is_forking=process.is_forking()), self)
+            self._resize()
+            joined.add([self._driver])
 
     def cancel(self, queue: str) -> None:
         """Takes no more tasks of a queue. Those that Celery has can still be settled."""
         if self._consumers.pop(self._queues.prefix + queue, None) and self._driver and self._process == os.getpid():
-            self._driver.change(queues=dict.fromkeys(self._consumers, 1))
-            for tag, task in self._arrived.copy().items():
-                if task.queue not in self._consumers:
-                    self._finish(self._arrived, tag, release(unstarted=True))
-
-    def ack(self, tag: int) -> None:
-        """Says that Celery is done with a task."""
-        if run := self._runs.get(tag):
-            self._finish(self._handed, tag, run.acked(self._failures_are_dead))
-
-    def reject(self, tag: int, requeue: bool) -> None:
-        """Says that a task has failed. z4 counts that, so a task that kills its process does not come back for ever."""
-        if run := self._runs.get(tag):
-            self._finish(self._handed, tag, run.rejected(requeue))
+            self._driver.follow(self._sources())
 
     def give_back(self, keep_running: bool = False) -> None:
         """Gives back the tasks that Celery has not settled. That is no failure."""
-        running = {request.id for request in tuple(worker.active_requests)} if keep_running else set()
-        for tag, task in self._handed.copy().items():
-            if task.metadata.get(messages.ID) not in running:
-                self._finish(self._handed, tag, release())
+        for run in self._runs.copy().values():
+            if not (keep_running and run.request in state.active_requests):
+                self._settle(run, release(unstarted=bool(run.request) and not run.has_begun))
+                self.ended(run)
 
     def close(self) -> None:
         """Gives back all tasks, and waits until the server has confirmed that and all acks."""
-        self._is_closed = True
-        if not self._driver or self._process != os.getpid():
+        if self._process != os.getpid():
             return
+        self._is_closed = True
+        if self._reporter:
+            self._reporter.stop()
+        if self._resizing:
+            self._resizing.cancel()
+        if not self._driver:
+            return
+
+        # In this order, so that a task which is given back does not make room for the next.
         self._driver.stop()
-        for tag in self._arrived.copy():
-            self._finish(self._arrived, tag, release(unstarted=True))
         # After an error, a worker makes a new connection while its tasks run on. They must not be delivered again.
-        self.give_back(keep_running=worker.should_stop is None and worker.should_terminate is None)
-        if not self._handed:
+        # But an older pool `prefork` forgets them then, so they would never be settled.
+        is_forgetful = process.is_forking() and celery.VERSION < (5, 7)
+        self.give_back(keep_running=not process.is_stopping() and not is_forgetful)
+        if not self._runs:
             self._driver.join(self._queues.cluster.timeout)
 
-    def _finish(self, tasks: Dict[int, Task], tag: int, verdict: pb.Settlement) -> None:
-        task = tasks.pop(tag, None)
-        if task is not None and self._driver:
-            self._runs.pop(tag, None)
-            self._driver.finish(task, verdict)
+    def has_outage(self) -> bool:
+        """Returns whether the cluster seems to be down."""
+        return bool(self._driver and self._driver.has_outage())
 
-    # In the consumer's thread
+    def _sources(self) -> Any:
+        """Returns the queues for the driver. The option is that of Redis's transport."""
+        order = self._options.get("queue_order_strategy")
+        if order in ("priority", "sorted"):
+            return sorted(self._consumers) if order == "sorted" else list(self._consumers)
+        return dict.fromkeys(self._consumers, 1)
 
-    def _arrive(self, task: Task) -> None:
-        self._last_tag = tag = self._last_tag + 1
-        self._arrived[tag] = task
-        if self._is_closed:
-            self._finish(self._arrived, tag, release(unstarted=True))
+    def _pool_size(self) -> int:
+        if not self._celery or process.has_pool(self._celery.controller, "solo"):
+            return 1
+        # Celery keeps the prefetch count in step with `pool_grow` and autoscaling.
+        if self._celery.prefetch_multiplier and self._prefetch < PREFETCH_MAX:
+            return max(int(self._prefetch // self._celery.prefetch_multiplier), 1)
+        controller = self._celery.controller
+        # An older pool of greenlets counts only the busy ones.
+        size = controller.concurrency if self._celery.pool.is_green else self._celery.pool.num_processes
+        return int(controller.max_concurrency or size)
+
+    def _resize(self) -> None:
+        with self._lock:
+            if self._driver:
+                wanted = self._pool_size() + len(self._parked) - len(self._hung)
+                self._driver.resize(max(min(wanted, self._prefetch), 0))
+
+    # What Celery does with a task, in any thread
+
+    def begin(self, run: Run) -> bool:
+        """Notes that a task goes to the pool. Returns False if it must not."""
+        with self._lock:
+            has_waited = run.tag in self._parked and run.since + places.WAIT_MAX < time.monotonic()
+            if has_waited and _place(run).begin.task.has_time_limit:
+                # Its time has been running since the delivery, so it needs a new one.
+                self._passes.add(run.request.name)
+                self._settle(run, release(unstarted=True))
+            if run.is_settled or not self._driver:
+                return False
+
+            run.has_begun = run.is_in_pool = True
+            run.since = time.monotonic()
+            self._driver.begun(run.task)
+            self._unpark(run)
+            return True
+
+    def ack(self, tag: int) -> None:
+        """Says that Celery is done with a task."""
+        run = self._runs.get(tag)
+        if not run or run.is_settled:
+            return
+
+        if self._celery and not run.request and (error := messages.damage(run.message)):
+            # Celery acks what it cannot read.
+            run.failed(error)
+            self.reject(tag, requeue=False)
+            return
+        if self._reporter and run.is_revoked():
+            _place(run).is_cancelled_here = True
+            self._reporter.cancel(run.task)
+        self._settle(run, run.acked(self._options.get("failures_are_dead", True)))
+
+    def reject(self, tag: int, requeue: bool) -> None:
+        """Says that a task has failed. z4 counts that, so a task that kills its process does not come back for ever."""
+        run = self._runs.get(tag)
+        if not run or run.is_settled:
+            return
+        if not self._celery:
+            # A program may only have looked at the message.
+            self._settle(run, release() if requeue else run.rejected(requeue))
+            return
+
+        if run.error is None:
+            run.failed(self._why_refused(run))
+        if requeue:
+            dies_unreported = run.task.is_last_attempt
         else:
-            self._inbox.put(partial(self._deliver, tag))
+            dies_unreported = not run.has_begun or (isinstance(run.error, Reject) and celery.VERSION < (5, 7))
+        if dies_unreported:
+            report(self._celery.app, run.task, cast(BaseException, run.error))
+        self._settle(run, run.rejected(requeue))
 
-    def _told(self, task: Task, reason: str) -> None:
-        if reason in ("cancelled", "expired"):
-            self._inbox.put(partial(_revoke, task))
+    def ended(self, run: Run) -> None:
+        """Frees the place of a task. If it has no verdict, it is given back."""
+        self._are_runs_short = time.monotonic() < run.since + SHORT_RUN
+        self._leave(run, release())
+
+    def _why_refused(self, run: Run) -> BaseException:
+        name = run.task.metadata.get(messages.NAME)
+        if name and name not in self._celery.app.tasks:
+            return cast(BaseException, NotRegistered(name))
+        return messages.damage(run.message) or InvalidTaskError("Celery has rejected the task; see the worker's log")
+
+    def _settle(self, run: Run, verdict: Verdict) -> None:
+        with self._lock:
+            if not run.is_in_pool:
+                self._leave(run, verdict)
+            elif self._driver and not run.is_settled:
+                run.is_settled = True
+                self._driver.settle_early(run.task, verdict, SHORT_RUN if self._are_runs_short else 0.0)
+
+    def _leave(self, run: Run, verdict: Verdict) -> None:
+        with self._lock:
+            if not self._runs.pop(run.tag, None) or not self._driver:
+                return
+            run.is_settled, run.is_in_pool = True, False
+            # Both lead back to the run, and only the garbage collector would free such a circle.
+            run.request = run.message = None
+            self._unpark(run)
+            self._driver.finish(run.task, verdict)
+            self._driver.wake()
+
+    def _unpark(self, run: Run) -> None:
+        if run.tag in self._parked or run.tag in self._hung:
+            self._parked.discard(run.tag)
+            self._hung.discard(run.tag)
+            self._resize()
+
+    # In the stream's thread
+
+    def _find(self, attempt: Attempt) -> Optional[Run]:
+        return next((run for run in self._runs.copy().values() if run.task._attempt is attempt), None)
+
+    def _withdraw(self, attempt: Attempt) -> bool:
+        with self._lock:
+            run = self._find(attempt)
+            if not run or not run.request or run.has_begun:
+                return False
+            self._leave(run, release(unstarted=True))
+            return True
+
+    def _hang(self, attempt: Attempt) -> None:
+        with self._lock:
+            if run := self._find(attempt):
+                self._hung.add(run.tag)
+                self._resize()
 
     # In Celery's thread
 
-    def _deliver(self, tag: int) -> bool:
-        task = self._arrived.get(tag)
-        if task is None:
-            return False
-        if task.queue not in self._consumers or task.stop_reason in ("lease_lost", "time_limit"):
-            self._finish(self._arrived, tag, release(unstarted=True))
+    def _deliver(self, driver: _Driver, task: Task) -> bool:
+        if task.queue not in self._consumers:
+            driver.finish(task, release(unstarted=True))
             return False
         try:
-            message = messages.decode(task.payload, self._channel)
+            message = messages.delivered(task, next(self._tags), self._channel)
         except ValueError as error:
             log.error("task %s of queue %s is dead: %s", task.id, task.queue, error)
-            self._finish(self._arrived, tag, nack(str(error), dead=True))
+            driver.finish(task, nack(str(error), dead=True))
             return False
-        message.delivery_tag = tag
-        message.delivery_info["redelivered"] = task.deliveries > 1
-        due = messages.eta(message.headers)
-        if due and due.timestamp() > time.time():
-            # z4 decides when a task is due. Somebody may have run it early, or our clock is behind.
-            message.headers["eta"] = None
-        if messages.REVOKED in task.metadata or task.stop_reason in ("cancelled", "expired"):
-            _revoke(task)
+
+        if messages.REVOKED in task.metadata and messages.ID in task.metadata:
+            state.revoked.add(task.metadata[messages.ID])
+        run = message.z4_run = self._runs[message.delivery_tag] = Run(self, message.delivery_tag, task, message)
         callback, no_ack = self._consumers[task.queue]
-        self._runs[tag] = message.z4_run = Run(task)
-        self._handed[tag] = task
-        self._arrived.pop(tag, None)
         if no_ack:
-            self.ack(tag)
-        callback(message)
+            self._settle(run, run.acked(failures_are_dead=False))
+
+        try:
+            if self._celery:
+                self._give_to_celery(run, callback, message)
+            else:
+                callback(message)
+        finally:
+            self._park_if_waiting(driver, run)
         return True
 
-    def _ended(self) -> bool:
-        if self._driver and self._driver.pool.error and not self._is_closed:
-            raise self._driver.pool.error
+    def _give_to_celery(self, run: Run, callback: Callback, message: Any) -> None:
+        name, buckets = run.task.metadata.get(messages.NAME, ""), self._celery.task_buckets
+        bucket = buckets.pop(name, None) if name in self._passes else None
+        self._passes.discard(name)
+        try:
+            callback(message)
+        except self._channel.connection.connection_errors:
+            raise
+        except Exception as error:
+            # Celery would end the worker, and the message would then end the next one.
+            log.exception("task %s of queue %s is dead, because Celery cannot handle it", run.task.id, run.task.queue)
+            run.failed(error, traceback.format_exc())
+            self.reject(run.tag, requeue=False)
+            self.ended(run)
+        finally:
+            if bucket:
+                buckets[name] = bucket
+
+    def _park_if_waiting(self, driver: _Driver, run: Run) -> None:
+        with self._lock:
+            if run.is_settled or run.has_begun or run.request in state.reserved_requests:
+                return
+            if not run.request:
+                driver.begun(run.task)
+            self._parked.add(run.tag)
+            self._resize()
+
+    def _stop(self, attempt: Attempt, reason: str) -> bool:
+        """Ends a running task, if its pool can do that. Celery has no way to tell it."""
+        run = self._find(attempt)
+        request = run and run.request
+        # A `revoke` of z4db 0.1.0 also cancels a running task in z4, but must not end it.
+        if not run or not request or not run.is_in_pool or (reason == CANCELLED and request.id in state.revoked):
+            return False
+
+        with suppress(NotImplementedError):
+            if reason == TIME_LIMIT:
+                request.cancel(self._celery.pool)
+                run.is_cut_off = True
+            else:
+                request.terminate(self._celery.pool)
+        return False
+
+    def _raise_error(self) -> bool:
+        if self._driver and self._driver.error and not self._is_closed:
+            raise self._driver.error
         return False
 
 
-def _revoke(task: Task) -> bool:
-    """Tells this worker not to begin a task, as `revoke` does."""
-    if messages.ID in task.metadata:
-        worker.revoked.add(task.metadata[messages.ID])
-    return False
+class _Driver(Driver):
+    """Has Celery's thread take the runs, at the last moment."""
+
+    begins_at_once = False
+
+    def __init__(self, joined: Worker, checked: Rules, intake: Intake) -> None:
+        super().__init__(joined, checked)
+        self._intake, self._inbox = intake, intake._inbox
+        self._is_waking = False
+
+    def resize(self, count: int) -> None:
+        """Changes the number of places."""
+        if count != self.places.count:
+            self.places.count = count
+            self.announce()
+
+    def follow(self, queues: Any) -> None:
+        """Replaces the queues. Running tasks go on."""
+        self.rules = replace(self.rules, sources=sources(queues))
+        self.announce()
+
+    def finish(self, task: Task, verdict: Verdict, error: Optional[Error] = None) -> None:
+        run = cast(places.Run, task._attempt)
+        if 0 < verdict.run_micros < BUFFERED_RUN_MICROS and not run.begin.task.has_time_limit:
+            self.places.leave(run)
+            # With a backlog, the host must hear from us before the buffer is empty.
+            together = self.places.waiting() // 2 if run.is_buffered else ACKS_TOGETHER
+            self._worker.post_soon(together, self._session.finished, run, verdict)
+        else:
+            super().finish(task, verdict, error)
+
+    def settle_early(self, task: Task, verdict: Verdict, expected_seconds: float) -> None:
+        """Settles a task that keeps its place until `finish`."""
+        run = cast(places.Run, task._attempt)
+        self.places.linger(run, time.monotonic() + expected_seconds)
+        self._worker.post(self._session.finished, run, verdict)
+
+    def has_outage(self) -> bool:
+        """Returns whether the cluster seems to be down."""
+        return self._worker.has_outage()
+
+    def wake(self) -> None:
+        if not self._is_waking and self.places.startable() > 0:
+            self._is_waking = True
+            self._inbox.put(self._take_one)
+
+    def withdraw(self, run: places.Run) -> bool:
+        return super().withdraw(run) or self._intake._withdraw(run)
+
+    def tell(self, run: Attempt, reason: str) -> None:
+        run.stop(reason)
+        if reason in (CANCELLED, EXPIRED, TIME_LIMIT):
+            self._inbox.put(partial(self._intake._stop, run, reason))
+
+    def abandon(self, run: Attempt) -> None:
+        self._intake._hang(run)
+
+    def end(self) -> None:
+        self._inbox.put(self._intake._raise_error)
+        super().end()
+
+    def _take_one(self) -> bool:
+        self._is_waking = False
+        task = self.take()
+        self.wake()
+        return task is not None and self._intake._deliver(self, task)
+
+
+def _place(run: Run) -> places.Run:
+    return cast(places.Run, run.task._attempt)

@@ -1,8 +1,8 @@
-"""Finds out how a task has ended in Celery, and how long it ran.
+"""Follows a task through Celery's worker: when it begins, how it ends, and how long it ran.
 
 A broker only gets an ack, also for a task that has raised an exception. And Celery's signals about failures are sent in
-the pool's processes, where we have no lease. But the pool reports to the task's `Request` in the worker's main process
-just before the ack. So we give each request of ours a subclass that notes these reports, and then passes them on.
+the pool's processes, where we have no lease. But the pool reports to the task's `Request` in the worker's main process.
+So we give each request of ours a subclass that notes these reports, and then passes them on.
 
 Celery does not run a failed task again, and neither does z4 a dead one. So an ack after an exception makes the task
 dead. A `retry` is a new task, so the old one is done, with the traceback in its log.
@@ -14,50 +14,74 @@ from __future__ import annotations
 
 import time
 from functools import lru_cache
-from typing import Any, Optional
+from typing import TYPE_CHECKING, Any, Callable, List, Optional
 
 from billiard.einfo import ExceptionWithTraceback
+from celery import Task as CeleryTask
 from celery import signals
-from celery.exceptions import Ignore, Retry, TimeLimitExceeded
+from celery.exceptions import Ignore, InvalidTaskError, Retry, TaskRevokedError, TimeLimitExceeded, WorkerLostError
+from celery.worker import state
 
-from z4._verdicts import ack, add_details, describe, nack
+from z4._attempt import CANCELLED, EXPIRED
+from z4._verdicts import Verdict, ack, add_details, cut, describe, nack
+from z4.celery import _messages as messages
 from z4.tasks import Task
-from z4.v1 import tasks_pb2 as pb
+
+if TYPE_CHECKING:
+    from z4.celery._intake import Intake
 
 
 class Run:
     """What Celery has done with one delivery. Its message has it as `z4_run`."""
 
-    def __init__(self, task: Task) -> None:
-        self.task = task
-        self.began: Optional[float] = None
-        self.seconds: Optional[float] = None
-        self.error = self.trace = ""
-        #: Whether the exception is one with which Celery's tasks steer, or is in the task's `throws`.
-        self.is_expected = False
+    #: Celery's `Request`, until the run has ended. None if the message goes to other code than Celery's pool.
+    request: Any = None
+    #: Whether the pool has got the task, and whether it still has it.
+    has_begun = is_in_pool = False
+    #: Whether z4 has its verdict.
+    is_settled = False
+    #: Whether we have ended it for a reason of z4. What Celery says about it then does not count.
+    is_cut_off = False
 
-    def failed(self, error: BaseException, trace: str, is_expected: bool) -> None:
+    seconds: Optional[float] = None
+    error: Optional[BaseException] = None
+    result = trace = ""
+    #: Whether the exception is one with which Celery's tasks steer, or is in the task's `throws`.
+    is_expected = False
+
+    def __init__(self, intake: Intake, tag: int, task: Task, message: Any) -> None:
+        self.intake, self.tag, self.task, self.message = intake, tag, task, message
+        #: When Celery has got it, and later when the pool has.
+        self.since = time.monotonic()
+
+    def failed(self, error: BaseException, trace: str = "", is_expected: bool = False) -> None:
         """Notes an exception."""
-        self.error, self.trace, self.is_expected = describe(error), trace, is_expected
-        if self.seconds is None and self.began is not None:
-            self.seconds = time.monotonic() - self.began
+        self.error, self.trace, self.is_expected = error, trace, is_expected
 
-    def acked(self, failures_are_dead: bool) -> pb.Settlement:
-        """Returns the verdict for an ack."""
-        if self.error and not self.is_expected and failures_are_dead:
-            return self._detailed(nack(self.error, self.trace, dead=True))
-        if self.error:
-            self.task.log(self.trace or self.error)
-        return self._detailed(ack())
-
-    def rejected(self, requeue: bool) -> pb.Settlement:
-        """Returns the verdict for a reject."""
-        what = "Celery has rejected the task" + (" and asked to requeue it" if requeue else "; see the worker's log")
-        return self._detailed(nack(self.error or what, self.trace, dead=not requeue))
-
-    def _detailed(self, verdict: pb.Settlement) -> pb.Settlement:
+    def is_revoked(self) -> bool:
+        """Returns whether an ack means that Celery has discarded or terminated the task."""
         if self.seconds is not None:
-            add_details(verdict, self.task, self.seconds)
+            return False
+        expires = None if self.has_begun else messages.moment(self.message.headers, "expires")
+        has_expired = expires is not None and expires.timestamp() <= time.time()
+        is_terminated = self.task.stop_reason in (CANCELLED, EXPIRED)
+        return has_expired or is_terminated or self.task.metadata.get(messages.ID) in state.revoked
+
+    def acked(self, failures_are_dead: bool) -> Verdict:
+        """Returns the verdict for an ack."""
+        if self.error is not None:
+            if not self.is_expected and failures_are_dead:
+                return self.rejected(requeue=False)
+            self.task.log(self.trace or describe(self.error))
+        return self._detailed(ack(cut(self.result).encode()))
+
+    def rejected(self, requeue: bool) -> Verdict:
+        """Returns the verdict for a reject."""
+        why = "its consumer has rejected it; see that one's log" if self.error is None else describe(self.error)
+        return self._detailed(nack(why, self.trace, dead=not requeue))
+
+    def _detailed(self, verdict: Verdict) -> Verdict:
+        add_details(verdict, self.task, self.seconds or time.monotonic() - self.since)
         return verdict
 
 
@@ -68,32 +92,108 @@ def _watched(base: Any) -> Any:
     class Request(base):  # type: ignore[misc]
         __slots__ = ()
 
-        def on_accepted(self, pid: int, time_accepted: float) -> Any:
-            self.message.z4_run.began = time.monotonic()
-            return super().on_accepted(pid, time_accepted)
+        def execute_using_pool(self, pool: Any, **more: Any) -> Any:
+            run = self.message.z4_run
+            if wrong := _wrong_limits(self):
+                run.failed(InvalidTaskError(f"the time limit {wrong[0]!r} is not a number of seconds"))
+                self.reject()
+            if not run.intake.begin(run):
+                state.task_ready(self)
+                raise TaskRevokedError(self.id)
+            try:
+                job = super().execute_using_pool(pool, **more)
+            except TaskRevokedError:
+                run.intake.ended(run)
+                raise
+            _when_done(job, lambda: _check_reported(run))
+            return job
 
         def on_success(self, failed__retval__runtime: Any, **more: Any) -> Any:
-            self.message.z4_run.seconds = failed__retval__runtime[2] or None
-            return super().on_success(failed__retval__runtime, **more)
+            if hasattr(failed__retval__runtime, "exception"):
+                # That is how the pools without processes report `sys.exit()`.
+                return self.on_failure(failed__retval__runtime)
+            run = self.message.z4_run
+            has_failed, shown, run.seconds = failed__retval__runtime
+            if has_failed and isinstance(_unwrapped(shown), (SystemExit, KeyboardInterrupt)):
+                return super().on_success(failed__retval__runtime, **more)
+            if not has_failed and isinstance(shown, str) and shown != "None" and not self.task.ignore_result:
+                run.result = shown
+            return _ending(self, super().on_success, failed__retval__runtime, **more)
 
         def on_timeout(self, soft: bool, timeout: float) -> Any:
-            if not soft:
-                self.message.z4_run.failed(TimeLimitExceeded(timeout), "", False)
-            return super().on_timeout(soft, timeout)
+            if soft:
+                return super().on_timeout(soft, timeout)
+            self.message.z4_run.failed(TimeLimitExceeded(timeout))
+            return _ending(self, super().on_timeout, soft, timeout)
 
         def on_failure(self, exc_info: Any, *arguments: Any, **more: Any) -> Any:
-            error = exc_info.exception
-            error = error.exc if isinstance(error, ExceptionWithTraceback) else error
-            is_expected = isinstance(error, (Retry, Ignore, self.task.throws or ()))
-            self.message.z4_run.failed(error, str(exc_info.traceback or ""), is_expected)
-            return super().on_failure(exc_info, *arguments, **more)
+            run, error = self.message.z4_run, _unwrapped(exc_info)
+            run.failed(error, str(exc_info.traceback or ""), isinstance(error, (Retry, Ignore, self.task.throws or ())))
+            run.seconds = run.seconds or time.monotonic() - run.since
+            return _ending(self, super().on_failure, exc_info, *arguments, **more)
+
+        # Celery passes these on only in its event loop, which may sleep for seconds, or has ended in a shutdown.
+
+        def acknowledge(self) -> None:
+            self.message.z4_run.intake.ack(self.message.delivery_tag)
+            super().acknowledge()
+
+        def reject(self, requeue: bool = False) -> None:
+            self.message.z4_run.intake.reject(self.message.delivery_tag, requeue)
+            super().reject(requeue=requeue)
 
     return Request
 
 
-def _received(request: Any, **_: Any) -> None:
-    if hasattr(request.message, "z4_run"):
-        request.__class__ = _watched(request.__class__)
+def _ending(request: Any, report: Callable[..., Any], *arguments: Any, **more: Any) -> Any:
+    """Passes on the pool's report that a task has ended."""
+    run = request.message.z4_run
+    run.is_in_pool = False
+    if isinstance(run.error, TimeLimitExceeded) and not run.is_settled and run.intake.has_outage():
+        # It was most likely waiting to store its result.
+        run.is_cut_off = True
+
+    try:
+        return state.task_ready(request) if run.is_cut_off else report(*arguments, **more)
+    finally:
+        run.intake.ended(run)
+
+
+def _wrong_limits(request: Any) -> List[Any]:
+    """Returns the time limits that would end the worker later, when its event loop sets their timers."""
+    limits = (*request.time_limits, request.task.time_limit, request.task.soft_time_limit)
+    return [limit for limit in limits if limit and not (isinstance(limit, (int, float)) and abs(limit) < 1e12)]
+
+
+def _when_done(job: Any, callback: Callable[[], object]) -> None:
+    """Calls back at the end of a thread's future or of a greenlet. The pool `prefork` always reports by itself."""
+    if hasattr(job, "f"):
+        job.f.add_done_callback(lambda future: future.cancelled() or callback())
+    elif hasattr(job, "link"):
+        job.link(lambda _: callback())
+
+
+def _check_reported(run: Run) -> None:
+    """If Celery's own code around a task raises, nobody hears of it. The task would keep its place for ever."""
+    if run.is_in_pool and run.request:
+        run.failed(WorkerLostError("Celery's pool has ended the task without an outcome; see the worker's log"))
+        state.task_ready(run.request)
+        _ending(run.request, run.request.reject, requeue=True)
+
+
+def _unwrapped(exc_info: Any) -> Any:
+    error = exc_info.exception
+    return error.exc if isinstance(error, ExceptionWithTraceback) else error
+
+
+def _received(sender: Any, request: Any, **_: Any) -> None:
+    run = getattr(request.message, "z4_run", None)
+    if run:
+        run.intake.serve(sender)
+        # Another strategy, such as that of celery-batches, goes around the methods that we follow.
+        if request.task.Strategy == CeleryTask.Strategy:
+            request.__class__ = _watched(request.__class__)
+            run.request = request
 
 
 signals.task_received.connect(_received)

@@ -12,15 +12,16 @@ import os
 import threading
 import time
 from dataclasses import dataclass
-from typing import Any, Callable, Dict, List, Mapping, Optional, Sequence, Tuple, TypeVar, Union
+from typing import Any, Callable, Collection, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, TypeVar, Union
 
 import grpc
-from celery import signals
+from celery.exceptions import SoftTimeLimitExceeded
 
-from z4 import _forking as forking
 from z4 import wire_pb2 as wire
-from z4._calls import Backoff, Call, Effect, Method, learn
+from z4._calls import Backoff, Call, Effect, Method, attempts, learn, reach
+from z4._outages import outlast
 from z4._target import SCHEME, Target, resolve
+from z4.celery import _process as process
 from z4.client import Client
 from z4.dictionary import DELETE, PUT, RANGE, TXN, TXN_KEYS_MAX
 from z4.errors import Error, FixRequest, NotFound, Untrusted
@@ -36,7 +37,14 @@ LEASE_KEYS_MAX = 500
 """How many writes share a lease. Its keys are deleted in one step, which should be short."""
 LEASE_SHARED_MAX = 600.0
 """For how many seconds a lease is used for new keys, at most."""
+OUTAGE_MIN = 0.5
+"""A call that has taken so many seconds has met an outage."""
+READ_SECONDS_MIN = 2.0
+"""Even `get(timeout=0)` must find a result that is there."""
+PAGE_KEYS = 5000
 
+Leases = Callable[[Optional[float]], int]
+"""Returns the lease for a key with this time to live."""
 Span = Tuple[bytes, bytes]
 """The first key of a range, and the first key behind it. The second is empty for a single key."""
 
@@ -44,6 +52,16 @@ Span = Tuple[bytes, bytes]
 def below(prefix: bytes) -> Span:
     """Returns the range of the keys that begin with a text in UTF-8, which never contains the byte 255."""
     return prefix, prefix + b"\xff"
+
+
+def put(key: bytes, value: bytes, lease: int) -> wire.RequestOp:
+    """Returns a write for a transaction."""
+    return wire.RequestOp(request_put=wire.PutRequest(key=key, value=value, lease=lease))
+
+
+def absent(key: bytes) -> wire.Compare:
+    """Returns the condition that a key does not exist."""
+    return wire.Compare(key=key, target=wire.Compare.CREATE, create_revision=0)
 
 
 def split_token(url: str) -> Tuple[str, str]:
@@ -69,23 +87,58 @@ class Store:
 
     def __init__(self, client: Client) -> None:
         self.client, self.cluster = client, client._cluster
+        self.cluster._channels.avoids_grpc = True
         #: The lease for new keys, by their time to live.
         self._leases: Dict[float, _Lease] = {}
+
+    def call(self, call: Call[T], final: Collection[str] = ()) -> T:
+        """Makes a call that can be repeated. A worker waits for the end of an outage, but not of a `final` reason."""
+        began, owed = time.monotonic(), 0.0
+        try:
+            while True:
+                try:
+                    return outlast(lambda: self.cluster.call(call), process.may_wait, final)
+                except SoftTimeLimitExceeded:
+                    # If it is z4 that has used up the time, the task gets it back.
+                    if time.monotonic() < began + OUTAGE_MIN:
+                        raise
+                    owed = time.monotonic() - began
+        finally:
+            if owed:
+                process.repeat_soft_time_limit(owed)
+
+    def get(self, key: bytes) -> Optional[bytes]:
+        """Returns the value of a key."""
+        return next((pair.value for pair in self.read((key, b"")).kvs), None)
+
+    def keys(self, span: Span) -> Iterator[wire.KeyValue]:
+        """Yields the keys of a range of any size, without their values."""
+        request = wire.RangeRequest(key=span[0], range_end=span[1], keys_only=True, limit=PAGE_KEYS)
+        while True:
+            reply = self.call(Call(RANGE, request, _itself))
+            yield from reply.kvs
+            if not reply.more:
+                return
+            request.key = reply.kvs[-1].key + b"\0"
 
     def read(self, span: Span, count_only: bool = False) -> wire.RangeResponse:
         """Reads one key, or a range."""
         request = wire.RangeRequest(key=span[0], range_end=span[1], count_only=count_only)
-        reply: wire.RangeResponse = self.cluster.call(Call(RANGE, request, _itself))
+        reply: wire.RangeResponse = self.call(Call(RANGE, request, _itself))
         return reply
 
-    def read_many(self, keys: Sequence[bytes]) -> Tuple[Dict[bytes, bytes], int]:
-        """Returns the values of those keys that exist, and a revision that none of the reads is older than."""
+    def read_many(self, keys: Sequence[bytes], until: Optional[float] = None) -> Tuple[Dict[bytes, bytes], int]:
+        """Returns the values of those keys that exist, and a revision that none of the reads is older than.
+
+        With `until`, it waits for the end of an outage until then, whether this is a worker or not.
+        """
         found: Dict[bytes, bytes] = {}
         revision, done, step = 0, 0, TXN_KEYS_MAX
         while done < len(keys):
             reads = [wire.RequestOp(request_range=wire.RangeRequest(key=key)) for key in keys[done : done + step]]
             try:
-                reply = self.cluster.call(Call(TXN, wire.TxnRequest(success=reads), _itself))
+                read = Call(TXN, wire.TxnRequest(success=reads), _itself)
+                reply = self.call(read) if until is None else self._call_until(read, until)
             except Error as error:
                 if error.reason != "BATCH_TOO_LARGE" or step == 1:
                     raise
@@ -98,42 +151,72 @@ class Store:
     def put(self, key: bytes, value: bytes, ttl: Optional[float]) -> None:
         """Stores a value for at least `ttl` seconds, or for ever."""
 
-        def write(lease: int) -> None:
-            self.cluster.call(Call(PUT, wire.PutRequest(key=key, value=value, lease=lease), _itself, Effect.WRITES))
+        self._write(PUT, lambda lease: wire.PutRequest(key=key, value=value, lease=lease(ttl)))
 
-        self._with_lease(ttl, write)
+    def put_many(self, pairs: Mapping[bytes, bytes], ttl: float) -> None:
+        """Stores small values, in their order."""
+        waiting = list(pairs.items())
+        while waiting:
+            self.transact(
+                lambda lease: wire.TxnRequest(success=[put(*it, lease(ttl)) for it in waiting[:TXN_KEYS_MAX]])
+            )
+            del waiting[:TXN_KEYS_MAX]
 
-    def transact(self, ttl: Optional[float], request: Callable[[int], wire.TxnRequest]) -> wire.TxnResponse:
-        """Runs a transaction that does no harm if it is repeated. `request` makes it from the id of a lease."""
+    def set_default(self, key: bytes, value: bytes, ttl: Optional[float]) -> Optional[bytes]:
+        """Stores a value unless the key has one. Returns the one that it has then."""
+        found = self.get(key)
+        return self.put_unless(key, value, ttl, lambda _: True) if found is None else found
 
-        def write(lease: int) -> wire.TxnResponse:
-            reply: wire.TxnResponse = self.cluster.call(Call(TXN, request(lease), _itself, Effect.WRITES))
-            return reply
+    def put_unless(self, key: bytes, value: bytes, ttl: Optional[float], stays: Callable[[bytes], bool]) -> bytes:
+        """Stores a value unless the present one `stays`, in one step. Returns the one that the key has then."""
+        unchanged, read = absent(key), wire.RequestOp(request_range=wire.RangeRequest(key=key))
 
-        return self._with_lease(ttl, write)
+        def request(lease: Leases) -> wire.TxnRequest:
+            return wire.TxnRequest(compare=[unchanged], success=[put(key, value, lease(ttl))], failure=[read])
+
+        while not (reply := self.transact(request)).succeeded:
+            unchanged = absent(key)
+            for found in reply.responses[0].response_range.kvs:
+                if stays(found.value):
+                    return found.value
+                unchanged = wire.Compare(key=key, target=wire.Compare.MOD, mod_revision=found.mod_revision)
+        return value
+
+    def transact(self, request: Callable[[Leases], wire.TxnRequest]) -> wire.TxnResponse:
+        """Runs a transaction that does no harm if it is repeated."""
+        reply: wire.TxnResponse = self._write(TXN, request)
+        return reply
 
     def delete(self, span: Span) -> None:
         """Deletes one key, or a range."""
         request = wire.DeleteRangeRequest(key=span[0], range_end=span[1])
-        self.cluster.call(Call(DELETE, request, _itself, Effect.WRITES))
+        self.call(Call(DELETE, request, _itself, Effect.WRITES))
 
-    def _with_lease(self, ttl: Optional[float], write: Callable[[int], T]) -> T:
-        if not ttl:
-            return write(0)
+    def _call_until(self, call: Call[T], until: float) -> T:
+        def attempt() -> T:
+            timeout = min(max(until - time.monotonic(), READ_SECONDS_MIN), self.cluster.timeout)
+            return self.cluster.run(attempts(self.cluster.endpoints, call, timeout))
+
+        return outlast(attempt, lambda: time.monotonic() < until)
+
+    def _write(self, method: Method, request: Callable[[Leases], Any]) -> Any:
         try:
-            return write(self._lease(ttl))
+            return self.call(Call(method, request(self._lease), _itself, Effect.WRITES))
         except NotFound:
-            # Somebody has revoked the lease, or moved the clock of `z4 dev`.
-            self._leases.pop(ttl, None)
-            return write(self._lease(ttl))
+            # A lease has ended during an outage. Or somebody has revoked it, or moved the clock of `z4 dev`.
+            self._leases.clear()
+            return self.call(Call(method, request(self._lease), _itself, Effect.WRITES))
 
-    def _lease(self, ttl: float) -> int:
+    def _lease(self, ttl: Optional[float]) -> int:
+        if not ttl:
+            return 0
+
         # There is no lock: if two threads get a new lease at the same time, one of them is hardly used.
         lease, now = self._leases.get(ttl), time.monotonic()
         if not lease or now >= lease.shared_until or lease.writes >= LEASE_KEYS_MAX:
             shared = min(max(ttl / 10, 1), LEASE_SHARED_MAX)
             request = wire.LeaseGrantRequest(ttl=math.ceil(ttl + shared))
-            granted = self.cluster.call(Call(GRANT, request, _itself, Effect.WRITES))
+            granted = self.call(Call(GRANT, request, _itself, Effect.WRITES))
             lease = self._leases[ttl] = _Lease(granted.id, now + shared)
         lease.writes += 1
         return lease.id
@@ -154,15 +237,6 @@ def connect(url: str, token: Optional[str], options: Mapping[str, Any]) -> Store
     login["token"] = in_url or token or None
     key = (resolve(addresses, **login), timeout)  # type: ignore[arg-type]
     return _stores.get(key) or _stores.setdefault(key, Store(Client(*addresses, timeout=timeout, **login)))
-
-
-def _before_worker(instance: Any, **_: Any) -> None:
-    """gRPC does not survive a fork. If the parent of a prefork pool does without it, tasks can use it for anything."""
-    if any(base.__module__ == "celery.concurrency.prefork" for base in instance.pool_cls.__mro__):
-        forking.leave_grpc_to_children()
-
-
-signals.celeryd_after_setup.connect(_before_worker)
 
 
 class Missed:
@@ -199,7 +273,9 @@ class Watch:
             address, began = endpoints.address(), time.monotonic()
             error: Optional[Error] = None
             try:
-                self._follow(address)
+                address, error = self._cluster.run(reach(endpoints, address, self._cluster.timeout))
+                if not error:
+                    self._follow(address)
             except grpc.RpcError as failed:
                 error = None if self._stopped.is_set() else self._cluster.failure(address, failed, began)
             except Error as failed:

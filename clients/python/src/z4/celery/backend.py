@@ -9,6 +9,12 @@ Whoever waits for results reads their keys, and then watches those that are not 
 Each member of a chord stores its result as a part. In the same transaction it writes `count`, so the version of that
 key is the number of parts. A member that runs twice is counted once. The member that completes the count sends the
 callback, and then deletes the chord. If it dies in between, it runs again and still finds that it was the last one.
+
+A chord that has failed stays until it expires. If its dead members are redriven, each success replaces its part, and
+the last of them sends the callback after all.
+
+Celery reads and writes one key at a time. We save such calls without its private methods: while it runs, `get` answers
+from `_known`, and `set` may write to `_unsent`, or spares the states in `_final`.
 """
 
 from __future__ import annotations
@@ -17,19 +23,21 @@ import logging
 import math
 import queue
 import time
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Callable, Collection, Dict, Iterable, Iterator, List, Optional, Tuple
 
 from celery import states
 from celery.backends.base import KeyValueStoreBackend
 from celery.canvas import maybe_signature
 from celery.exceptions import BackendStoreError, ChordError
 from celery.exceptions import TimeoutError as ResultTimeout
-from celery.result import GroupResult, allow_join_result, result_from_tuple
+from celery.result import GroupResult, ResultSet, allow_join_result, result_from_tuple
 from kombu.utils.encoding import ensure_bytes
 
 from z4 import wire_pb2 as wire
 from z4._target import SCHEME
-from z4.celery._store import Change, Missed, Store, Watch, below, connect, namespace, split_token
+from z4.celery._store import Change, Leases, Missed, Store, Watch, absent, below, connect, namespace, put, split_token
 from z4.errors import CheckFirst, Error, TryAgain
 
 log = logging.getLogger("z4")
@@ -40,9 +48,15 @@ WATCHED_MAX = 100
 """Whoever waits for more results watches all of them, and picks its own. Each watched key costs the server a search."""
 CHORD_TTL = 30 * 24 * 3600.0
 """When an unfinished chord is given up. It is longer than for results, because members may have long countdowns."""
+SMALL_RESULT_MAX = 64 << 10
+"""A result of up to so many bytes shares the transaction of its part of a chord."""
 
 Meta = Dict[str, Any]
 """The state of a task, with its result."""
+
+_known: ContextVar[Dict[bytes, Optional[bytes]]] = ContextVar("known")
+_final: ContextVar[Collection[str]] = ContextVar("final", default=())
+_unsent: ContextVar[Optional[Dict[bytes, bytes]]] = ContextVar("unsent", default=None)
 
 
 class Backend(KeyValueStoreBackend):  # type: ignore[misc]
@@ -77,43 +91,78 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def get(self, key: bytes) -> Optional[bytes]:
         """Returns the value of a key."""
-        return next((pair.value for pair in self._store.read((key, b"")).kvs), None)
+        known = _known.get({})
+        return known[key] if key in known else self._store.get(ensure_bytes(key))
 
-    def mget(self, keys: List[bytes]) -> Dict[bytes, bytes]:
-        """Returns the values of those keys that exist."""
-        return self._store.read_many(keys)[0]
+    def mget(self, keys: Iterable[bytes]) -> List[Optional[bytes]]:
+        """Returns the value of each key, as the backend for Redis does."""
+        wanted = [ensure_bytes(key) for key in keys]
+        return list(map(self._store.read_many(wanted)[0].get, wanted))
 
     def set(self, key: bytes, value: Any) -> None:
         """Stores a value until `result_expires` is over."""
-        self._store.put(key, _checked(value), self.expires)
+        data, unsent, final = _checked(value), _unsent.get(), _final.get()
+        if final:
+            self._store.put_unless(key, data, self.expires, lambda old: self.decode(old)["status"] in final)
+        elif unsent is not None and len(data) <= SMALL_RESULT_MAX:
+            unsent[key] = data
+        else:
+            self._store.put(ensure_bytes(key), data, self.expires)
 
     def delete(self, key: bytes) -> None:
         """Deletes a key."""
-        self._store.delete((key, b""))
+        self._store.delete((ensure_bytes(key), b""))
 
-    def _store_result(
-        self, task_id: str, result: Any, state: str, traceback: Any = None, request: Any = None, **options: Any
-    ) -> Any:
-        if state != states.SUCCESS:
-            return super()._store_result(task_id, result, state, traceback, request, **options)
-        # Celery reads the key first, so that no other state replaces a success. A success can do without that call.
-        meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
-        self.set(self.get_key_for_task(task_id), self.encode({**meta, "task_id": task_id}))
-        return result
+    def store_result(self, task_id: str, result: Any, state: str, *arguments: Any, **options: Any) -> Any:
+        """Stores the state of a task."""
+        # Celery reads the key first, so that no other state replaces a success. But the next try can end between that
+        # read and the write of RETRY, which would then stay for ever. So `set` does both in one step.
+        final = {states.SUCCESS: (), states.RETRY: states.READY_STATES}.get(state, (states.SUCCESS,))
+        with _setting(_known, {self.get_key_for_task(task_id): None}), _setting(_final, final):
+            return super().store_result(task_id, result, state, *arguments, **options)
+
+    def mark_as_done(self, task_id: str, result: Any, request: Any = None, *arguments: Any, **options: Any) -> Any:
+        """Stores the result of a task, and counts it for its chord."""
+        unsent: Dict[bytes, bytes] = {}
+        with _setting(_unsent, unsent if request and request.chord else None):
+            super().mark_as_done(task_id, result, request, *arguments, **options)
+        for key, value in unsent.items():
+            self.set(key, value)
 
     # Waiting
 
     def wait_for_pending(
-        self, result: Any, callback: Any = None, propagate: bool = True, no_ack: bool = True, **options: Any
+        self, result: Any, callback: Any = None, propagate: bool = True, on_interval: Any = None, **options: Any
     ) -> Any:
         """Waits for the result of one task. This is `AsyncResult.get`."""
-        for _, meta in self.get_many([result.id], **options):
-            result._maybe_set_cache(meta)
+        earlier = dict.fromkeys(map(self.get_key_for_task, _ids(result.parent) if propagate else ()))
+
+        def check_earlier() -> None:
+            # In `on_interval`, Celery raises the exception of an earlier step. It reads each one that was not ready.
+            with suppress(TryAgain):
+                unready = [key for key, value in earlier.items() if not value or not self._is_ready(value)]
+                earlier.update(self._store.read_many(unready, until=0)[0])
+            with _setting(_known, earlier):
+                on_interval()
+
+        for _, meta in self._ready([result], on_interval=on_interval and check_earlier, **options):
+            if on_interval and meta["status"] in states.PROPAGATE_STATES:
+                check_earlier()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
-    def get_many(
+    def iter_native(self, result: Any, **options: Any) -> Iterator[Tuple[str, Any]]:
+        """Yields the results of a group as they become ready. For a group within it, it yields the members."""
+        members = list(result.results)
+        yield from ((each.id, each.results) for each in members if isinstance(each, ResultSet))
+        yield from self._ready([each for each in members if not isinstance(each, ResultSet)], **options)
+
+    def get_many(self, task_ids: Iterable[str], *arguments: Any, **options: Any) -> Iterator[Tuple[str, Meta]]:
+        """Yields the results of tasks as they become ready."""
+        return self._ready([self.app.AsyncResult(id, backend=self) for id in task_ids], *arguments, **options)
+
+    def _ready(
         self,
-        task_ids: Iterable[str],
+        results: Iterable[Any],
         timeout: Optional[float] = None,
         interval: Optional[float] = 0.5,
         *,
@@ -121,19 +170,24 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         on_interval: Optional[Callable[[], None]] = None,
         **_: Any,
     ) -> Iterator[Tuple[str, Meta]]:
-        """Yields the results of tasks as they become ready. `on_message` also gets the states before that."""
-        self._ensure_not_eager()
-        waiting = {self.get_key_for_task(id): id for id in task_ids}
+        """Fills in each `AsyncResult` when it is ready, and yields it. `on_message` also gets the earlier states."""
+        waiting = {self.get_key_for_task(result.id): result for result in results}
         for key, value in self._values(waiting, timeout, interval or 0.5, on_interval):
             meta = self.decode_result(value)
             if on_message:
                 on_message(meta)
             if meta["status"] in states.READY_STATES:
-                yield waiting.pop(key), meta
+                result = waiting.pop(key)
+                with _setting(_known, {key: value}):
+                    result.ready()
+                yield result.id, meta
+
+    def _is_ready(self, value: bytes) -> bool:
+        return self.decode(value)["status"] in states.READY_STATES
 
     def _values(
         self,
-        keys: Dict[bytes, str],
+        keys: Dict[bytes, Any],
         timeout: Optional[float],
         interval: float,
         on_interval: Optional[Callable[[], None]],
@@ -141,7 +195,14 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         """Yields the present and the future values of keys, until the caller has removed all from `keys`."""
         until = time.monotonic() + (math.inf if timeout is None else timeout)
         tick = time.monotonic() + interval
-        found, revision = self._store.read_many(list(keys))
+
+        def read() -> Tuple[Dict[bytes, bytes], int]:
+            try:
+                return self._store.read_many(list(keys), until)
+            except TryAgain as error:
+                raise ResultTimeout(f"The operation timed out: {error}") from error
+
+        found, revision = read()
         yield from found.items()
         if not keys:
             return
@@ -164,7 +225,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 if isinstance(change, Error):
                     raise change
                 if isinstance(change, Missed):
-                    yield from self.mget(list(keys)).items()
+                    yield from read()[0].items()
                 elif change.key in keys:
                     yield change.key, change.value
         finally:
@@ -195,64 +256,135 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         group = request.group
         if not group or not request.id:
             return
-        part = self.encode([request.group_index, request.id, state, self.encode_result(result, state)])
-        if not self._is_last(group, request.id, _checked(part)):
+        part = _checked(self.encode([request.group_index, request.id, state, self.encode_result(result, state)]))
+        earlier, is_last = self._add_part(group, request.id, part)
+        is_repair = state == states.SUCCESS and earlier is not None and self._needs_repair(earlier)
+        if is_repair:
+            is_last = self._repair_part(group, request.id, part)
+        if not is_last:
             return
+
         callback = maybe_signature(request.chord, app=self.app)
-        try:
-            callback.delay(self._chord_results(group))
-        except Exception as error:
-            log.exception("chord %s has failed: %r", group, error)
-            failure = error if isinstance(error, ChordError) else ChordError(f"Callback error: {error!r}")
-            self.chord_error_from_stack(callback, failure)
-        self._store.delete(below(self._chord_key(group, "")))
+        with _setting(_unsent, None):
+            try:
+                self._call_back(group, request.id, callback, is_repair)
+            except ChordError as error:
+                log.exception("chord %s has failed: %r", group, error)
+                self.chord_error_from_stack(callback, error)
 
-    def _is_last(self, group: str, task_id: str, value: bytes) -> bool:
-        """Stores a part. Returns whether the chord is complete, and this part was the last one."""
-        part, count, size, added = (
-            self._chord_key(group, name) for name in (f"parts/{task_id}", "count", "size", "added/")
-        )
-        ranges = [
-            wire.RangeRequest(key=part, keys_only=True),
-            wire.RangeRequest(key=count),
-            wire.RangeRequest(key=size),
-            wire.RangeRequest(key=added, range_end=below(added)[1], count_only=True),
-        ]
-        reads = [wire.RequestOp(request_range=each) for each in ranges]
+    def _add_part(self, group: str, task_id: str, value: bytes) -> Tuple[Optional[wire.KeyValue], bool]:
+        """Stores a part, unless there is an earlier one. Returns that, and whether it has completed the chord."""
+        part, count = self._chord_key(group, f"parts/{task_id}"), self._chord_key(group, "count")
+        unsent = _unsent.get() or {}
 
-        def request(lease: int) -> wire.TxnRequest:
-            puts = [wire.PutRequest(key=part, value=value, lease=lease), wire.PutRequest(key=count, lease=lease)]
+        def request(lease: Leases) -> wire.TxnRequest:
+            always = [*(put(*pair, lease(self.expires)) for pair in unsent.items()), *self._counters(group)]
             return wire.TxnRequest(
-                compare=[wire.Compare(key=part, target=wire.Compare.CREATE, create_revision=0)],
-                success=[*(wire.RequestOp(request_put=put) for put in puts), *reads],
-                failure=reads,
+                compare=[absent(part)],
+                success=[put(part, value, lease(self._chord_ttl)), put(count, b"", lease(self._chord_ttl)), *always],
+                failure=[wire.RequestOp(request_range=wire.RangeRequest(key=part)), *always],
             )
 
-        reply = self._ensure_retryable(self._store.transact, self._chord_ttl, request)
-        own, counted, sized, more = (each.response_range for each in reply.responses[-len(reads) :])
-        if not counted.kvs or not sized.kvs or counted.kvs[0].mod_revision != own.kvs[0].mod_revision:
-            return False
-        return bool(counted.kvs[0].version == int(sized.kvs[0].value) + more.count)
+        reply = self._store.transact(request)
+        unsent.clear()
+        if reply.succeeded:
+            return None, _completed_at(reply) is not None
+        earlier = reply.responses[0].response_range.kvs[0]
+        return earlier, _completed_at(reply) == earlier.create_revision
 
-    def _chord_results(self, group: str) -> List[Any]:
-        """Returns the argument of the callback. Raises `ChordError` if a member has failed."""
-        pairs = self._store.read(below(self._chord_key(group, "parts/"))).kvs
-        # Tasks that were added later have the index of the task that added them, or none.
-        parts = [self.decode(pair.value) for pair in sorted(pairs, key=lambda pair: pair.create_revision)]
-        parts.sort(key=lambda part: math.inf if part[0] is None else part[0])
+    def _needs_repair(self, part: wire.KeyValue) -> bool:
+        # A member may have died between its repair and the callback.
+        return part.version > 1 or self.decode(part.value)[2] in states.PROPAGATE_STATES
+
+    def _repair_part(self, group: str, task_id: str, value: bytes) -> bool:
+        """Replaces a part. Returns whether the chord is complete."""
+        part, counters = self._chord_key(group, f"parts/{task_id}"), self._counters(group)
+        reply = self._store.transact(
+            lambda lease: wire.TxnRequest(success=[put(part, value, lease(self._chord_ttl)), *counters])
+        )
+        return _completed_at(reply) is not None
+
+    def _counters(self, group: str) -> List[wire.RequestOp]:
+        """Returns the reads for `_completed_at`."""
+        chord = self._chord_key(group, "")
+        ranges = [
+            wire.RangeRequest(key=chord + b"count"),
+            wire.RangeRequest(key=chord + b"size"),
+            wire.RangeRequest(key=chord + b"added/", range_end=below(chord + b"added/")[1], count_only=True),
+        ]
+        return [wire.RequestOp(request_range=each) for each in ranges]
+
+    def _call_back(self, group: str, task_id: str, callback: Any, is_repair: bool) -> None:
+        """Sends the callback of a complete chord, and deletes that. Raises `ChordError` if it has failed just now."""
+        with _as_chord_error("Join error"):
+            pairs = self._store.read(below(self._chord_key(group, "parts/"))).kvs
+            # Tasks that were added later have the index of the task that added them, or none.
+            parts = [self.decode(pair.value) for pair in sorted(pairs, key=lambda pair: pair.create_revision)]
+            parts.sort(key=lambda part: math.inf if part[0] is None else part[0])
+
+            has_failures = any(state in states.PROPAGATE_STATES for _, _, state, _ in parts)
+            newest = max(pairs, key=lambda pair: pair.mod_revision, default=wire.KeyValue())
+            is_ours = not is_repair if has_failures else newest.key == self._chord_key(group, f"parts/{task_id}")
+            if not is_ours:
+                return
+            results = self._chord_results(group, parts)
+
+        with _as_chord_error("Callback error"):
+            callback.delay(results)
+        self._store.delete(below(self._chord_key(group, "")))
+
+    def _chord_results(self, group: str, parts: List[Any]) -> List[Any]:
+        """Returns the argument of the callback. Raises an error if a member has failed."""
+        header = self.get(self._chord_key(group, "header"))
+        if header is not None:
+            with allow_join_result():
+                nested = result_from_tuple(self.decode(header), self.app)
+                return list(nested.join_native(timeout=self.app.conf.result_chord_join_timeout))
+
         for _, id, state, value in parts:
             if state in states.PROPAGATE_STATES:
                 cause = self.exception_to_python(value)
                 raise ChordError(f"Dependency {id} raised {cause!r}") from cause
-        header = self.get(self._chord_key(group, "header"))
-        if header is None:
-            return [value for _, _, _, value in parts]
-        with allow_join_result():
-            nested = result_from_tuple(self.decode(header), self.app)
-            return list(nested.join_native(timeout=self.app.conf.result_chord_join_timeout))
+        return [value for _, _, _, value in parts]
 
     def _chord_key(self, group: str, name: str) -> bytes:
         return bytes(self.get_key_for_chord(group, f"/{name}"))
+
+
+def _completed_at(reply: wire.TxnResponse) -> Optional[int]:
+    """Returns the revision at which a chord has got its last part, from a transaction that ends with its counters."""
+    count, size, added = (each.response_range for each in reply.responses[-3:])
+    is_complete = count.kvs and size.kvs and count.kvs[0].version == int(size.kvs[0].value) + added.count
+    return count.kvs[0].mod_revision if is_complete else None
+
+
+def _ids(result: Any, follows_parents: bool = True) -> Iterator[str]:
+    """Yields the ids of a task or of the members of a group, and those of the steps before."""
+    while result is not None:
+        if isinstance(result, ResultSet):
+            yield from (id for member in result.results for id in _ids(member, follows_parents=False))
+        else:
+            yield result.id
+        result = result.parent if follows_parents else None
+
+
+@contextmanager
+def _as_chord_error(what: str) -> Iterator[None]:
+    try:
+        yield
+    except ChordError:
+        raise
+    except Exception as error:
+        raise ChordError(f"{what}: {error!r}") from None
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: Any) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
 
 
 def _checked(value: Any) -> bytes:

@@ -1,28 +1,27 @@
 """The transport that lets kombu, and so Celery, use z4 as its broker.
 
-kombu's virtual transport keeps the exchanges and bindings in the memory of each connection. This module decides where a
+kombu's virtual transport matches routing keys against `_bindings`. This module decides where a
 message goes: into z4 queues (`_queues`, and back through `_intake`), or to all who listen (`_broadcasts`).
 
     publish ──► a queue in z4 ──► the consumer's thread ──┐
             └─► a key in z4 ────► a watch's thread ───────┴─► inbox ──► Celery's thread
-
-Not here: `basic_get`, and with it the result backend `rpc://`.
 """
 
 from __future__ import annotations
 
 import logging
+import os
+import re
 import socket
 import time
 from collections import defaultdict
 from contextlib import suppress
-from typing import Any, Callable, Dict, List, Optional
+from typing import Any, Callable, Dict, List, Optional, Set
 
 from amqp.protocol import queue_declare_ok_t
-from celery import current_app
-from celery._state import _get_active_apps
+from celery import _state, current_app, current_task
 from kombu import serialization
-from kombu.exceptions import ChannelError
+from kombu.exceptions import ChannelError, DecodeError
 from kombu.transport import virtual
 from kombu.utils.functional import maybe_list
 from kombu.utils.uuid import uuid
@@ -31,13 +30,15 @@ from z4._calls import INFO, Call
 from z4._requests import BATCH_BYTES_MAX, BATCH_TASKS_MAX
 from z4._target import DEFAULT_PORT, SCHEME
 from z4.celery import _messages as messages
+from z4.celery import _process as process
+from z4.celery._bindings import Bindings
 from z4.celery._broadcasts import Broadcasts
 from z4.celery._inbox import Inbox
 from z4.celery._intake import Intake
 from z4.celery._queues import Queues
 from z4.celery._store import connect, namespace, split_token
-from z4.errors import CheckFirst, Denied, TryAgain
-from z4.tasks import request_id
+from z4.errors import CheckFirst, Denied, Error, FixRequest, TryAgain
+from z4.outbox._rows import django_transaction, insert, new_id
 from z4.v1 import admin_pb2
 from z4.v1 import tasks_pb2 as pb
 
@@ -52,7 +53,16 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
         self._queues, self._broadcasts = connection.queues, connection.broadcasts
-        self._intake = Intake(self, self._queues, connection.inbox, connection.client.transport_options)
+        self._bindings = connection.bindings
+        self._process = os.getpid()
+        settings = connection.client.transport_options
+        self._intake = Intake(self, self._queues, connection.inbox, settings)
+        # Only Redis's transport has this option. So whoever sets it has written priorities for Redis.
+        self._is_zero_first = "priority_steps" in settings
+        #: The exchanges that we have looked up in `task_queues`.
+        self._configured: Set[str] = set()
+        #: The tasks from `basic_get` that have no ack, by delivery tag.
+        self._fetched: Dict[Any, pb.LeasedTask] = {}
 
     # Queues
 
@@ -61,18 +71,27 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         queue, size = queue or f"amq.gen-{uuid()}", 0
         if passive:
             size = self._size(queue)
-        elif not options.get("auto_delete"):
+        elif not options.get("auto_delete") and not self.connection.transaction():
             # Celery declares the queues that it uses, and should not need the right to read for that.
-            with suppress(Denied):
+            with suppress(FixRequest):
                 size = self._size(queue)
         return queue_declare_ok_t(queue, size, 0)
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", *more: Any, **options: Any) -> None:
-        """Binds a queue to an exchange, for this connection."""
+        """Binds a queue to an exchange."""
         if self._is_broadcast(exchange):
             self._broadcasts.bind(queue, exchange, self.typeof(exchange).type, routing_key or "")
-        else:
-            super().queue_bind(queue, exchange, routing_key, *more, **options)
+            return
+
+        super().queue_bind(queue, exchange, routing_key, *more, **options)
+        # Each sender declares a binding of this kind for its queue. `_destinations` finds it without a key.
+        if not queue == exchange == routing_key:
+            self._bindings.add(exchange, self.typeof(exchange).prepare_bind(queue, exchange, routing_key, None))
+
+    def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", *more: Any, **options: Any) -> None:
+        """Undoes `queue_bind`."""
+        super().queue_unbind(queue, exchange, routing_key, *more, **options)
+        self._bindings.remove(exchange, self.typeof(exchange).prepare_bind(queue, exchange, routing_key, None))
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any) -> None:
         """Deletes the waiting tasks of a queue. Its settings in z4 stay."""
@@ -80,6 +99,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._broadcasts.forget(queue)
         elif not (if_empty and self._size(queue)):
             self._purge(queue)
+            for exchange, routing_key, _arguments in list(self.state.queue_bindings(queue)):
+                self.queue_unbind(queue, exchange, routing_key)
 
     def _size(self, queue: str) -> int:
         return 0 if queue in self._broadcasts else self._queues.size(queue)
@@ -87,13 +108,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _purge(self, queue: str) -> int:
         return 0 if queue in self._broadcasts else self._queues.purge(queue)
 
-    def _get(self, queue: str, timeout: Optional[float] = None) -> None:
-        raise NotImplementedError("z4 has no basic_get; use a consumer, and z4:// instead of rpc:// for results")
-
     # Publishing
 
     def basic_publish(self, message: messages.Outgoing, exchange: str, routing_key: str, **_: Any) -> None:
-        """Sends a message. When this returns, it is on the disks of a majority of the hosts."""
+        """Sends a message. When this returns, it is on the disks of a majority of the hosts, or in the outbox."""
         self.route(message, exchange, routing_key, self._queues.push)
 
     def create_publish_batch(self, max_size: int) -> Batch:
@@ -101,26 +119,59 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return Batch(self, self._queues, max_size)
 
     def route(self, message: messages.Outgoing, exchange: str, routing_key: str, push: Push) -> None:
-        """Broadcasts a message, or calls `push` for each of its queues."""
-        properties = message["properties"]
-        # When kombu tries again, it passes the same properties. So the tag serves as the id of the request.
-        properties["delivery_tag"] = properties.get("delivery_tag") or request_id()
-        properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
-        queues = self._lookup(exchange, routing_key)
-        if not queues and not self._is_broadcast(exchange):
-            self._declare_configured(exchange)
-            queues = self._lookup(exchange, routing_key)
-        if self._is_broadcast(exchange):
-            self._broadcasts.send(exchange, routing_key or "", message)
-            if exchange.endswith(".pidbox") and not exchange.startswith("reply."):
-                self._after_command(message)
-        elif not queues:
-            what = f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}; add it to task_queues"
-            raise ValueError(what)
-        else:
-            task = messages.new_task(message)
+        """Broadcasts a message, or inserts it into the outbox, or calls `push` for each of its queues."""
+        messages.address(message, exchange, routing_key)
+        queues = [] if self._is_broadcast(exchange) else self._destinations(exchange, routing_key)
+        if queues:
+            task = messages.new_task(message, self._is_zero_first)
+            if self.connection.transaction() and not _is_of_running_task(message):
+                push = self._insert
             for queue in queues:
                 push(queue, task)
+        elif self._is_broadcast(exchange):
+            self._broadcast(message, exchange, routing_key or "")
+        else:
+            what = f"no queue is bound to exchange {exchange!r} with routing key {routing_key!r}; add it to task_queues"
+            raise ValueError(what)
+
+    def _insert(self, queue: str, task: pb.NewTask) -> None:
+        task.ClearField("request_id")
+        insert(self.connection.transaction(), new_id(), self._queues.prefix + queue, task)
+
+    def _destinations(self, exchange: str, routing_key: str) -> List[str]:
+        """Returns the queues for a message. There are none if the exchange turns out to be one for broadcasts."""
+        if not exchange:
+            return [routing_key]
+        if exchange not in self._configured:
+            self._declare_configured(exchange)
+            self._configured.add(exchange)
+        if self._is_broadcast(exchange):
+            return []
+
+        table = [*self.state.exchanges.get(exchange, {}).get("table", ()), *self._bindings.of(exchange)]
+        # We may not know the type of the exchange, but only the bindings of a topic have a pattern.
+        found = [
+            queue
+            for key, pattern, queue in table
+            if (re.match(pattern, routing_key or "") if pattern else key == routing_key)
+        ]
+        return list(dict.fromkeys(found)) or ([exchange] if exchange == routing_key else [])
+
+    def _broadcast(self, message: messages.Outgoing, exchange: str, routing_key: str) -> None:
+        if process.is_main() and exchange == process.worker.app.conf.event_exchange:
+            self._broadcasts.send_soon(exchange, routing_key, message)
+            return
+
+        is_command = exchange.endswith(".pidbox") and not exchange.startswith("reply.")
+        ids = _revoked_by(message) if is_command else []
+        # In this order, so that a worker which is just starting either reads the ids or hears the command.
+        self._queues.note_revoked(ids)
+        self._broadcasts.send(exchange, routing_key, message)
+        try:
+            for id in self._queues.revoke(ids) if ids else ():
+                self.connection.app.backend.mark_as_revoked(id, "revoked")
+        except Denied as error:
+            log.warning("the task stays revoked only for as long as the workers remember it: %s", error)
 
     def _is_broadcast(self, exchange: str) -> bool:
         if not exchange:
@@ -130,7 +181,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return bool(exchange == self.connection.app.conf.event_exchange)
 
     def _declare_configured(self, exchange: str) -> None:
-        """Learns an exchange from `task_queues`. Celery expects the broker to know it from the workers."""
+        """Learns an exchange from `task_queues`. No worker may have declared it yet."""
         for queue in self.connection.app.amqp.queues.values():
             for binding in [queue, *queue.bindings]:
                 if binding.exchange is not None and binding.exchange.name == exchange:
@@ -138,29 +189,48 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                     if not self._is_broadcast(exchange):
                         self.queue_bind(queue.name, exchange, binding.routing_key)
 
-    def _after_command(self, message: messages.Outgoing) -> None:
-        """Cancels revoked tasks in z4. Workers remember them only until they stop."""
-        command = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
-        if command.get("method") != "revoke" or command.get("destination") or command.get("pattern"):
-            return
-        try:
-            for id in self._queues.revoke([str(id) for id in maybe_list(command["arguments"].get("task_id")) or ()]):
-                self.connection.app.backend.mark_as_revoked(id, "revoked")
-        except Denied as error:
-            log.warning("only the workers that run now know that the task is revoked: %s", error)
-
     # Consuming
 
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> None:
         """Begins to deliver the messages of a queue."""
+        worker = process.consumer_of(self)
         if queue in self._broadcasts:
             self._broadcasts.listen(queue, self, callback)
-        else:
+        elif not worker:
+            self._intake.consume(queue, callback, no_ack)
+        elif self._may_add(worker, queue):
+            self._intake.serve(worker)
             self._intake.consume(queue, callback, no_ack)
         self._tag_to_queue[consumer_tag] = queue
         self._consumers.add(consumer_tag)
+
+    def _may_add(self, worker: Any, queue: str) -> bool:
+        """A wrong queue should stop a worker that is starting, but `add_consumer` must not end one that runs."""
+        is_starting = worker.init_callback is not None
+        try:
+            if not is_starting:
+                self._queues.check_consumable(queue)
+        except FixRequest as error:
+            log.error("queue %r is left out: %s", queue, error)
+            return False
+        return True
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
+        """Returns one message, or None if none is due."""
+        while task := self._queues.lease(queue):
+            try:
+                message = messages.delivered(task, task.id, self)
+            except ValueError as error:
+                self._queues.settle(task, nack=pb.Nack(reason=str(error), dead=True))
+                continue
+
+            self._fetched[task.id] = task
+            if no_ack:
+                self.basic_ack(task.id)
+            return message
+        return None
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Ends what `basic_consume` has begun."""
@@ -178,23 +248,56 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         """Sets how many tasks this channel may have without an ack, of all its queues together."""
         self._intake.prefetch(prefetch_count)
 
-    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
-        """Says that a task is done. It does not wait for the server."""
-        self._intake.ack(delivery_tag)
+    def basic_ack(self, delivery_tag: Any, multiple: bool = False) -> None:
+        """Says that a task is done. For a task of a consumer, it does not wait for the server."""
+        if task := self._fetched.pop(delivery_tag, None):
+            self._queues.settle(task, ack=pb.Ack())
+        else:
+            self._intake.ack(delivery_tag)
 
-    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
-        """Says that a task has failed. Without `requeue`, it is dead."""
-        self._intake.reject(delivery_tag, requeue)
+    def basic_reject(self, delivery_tag: Any, requeue: bool = False) -> None:
+        """Gives a task back. Without `requeue`, it is dead."""
+        task = self._fetched.pop(delivery_tag, None)
+        if not task:
+            self._intake.reject(delivery_tag, requeue)
+        elif requeue:
+            self._queues.settle(task, release=pb.Release())
+        else:
+            self._queues.settle(task, nack=pb.Nack(reason="its consumer has rejected it", dead=True))
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Gives back all tasks that have no ack."""
         self._intake.give_back()
+        self._give_back_fetched()
 
     def close(self) -> None:
         """Gives back all tasks that have no ack, and closes the channel."""
         if not self.closed:
             super().close()
             self._intake.close()
+            # Otherwise they return when their leases end.
+            with suppress(Error):
+                self._give_back_fetched()
+
+    def _give_back_fetched(self) -> None:
+        for tag in list(self._fetched) if self._process == os.getpid() else ():
+            self.basic_reject(tag, requeue=True)
+
+
+def _is_of_running_task(message: messages.Outgoing) -> bool:
+    """`retry` sends its task again and then raises. In the outbox, the retry would be rolled back."""
+    return process.runs_task() and message["properties"].get("correlation_id") == current_task.request.id
+
+
+def _revoked_by(message: messages.Outgoing) -> List[str]:
+    """Returns the ids that a command revokes for all workers."""
+    try:
+        command = serialization.loads(message["body"], message["content-type"], message["content-encoding"], force=True)
+        if command["method"] == "revoke" and not command.get("destination") and not command.get("pattern"):
+            return [str(id) for id in maybe_list(command["arguments"]["task_id"])]
+    except (DecodeError, KeyError, TypeError):
+        pass
+    return []
 
 
 class Batch:
@@ -255,18 +358,24 @@ class Transport(virtual.Transport):  # type: ignore[misc]
         client.password = token or client.password
         store = connect(client.hostname, client.password, client.transport_options)
         self.inbox = Inbox()
-        self.queues = Queues(store.client, namespace(client.transport_options))
+        self.queues = Queues(store, namespace(client.transport_options))
+        self.bindings = Bindings(store, self.queues.prefix)
         self.broadcasts = Broadcasts(store, self.queues.prefix, self.inbox)
         self._loop: Any = None
 
     @property
     def app(self) -> Any:
         """The application that this connection belongs to. kombu does not say, and `current_app` is per thread."""
-        for app in (current_app._get_current_object(), *_get_active_apps()):
+        # Celery has no public list of them. Without it, a thread has only the stored bindings.
+        for app in (current_app, *getattr(_state, "_get_active_apps", tuple)()):
             is_here = split_token(str(app.conf.broker_write_url))[0] == self.client.hostname
             if is_here and namespace(app.conf.broker_transport_options) == self.queues.prefix:
                 return app
         return current_app
+
+    def transaction(self) -> Any:
+        """Returns Django's connection, if the option `outbox` names a database and the caller is in `atomic()`."""
+        return django_transaction(self.client.transport_options.get("outbox"))
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         """Returns the URL for logs."""
@@ -275,12 +384,15 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def establish_connection(self) -> Any:
         """Checks that a host answers and accepts the login."""
-        self.queues.cluster.call(Call(INFO, admin_pb2.InfoRequest(addresses_only=True), lambda _: None))
+        # A task goes straight to its push, which waits for the end of an outage. The outbox needs no host.
+        if not process.runs_task() and not self.transaction():
+            self.queues.cluster.call(Call(INFO, admin_pb2.InfoRequest(addresses_only=True), lambda _: None))
         return super().establish_connection()
 
     def close_connection(self, connection: Any) -> None:
         """Closes all channels."""
         super().close_connection(connection)
+        self.broadcasts.flush()
         if self._loop:
             self._loop.remove(self.inbox.fileno())
             self._loop = None
