@@ -3,9 +3,11 @@
 import asyncio
 import json
 import logging
+import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from conftest import backends, work
@@ -16,6 +18,7 @@ from django.tasks import TaskResultStatus, default_task_backend, signals
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.utils import timezone
+from hosts import Hosts
 from jobs import tasks
 from servers import WITHIN, until
 
@@ -282,3 +285,21 @@ def test_other_system_checks():
         assert [each.id for each in checks.run_checks()] == ["z4.E002"]
     with override_settings(INSTALLED_APPS=["jobs"]):
         assert [each.id for each in checks.run_checks()] == ["z4.W001"]
+
+
+def test_p13_a_task_that_enqueues_another_outlasts_an_outage(tmp_path, caplog):
+    with (
+        Hosts(Path(os.environ["Z4_BINARY"]), tmp_path, count=1) as hosts,
+        override_settings(TASKS=backends(URL=hosts.url, TIMEOUT=2)),
+        ThreadPoolExecutor() as pool,
+    ):
+        result = tasks.block_and_enqueue.enqueue()
+        worker = pool.submit(work)
+        until(lambda: tasks.ran, "the start")
+        hosts.kill()
+        tasks.go_on.set()
+        until(lambda: "waiting for z4" in caplog.text or worker.done(), "the end of the timeout")
+        hosts.restart()
+        worker.result(WITHIN)
+        result.refresh()
+        assert tasks.echo.get_result(result.return_value).status == "READY"

@@ -66,3 +66,10 @@ def plain():
 
 
 renamed = task(plain)
+
+
+@task
+def block_and_enqueue():
+    ran.append("blocked")
+    go_on.wait(30)
+    return echo.enqueue().id

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Callable, Iterator, List, Optional, Tuple, TypeVar
 
-from z4._calls import Call, Cluster, Steps
+from z4._calls import Call, Steps
+from z4._cluster import Cluster
 
 T = TypeVar("T")
 

@@ -10,6 +10,7 @@ arguments. docs/guide/django.md explains the options.
 |---|---|
 | `backend` | enqueues tasks, and makes a `TaskResult` of what z4 stores |
 | `worker` | runs one task |
+| `outbox` | enqueues tasks in a transaction, and finds them again |
 | `options` | reads and checks the settings |
 | `history` | stores what Django wants to know about attempts, and z4 does not record |
 """

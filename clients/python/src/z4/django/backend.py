@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from contextvars import ContextVar
 from datetime import datetime, timezone
 from functools import cached_property
 from importlib import import_module
@@ -20,12 +21,18 @@ from django.tasks.signals import task_enqueued
 from django.utils.json import normalize_json
 
 import z4
+from z4._outages import NO_ROOM, outlast
 from z4._texts import as_type
-from z4.django import options
+from z4.django import options, outbox
 from z4.django.history import UNKNOWN, History, errors_of, value_of
+from z4.outbox._rows import django_transaction
+from z4.tasks import request_id
 
 MIDDLE_PRIORITY = 128
 """Django's priorities go from 100 down to -100, and those of z4 from 0 up to 255."""
+
+running: ContextVar[Optional[z4.Task]] = ContextVar("running", default=None)
+"""The task that the caller belongs to, in a worker."""
 
 _STATUS = {
     "leased": TaskResultStatus.RUNNING,
@@ -63,7 +70,7 @@ class Backend(BaseTaskBackend):
         return self.config.client()
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
-        """Creates the task in z4. That is not part of a transaction of your database."""
+        """Creates the task. With the option `OUTBOX`, that is part of the `atomic()` block around the call."""
         self.validate_task(task)
         if find(task.module_path).func is not task.func:
             raise InvalidTask(f"A worker could not find this task, because {task.module_path} is another one.")
@@ -82,16 +89,22 @@ class Backend(BaseTaskBackend):
         more["priority"] = MIDDLE_PRIORITY - int(task.priority)
         more["type"] = as_type(task.module_path)
         more["metadata"] = {"task": task.module_path}
-        id = self.client.push(self.config.prefix + task.queue_name, json.dumps(call), **more)
+
+        queue = self.config.prefix + task.queue_name
+        if connection := django_transaction(self.config.given["OUTBOX"]):
+            id = outbox.push(connection, queue, json.dumps(call), more)
+        else:
+            more["request_id"] = request_id()
+            id = outlast(lambda: self.client.push(queue, json.dumps(call), **more), _may_wait, NO_ROOM)
         result = self._result(task, id, call, now, TaskResultStatus.READY, History(), [])
         task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
         """Returns a task with its state. One that has ended is there for as long as the option `KEEP` says."""
-        client = self.client
+        config = self.config
         try:
-            stored = client.get(result_id)
+            stored = outlast(lambda: outbox.get(config, self.queues, result_id), _may_wait)
         except (z4.Denied, z4.Unauthenticated, z4.Untrusted):
             raise
         except (z4.NotFound, z4.FixRequest):
@@ -136,7 +149,8 @@ class Backend(BaseTaskBackend):
             priority=min(max(MIDDLE_PRIORITY - task.priority, TASK_MIN_PRIORITY), TASK_MAX_PRIORITY),
             run_after=local(run_after),
         )
-        return self._result(found, task.id, call, enqueued_at or task.created_at, status, history, errors)
+        id = outbox.result_id(task)
+        return self._result(found, id, call, enqueued_at or task.created_at, status, history, errors)
 
     def check(self, **kwargs: Any) -> List[checks.CheckMessage]:
         """Finds wrong settings. It does not ask the server."""
@@ -208,6 +222,12 @@ def change(result: TaskResult, **fields: Any) -> None:
 def local(time: Optional[datetime]) -> Optional[datetime]:
     """Returns a time in the form that `timezone.now()` has in this project."""
     return time if time is None or settings.USE_TZ else time.astimezone().replace(tzinfo=None)
+
+
+def _may_wait() -> bool:
+    """A task waits for the end of an outage, because it may have only one attempt. A web server must not."""
+    task = running.get()
+    return task is not None and task.stop_reason not in ("cancelled", "expired", "time_limit")
 
 
 def _time(text: Optional[str]) -> Optional[datetime]:

@@ -13,6 +13,7 @@ from z4 import _check as check
 from z4._target import Target, resolve
 from z4.client import Client
 from z4.errors import FixRequest
+from z4.outbox._rows import django_transaction
 from z4.tasks import TaskOptions, retry_policy
 
 DEFAULTS: Dict[str, Any] = {
@@ -24,6 +25,7 @@ DEFAULTS: Dict[str, Any] = {
     "KEY_FILE": None,
     "TIMEOUT": 10,
     "PREFIX": None,
+    "OUTBOX": None,
     "KEEP": timedelta(days=1),
     # Django's tasks do not expect to be tried again.
     "MAX_ATTEMPTS": 1,
@@ -92,6 +94,7 @@ def problems(alias: str, params: Mapping[str, Any]) -> Iterator[str]:
         lambda: _at_least("TIME_LIMIT", check.optional(check.seconds, "TIME_LIMIT", given["TIME_LIMIT"]), 0.1),
         lambda: _at_least("MAX_ATTEMPTS", check.optional(check.whole, "MAX_ATTEMPTS", given["MAX_ATTEMPTS"]), 1),
         lambda: check.optional(retry_policy, "RETRY", given["RETRY"]),
+        lambda: _outbox(given),
     )
     for each in checks:
         try:
@@ -115,6 +118,12 @@ def _prefix(value: Any) -> None:
     # Without a prefix, a worker for all queues would take the tasks of other programs.
     if not check.text("PREFIX", value).endswith("/") or "*" in value:
         raise check.wrong("PREFIX", value, 'give a name without * that ends with /, such as "shop/"')
+
+
+def _outbox(given: Mapping[str, Any]) -> None:
+    django_transaction(given["OUTBOX"])
+    if given["OUTBOX"] and given["KEEP"] is None:
+        raise check.wrong("KEEP", None, "with OUTBOX, give the time for which results can be found")
 
 
 def _at_least(name: str, value: Optional[float], least: float) -> None:

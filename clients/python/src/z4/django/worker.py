@@ -14,7 +14,7 @@ from django.tasks.signals import logger, task_finished, task_started
 from django.utils.json import normalize_json
 
 import z4
-from z4.django.backend import Backend, NotOurs, change, local
+from z4.django.backend import Backend, NotOurs, change, local, running
 from z4.django.history import History, error_of, errors_of
 
 
@@ -31,9 +31,11 @@ class Worker:
         # As around a request: a connection may be too old, or broken by the last task.
         db.reset_queries()
         db.close_old_connections()
+        running.set(task)
         try:
             return self._attempt(task)
         finally:
+            running.set(None)
             # The work is done, so a connection that cannot be closed must not make the task fail.
             try:
                 db.close_old_connections()

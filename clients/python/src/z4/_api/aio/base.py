@@ -6,7 +6,8 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Callable, AsyncIterator, List, Optional, Tuple, TypeVar
 
-from z4._calls import Call, AsyncCluster, Steps
+from z4._calls import Call, Steps
+from z4._cluster import AsyncCluster
 
 T = TypeVar("T")
 

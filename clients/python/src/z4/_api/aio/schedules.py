@@ -4,14 +4,24 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, AsyncIterator, List, Optional
+from typing import TYPE_CHECKING, Any, Iterable, AsyncIterator, List, Optional
 
 from z4 import _check as check
 from z4 import _convert as convert
 from z4 import _requests as requests
 from z4._api.aio.base import Calls
 from z4._requests import call
-from z4.schedules import Schedule, ScheduleChanges, ScheduleOptions, SlotRecord, mask, named, plan
+from z4.schedules import (
+    Declared,
+    NewSchedule,
+    Schedule,
+    ScheduleChanges,
+    ScheduleOptions,
+    SlotRecord,
+    mask,
+    named,
+    plan,
+)
 from z4.tasks import request_id
 from z4.v1 import schedules_pb2 as pb
 
@@ -35,6 +45,19 @@ class ScheduleCalls(Calls):
         )
         request.update_mask.paths.append("*")
         return await self._call(call(request, lambda reply: Schedule.from_pb(reply.schedule), repeatable=True))
+
+    async def declare_schedules(self, set: str, schedules: Iterable[NewSchedule], *, dry_run: bool = False) -> Declared:
+        """Makes these the only schedules of a set, so that one which has left your code stops. Call it at each start.
+
+        `set` is any name, such as that of your program. A schedule that has not changed keeps its next time, and a
+        pause stays. If one is not valid, nothing is changed. If one belongs to another set, it raises `AlreadyExists`.
+        With `dry_run`, it only says what it would do.
+        """
+        request = pb.DeclareSchedulesRequest(set=check.filled("set", set), dry_run=check.flag("dry_run", dry_run))
+        for index, each in enumerate(check.items("schedules", schedules)):
+            schedule = check.instance(f"schedules[{index}]", each, NewSchedule, '"reports", "daily", "0 9 * * *"')
+            request.schedules.append(schedule.to_pb())
+        return await self._call(call(request, Declared.from_pb, repeatable=True))
 
     async def create_schedule(
         self, queue: str, name: str, cron: str, payload: Any = b"", **options: Unpack[ScheduleOptions]

@@ -34,12 +34,13 @@ class TaskCalls(Calls):
         """
         return await self._run(requests.push(self._cluster, queue, payload, options))
 
-    async def push_many(self, queue: str, tasks: Iterable[Any]) -> List[str]:
+    async def push_many(self, queue: str, tasks: Iterable[Any], *, batch: Optional[str] = None) -> List[str]:
         """Creates many tasks and returns their ids. Each is a payload, or a `NewTask` if it has options.
 
-        If some of them are refused, the others are created, and `SomeFailed` says which is which.
+        If some of them are refused, the others are created, and `SomeFailed` says which is which. With `batch`, they
+        all join the batch with this id.
         """
-        return await self._run(requests.push_many(self._cluster, queue, tasks))
+        return await self._run(requests.push_many(self._cluster, queue, tasks, batch))
 
     async def wait(self, id: str, timeout: Optional[Seconds] = None) -> Result:
         """Waits until a task is done, and returns its result. By default, it waits as long as that takes.
