@@ -12,9 +12,10 @@
     client.run()
 
 `Client` is for threads and `AsyncClient` for asyncio. `z4.errors` explains the exceptions. `DistributedDict` is a
-dictionary that many programs share.
+dictionary that many programs share. `z4.outbox` pushes in a transaction of your database.
 """
 
+from z4 import outbox
 from z4.aio import AsyncClient
 from z4.client import Client
 from z4.consumers import AsyncRunning, Counts, Reject, Release, Retry, Running
@@ -36,33 +37,53 @@ from z4.errors import (
     Untrusted,
     WaitTimeout,
 )
+from z4.labels import BatchCounts, DeadLetter
 from z4.queues import ConsumerInfo, Event, Group, Pause, Queue, QueueCounts, QueueStats
 from z4.results import Matched, Result
-from z4.schedules import Schedule, ScheduleChanges, ScheduleCounts, ScheduleOptions, SlotRecord
+from z4.schedules import Declared, NewSchedule, Schedule, ScheduleChanges, ScheduleCounts, ScheduleOptions, SlotRecord
 from z4.settings import Breaker, GroupSettings, QueueSettings, Rate, Retention
-from z4.tasks import Explanation, NewTask, RetryPolicy, StoredAttempt, StoredTask, Task, TaskChanges, TaskOptions
+from z4.steps import Batch, BatchOptions, Predecessor
+from z4.tasks import (
+    Explanation,
+    FollowUp,
+    NewTask,
+    RetryPolicy,
+    StoredAttempt,
+    StoredTask,
+    Task,
+    TaskChanges,
+    TaskOptions,
+)
 
 __all__ = [
     "AlreadyExists",
     "AsyncClient",
     "AsyncRunning",
+    "Batch",
+    "BatchCounts",
+    "BatchOptions",
     "Breaker",
     "CheckFirst",
     "Client",
     "ConsumerInfo",
     "Counts",
+    "DeadLetter",
+    "Declared",
     "Denied",
     "DistributedDict",
     "Error",
     "Event",
     "Explanation",
     "FixRequest",
+    "FollowUp",
     "Group",
     "GroupSettings",
     "Matched",
+    "NewSchedule",
     "NewTask",
     "NotFound",
     "Pause",
+    "Predecessor",
     "Queue",
     "QueueCounts",
     "QueueSettings",
@@ -94,4 +115,5 @@ __all__ = [
     "Unauthenticated",
     "Untrusted",
     "WaitTimeout",
+    "outbox",
 ]

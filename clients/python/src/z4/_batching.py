@@ -18,6 +18,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Awaitable, Callable, Dict, List, Optional, Set, Tuple
 
 from z4.errors import CheckFirst, Error, FixRequest, from_failure
+from z4.labels import BATCH
 from z4.v1 import tasks_pb2 as pb
 
 if TYPE_CHECKING:
@@ -31,10 +32,11 @@ TASK_BYTES_MAX = 16 << 10
 
 
 def may_share(step: Send) -> bool:
-    """Returns whether an attempt may go in a batch. The tasks in `after` could refuse or delay all others."""
+    """Returns whether an attempt may share a request. Its `after` or its `batch` could refuse or delay all others."""
     if not step.is_first or type(step.request) is not pb.CreateTaskRequest:
         return False
-    return not step.request.task.after and step.request.task.ByteSize() <= TASK_BYTES_MAX
+    task = step.request.task
+    return not task.after and BATCH not in task.metadata and task.ByteSize() <= TASK_BYTES_MAX
 
 
 @dataclass

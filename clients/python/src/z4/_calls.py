@@ -1,30 +1,20 @@
 """How a call is made: its deadline, its retries, and when to ask another host.
 
-`attempts` decides all this and does no input or output. It is a generator: it yields `Send` and `Pause`, and whoever
+`attempts` decides all this and does no input or output. It is a generator: it yields steps such as `Send`, and whoever
 runs it does these and returns the answers. So there is one set of rules, and two small classes that follow them:
-`Cluster` for threads, and `AsyncCluster` for asyncio.
+`Cluster` for threads, and `AsyncCluster` for asyncio, both in `_cluster`.
 """
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
 import random
-import threading
 import time
-import weakref
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any, Callable, Dict, Generator, Generic, Optional, Tuple, TypeVar, Union
+from typing import Any, Callable, Dict, Generator, Generic, List, Optional, Tuple, TypeVar, Union
 
-import grpc
-import grpc.aio
-
-from z4 import _forking as forking
-from z4._batching import AsyncBatcher, Batcher, may_share
-from z4._channels import Channel, Channels
+from z4._dialing import HEAD_START
 from z4._endpoints import Endpoints
-from z4._target import Target
 from z4.errors import CheckFirst, Error, TryAgain, Untrusted, blames_host, unreachable
 from z4.v1 import admin_pb2
 
@@ -39,8 +29,6 @@ FIRST_PUSH_MAX = 2.5
 LOOK_TIMEOUT = 1.0
 HOPS_MAX = 2
 """How often in a row a host may name another leader before we wait. If they do it more often, they do not agree yet."""
-LOAD_TIMEOUT = 3.0
-"""How many seconds we wait for the CAs of a host. Only a slow name server makes it take that long."""
 
 
 class Effect(Enum):
@@ -96,7 +84,22 @@ class Pause:
     seconds: float
 
 
-Steps = Generator[Union[Send, Pause], Any, T]
+@dataclass(frozen=True)
+class Probe:
+    """Please find out in the background whether this host answers. Return a future of None or the `Error`."""
+
+    address: str
+
+
+@dataclass(frozen=True)
+class Race:
+    """Please wait until one of these futures is done, but at most this long."""
+
+    futures: List[Any]
+    seconds: float
+
+
+Steps = Generator[Union[Send, Pause, Probe, Race], Any, T]
 
 INFO = Method("/z4.v1.Admin/Info", admin_pb2.InfoResponse)
 
@@ -116,13 +119,13 @@ class Backoff:
 
 
 class Distrust:
-    """The hosts with which TLS has failed. One of them is only a wrong address, but all of them mean a wrong CA."""
+    """The hosts that will never serve us. If TLS fails with one, that is a wrong address, but with all a wrong CA."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
         self._errors: Dict[str, Error] = {}
 
-    def is_of_all(self, address: str, error: Untrusted) -> bool:
+    def is_of_all(self, address: str, error: Error) -> bool:
         """Remembers a host. Returns whether there is no other one to try."""
         self._errors[address] = error
         return len(self._errors) >= self._endpoints.count()
@@ -139,13 +142,14 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     doubt: Optional[CheckFirst] = None
     distrust = Distrust(endpoints)
     while True:
-        address = endpoints.address(call.queue)
+        address, failure = yield from reach(endpoints, endpoints.address(call.queue), until - time.monotonic())
         left = max(until - time.monotonic(), ATTEMPT_MIN)
         if is_first and call.request_id and endpoints.count() > 1:
             left = min(left, FIRST_PUSH_MAX)
-        answer = yield Send(address, call.method, call.request, left, is_first)
+        answer = failure or (yield Send(address, call.method, call.request, left, is_first))
         is_first = False
         if not isinstance(answer, Error):
+            endpoints.answered(address)
             endpoints.leads(call.queue, getattr(answer, "forwarded_to", ""))
             if endpoints.look_around():
                 yield from look_around(endpoints, address)
@@ -169,6 +173,37 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
         if time.monotonic() + wait + ATTEMPT_MIN >= until:
             raise _last(call, doubt, distrust.clearest(error))
         yield Pause(wait)
+
+
+def reach(endpoints: Endpoints, first: str, timeout: float) -> Steps[Tuple[str, Optional[Error]]]:
+    """Returns the address to use. If no host answers, it returns `first` and its error.
+
+    If `first` is silent, we soon try the next address beside it. The call itself must not be made twice, so we ask a
+    harmless question. That is left out if `first` is known to work, or is the only address.
+    """
+    others = endpoints.alternatives(first)
+    if not others:
+        return first, None
+
+    until = time.monotonic() + timeout
+    untried = [first, *others]
+    probes: Dict[str, Any] = {}
+    pending: List[str] = []
+    while (untried or pending) and (left := until - time.monotonic()) > 0:
+        if untried:
+            pending.append(untried.pop(0))
+            probes[pending[-1]] = yield Probe(pending[-1])
+        yield Race([probes[address] for address in pending], min(left, HEAD_START) if untried else left)
+
+        for address in [address for address in pending if probes[address].done()]:
+            pending.remove(address)
+            if probes[address].result() is None:
+                tried = list(probes)
+                endpoints.prefer(address, tried[: tried.index(address)])
+                return address, None
+
+    has_failed = first in probes and first not in pending
+    return first, probes[first].result() if has_failed else unreachable(first, "timed out")
 
 
 def _last(call: Call[T], doubt: Optional[CheckFirst], error: Error) -> Error:
@@ -209,192 +244,3 @@ def look_around(endpoints: Endpoints, address: str) -> Steps[None]:
     endpoints.learn(filter(None, addresses))
     if not all(addresses):
         endpoints.look_soon()
-
-
-class Hosts:
-    """What `Cluster` and `AsyncCluster` have in common."""
-
-    _batching: Union[Batcher, AsyncBatcher]
-
-    def __init__(self, target: Target, timeout: float, library: Any) -> None:
-        self.endpoints = Endpoints(target.addresses)
-        self.timeout = timeout
-        self._channels = Channels(target, library)
-        _all.add(self)
-
-    @property
-    def metadata(self) -> Tuple[Tuple[str, str], ...]:
-        """The metadata for each call."""
-        return self.endpoints.metadata + self._channels.token.metadata()
-
-    def failure(self, address: str, error: grpc.RpcError, began: float) -> Error:
-        """Returns the error of a call that began at the time `began`, before it asked for its channel."""
-        self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
-        return self._channels.failure(address, error, began)
-
-    def send_and_block(self, step: Send) -> Any:
-        """Makes one attempt. Returns the answer or the error."""
-        began = time.monotonic()
-        try:
-            method = _unary(self.channel(step.address, step.timeout), step.method)
-            if not self.endpoints.is_unsure:
-                return method(step.request, timeout=_left(step, began), metadata=self.metadata)
-            answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
-            self.endpoints.met(call.initial_metadata())
-            return answer
-        except grpc.RpcError as error:
-            return self.failure(step.address, error, began)
-        except Error as error:
-            return error
-
-    def channel(self, address: str, timeout: float) -> Channel:
-        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
-        channel = self._channels.ready(address)
-        if channel:
-            return channel
-        try:
-            return self._channels.open(address, self._channels.load(address).result(min(timeout, LOAD_TIMEOUT)))
-        except concurrent.futures.TimeoutError:
-            raise unreachable(address, "timed out") from None
-
-
-_all: weakref.WeakSet[Hosts] = weakref.WeakSet()
-
-
-@forking.in_child
-def _forked() -> None:
-    for hosts in _all:
-        hosts.endpoints.forked()
-        hosts._channels.forked()
-        hosts._batching.reset()
-
-
-class Cluster(Hosts):
-    """Makes calls and waits for their answers. Several threads may use it."""
-
-    _batching: Batcher
-
-    def __init__(self, target: Target, timeout: float) -> None:
-        self._batching = Batcher()
-        super().__init__(target, timeout, grpc)
-
-    def call(self, call: Call[T]) -> T:
-        """Makes a call."""
-        return self.run(attempts(self.endpoints, call, self.timeout))
-
-    def run(self, steps: Steps[T]) -> T:
-        """Does what the generator asks for, and returns its result."""
-        answer: Any = None
-        while True:
-            try:
-                step = steps.send(answer)
-            except StopIteration as done:
-                return done.value  # type: ignore[no-any-return]
-            answer = None
-            if isinstance(step, Pause):
-                time.sleep(step.seconds)
-            elif may_share(step):
-                answer = self._batching.send(step, self.send)
-            else:
-                answer = self.send(step)
-
-    send = Hosts.send_and_block
-
-    def close(self) -> None:
-        """Closes all connections."""
-        for channel in self._channels.take_all():
-            channel.grpc.close()
-
-
-class AsyncCluster(Hosts):
-    """The same for asyncio. All calls must come from one event loop."""
-
-    _batching: AsyncBatcher
-
-    def __init__(self, target: Target, timeout: float) -> None:
-        self._batching = AsyncBatcher()
-        super().__init__(target, timeout, grpc.aio)
-
-    async def call(self, call: Call[T]) -> T:
-        """Makes a call."""
-        return await self.run(attempts(self.endpoints, call, self.timeout))
-
-    async def run(self, steps: Steps[T]) -> T:
-        """Does what the generator asks for, and returns its result."""
-        answer: Any = None
-        while True:
-            try:
-                step = steps.send(answer)
-            except StopIteration as done:
-                return done.value  # type: ignore[no-any-return]
-            answer = None
-            if isinstance(step, Pause):
-                await asyncio.sleep(step.seconds)
-            elif may_share(step):
-                answer = await self._batching.send(step, self.send)
-            else:
-                answer = await self.send(step)
-
-    async def send(self, step: Send) -> Any:
-        """Makes one attempt. Returns the answer or the error."""
-        if not forking.use_grpc():
-            return await self._send_in_thread(step)
-        began = time.monotonic()
-        try:
-            method = _unary(await self.await_channel(step.address, step.timeout), step.method)
-            call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
-            answer = await call
-            if self.endpoints.is_unsure:
-                self.endpoints.met(await call.initial_metadata())
-            return answer
-        except grpc.RpcError as error:
-            return self.failure(step.address, error, began)
-        except Error as error:
-            return error
-
-    async def _send_in_thread(self, step: Send) -> Any:
-        """The channels of `_http2` block. The loop's executor has too few threads for calls that wait long."""
-        answer: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        answer.set_running_or_notify_cancel()
-
-        def send() -> None:
-            try:
-                answer.set_result(self.send_and_block(step))
-            except Exception as error:
-                answer.set_exception(error)
-
-        threading.Thread(target=send, name="z4-call", daemon=True).start()
-        return await asyncio.wrap_future(answer)
-
-    async def await_channel(self, address: str, timeout: float) -> Channel:
-        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
-        channel = self._channels.ready(address)
-        if channel:
-            return channel
-        try:
-            loading = asyncio.wrap_future(self._channels.load(address))
-            return self._channels.open(address, await asyncio.wait_for(loading, min(timeout, LOAD_TIMEOUT)))
-        except asyncio.TimeoutError:
-            raise unreachable(address, "timed out") from None
-
-    async def close(self) -> None:
-        """Closes all connections."""
-        for channel in self._channels.take_all():
-            if channel.is_of_grpc:
-                await channel.grpc.close()
-            else:
-                channel.grpc.close()
-
-
-def _left(step: Send, began: float) -> float:
-    return max(began + step.timeout - time.monotonic(), ATTEMPT_MIN)
-
-
-def _unary(channel: Channel, method: Method) -> Any:
-    if method.path not in channel.methods:
-        channel.methods[method.path] = channel.grpc.unary_unary(
-            method.path,
-            request_serializer=lambda request: request.SerializeToString(),
-            response_deserializer=method.reply.FromString,
-        )
-    return channel.methods[method.path]

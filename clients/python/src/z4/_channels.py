@@ -45,6 +45,8 @@ CONNECT_TIMEOUT = 2.0
 PING_AFTER = 1.5
 PING_TIMEOUT = 2.5
 """We ping a host that is silent for the first number of seconds, and leave it after the second one (ADR-0032)."""
+RESOLVE_AGAIN = 0.5
+"""While a name leads to no host of ours, we resolve it again after so many seconds."""
 
 OPTIONS = [
     # Answers with large values. The server limits what it sends.
@@ -57,8 +59,11 @@ OPTIONS = [
     ("grpc.max_reconnect_backoff_ms", 500),
     # A name that only the hosts can resolve must not use up the time of a call.
     ("grpc.dns_ares_query_timeout", 2000),
+    # A host that restarts may get another IP address. By default, gRPC would keep the old one for half a minute.
+    ("grpc.dns_min_time_between_resolutions_ms", int(RESOLVE_AGAIN * 1000)),
+    # `https_proxy` is meant for the web. Our other clients ignore it, and so does `_http2` in a forked child.
+    ("grpc.enable_http_proxy", 0),
     # A host that has lost its power cannot close its connections, so we have to notice.
-    ("grpc.keepalive_time_ms", int(PING_AFTER * 1000)),
     ("grpc.keepalive_timeout_ms", int(PING_TIMEOUT * 1000)),
     # Newer versions of gRPC go by this one. Its default is a minute.
     ("grpc.http2.ping_timeout_ms", int(PING_TIMEOUT * 1000)),
@@ -112,6 +117,10 @@ class Channel:
     load_at: float = math.inf
     #: Whether the host's certificate was refused since then.
     has_refused: bool = False
+    #: Whether its name has led to no host of ours. Then we replace the channel. gRPC looks up a name that is missing
+    #: ever more rarely, up to two minutes apart, and it would stay connected to another cluster.
+    is_astray: bool = False
+    made_at: float = field(default_factory=time.monotonic)
     #: The callables for the methods of the API, by path.
     methods: Dict[str, Any] = field(default_factory=dict)
 
@@ -124,9 +133,12 @@ class Channel:
 class Channels:
     """The channels to all hosts. `library` is `grpc` or `grpc.aio`. Several threads may use it."""
 
-    def __init__(self, target: Target, library: Any) -> None:
+    def __init__(self, target: Target, library: Any, ping_after: float) -> None:
+        self._options = [*OPTIONS, ("grpc.keepalive_time_ms", int(ping_after * 1000))]
         self._target = target
         self._library = library
+        #: Whether to use `_http2` even where gRPC would work.
+        self.avoids_grpc = False
         self._lock = threading.Lock()
         self._open: Dict[str, Channel] = {}
         self._loading: Dict[str, Future[Credentials]] = {}
@@ -139,6 +151,8 @@ class Channels:
         """Returns the channel to a host, or None if the caller has to `load` and `open` it."""
         with self._lock:
             channel = self._open.get(address)
+            if channel and channel.is_astray and channel.made_at + RESOLVE_AGAIN <= time.monotonic():
+                channel = self._open[address] = self._renewed(address, channel)
             if not channel and not self._target.is_secured:
                 channel = self._open[address] = Channel(self._insecure(address))
             return channel if channel and not channel.has_refused and time.monotonic() < channel.load_at else None
@@ -170,6 +184,8 @@ class Channels:
         """Returns the error of a call that began at the time `began`, before it asked for its channel."""
         error = from_rpc(failed, address)
         channel = self._open.get(address)
+        if channel and error.reason in ("UNREACHABLE", "OTHER_CLUSTER") and _has_name(address):
+            channel.is_astray = True
         if isinstance(error, Untrusted) and channel:
             channel.has_refused = True
             if channel.loaded_at < began:
@@ -191,6 +207,10 @@ class Channels:
             if channel.is_of_grpc:
                 forking.keep_for_ever(channel)
         self._open = {}
+
+    def _renewed(self, address: str, old: Channel) -> Channel:
+        new = self._secure(address, *old.credentials) if old.credentials else self._insecure(address)
+        return Channel(new, old.credentials, old.loaded_at, old.load_at, old.has_refused)
 
     def _load(self, address: str, loading: Future[Credentials]) -> None:
         try:
@@ -214,15 +234,18 @@ class Channels:
             return channel.credentials[0]
         return fetch_roots(self._target, address)
 
+    def _uses_grpc(self) -> bool:
+        return not self.avoids_grpc and forking.use_grpc()
+
     def _insecure(self, address: str) -> Any:
-        return self._library.insecure_channel(address, OPTIONS) if forking.use_grpc() else _without_grpc(address)
+        return self._library.insecure_channel(address, self._options) if self._uses_grpc() else _without_grpc(address)
 
     def _secure(self, address: str, roots: Roots, files: Files) -> Any:
-        if not forking.use_grpc():
+        if not self._uses_grpc():
             return _without_grpc(address, self._context(roots), roots.name)
         name = [("grpc.ssl_target_name_override", roots.name)] if roots.name else []
         credentials = grpc.ssl_channel_credentials(roots.pem, files.key, files.certificate)
-        return self._library.secure_channel(address, credentials, [*OPTIONS, *name])
+        return self._library.secure_channel(address, credentials, [*self._options, *name])
 
     def _context(self, roots: Roots) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -238,6 +261,11 @@ class Channels:
             # They were good a moment ago, so they are in the middle of being replaced.
             raise TryAgain(f"the files for TLS cannot be used now: {error}", "UNREACHABLE") from None
         return context
+
+
+def _has_name(address: str) -> bool:
+    host = address.rpartition(":")[0]
+    return not host.startswith("[") and not host.replace(".", "").isdecimal()
 
 
 def _without_grpc(address: str, tls: Optional[ssl.SSLContext] = None, name: str = "") -> Any:

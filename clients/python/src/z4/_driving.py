@@ -1,173 +1,180 @@
-"""The drivers, which give a `Pool` its events, its time and its streams.
+"""The drivers, which take runs from their places and call a function for them.
 
-`Driver` has a thread for that, and leaves the tasks to whoever has made it. `ThreadDriver` also runs a function in
-threads. `AsyncDriver` does all of it in an event loop.
+`ThreadDriver` does that in threads, and `AsyncDriver` in an event loop. Celery has a driver of its own.
 
-Invariant: each function that was started is followed by a `Finished`, whatever it raises or returns.
+Invariant: each run that was taken is followed by `finish`, whatever its function raises or returns.
 """
 
 from __future__ import annotations
 
 import asyncio
-import atexit
-import contextlib
+import contextvars
 import logging
 import queue
 import threading
 import time
-from collections import deque
-from typing import Any, Awaitable, Callable, Deque, Dict, Optional, Set
+from typing import Any, Awaitable, Callable, Dict, Optional, Set, cast
 
-from z4 import _care as care
 from z4 import _forking as forking
 from z4 import _signals as signals
 from z4._attempt import CANCELLED, EXPIRED, TIME_LIMIT, Attempt
-from z4._calls import AsyncCluster, Cluster, Steps
-from z4._consuming import Change, Event, Finished, Pool, Stop
-from z4._lane import Stream
-from z4._rules import Queues, Rules, sources
-from z4._streams import AsyncStream, ThreadStream
+from z4._consumer import Consumer
+from z4._places import Places, Run
+from z4._rules import Rules
 from z4._tracing import processing
-from z4._verdicts import add_details, raised, release, returned
-from z4.errors import ReportBug
+from z4._verdicts import Outcome, Verdict, add_details, raised, release, returned
+from z4._worker import Worker
+from z4.errors import Error
 from z4.tasks import Task
-from z4.v1 import tasks_pb2 as pb
 
 log = logging.getLogger("z4")
 
-ABANDONED_MAX = 64
-"""How many functions of a pool may go on without a place. Further ones keep theirs, so that memory has a limit."""
-LINGER_MAX = 0.005
-"""For how many seconds a driver collects events, at most."""
-EXIT_WAIT = 2.0
-"""How many seconds we take to give tasks back if the program ends without stopping its consumers."""
-
-_drivers: Set[Driver] = set()
-forking.in_child(_drivers.clear)
+START_AGAIN = 1.0
+"""If a thread could not be started, we try that again after so many seconds."""
 
 
-class Driver:
-    """Runs a pool in a thread of its own. Any thread may use it.
+class Driver(Consumer):
+    """A consumer as the program sees it. Any thread may use these methods."""
 
-    The callbacks run in that thread, and must neither wait nor raise. After `start(task)`, the task has a place until
-    `finish` is called. `tell(task, reason)` says that it should stop, and `ended()` that the pool has ended.
+    #: Whether a task begins when it is taken. Otherwise the subclass calls `begun`.
+    begins_at_once = True
 
-    While all places are taken, it waits `linger` seconds for each place before it handles events, so that it finds
-    several at once. That saves CPU time if the tasks wait in a queue of their own behind `start`.
+    def __init__(self, worker: Worker, rules: Rules) -> None:
+        super().__init__(rules, Places(rules.concurrency, rules.total, self.announce))
+        self._worker = worker
+        self._session = worker.session
+        self._ended = threading.Event()
+
+    def announce(self) -> None:
+        """Tells the host that the queues or the places have changed."""
+        self._worker.post(self._session.changed, self)
+
+    def take(self) -> Optional[Task]:
+        """Returns a task that begins now, if there is one. It has a place until `finish`."""
+        run = self.places.take(time.monotonic())
+        if not run:
+            return None
+        task = Task.from_pb(run.begin.task, run.begin.queue, run)
+        if self.begins_at_once:
+            self.begun(task)
+        return task
+
+    def begun(self, task: Task) -> None:
+        """Tells the host that a task has begun, if it needs to know."""
+        run = cast(Run, task._attempt)
+        if run.begin.task.has_time_limit:
+            self._worker.post(self._session.begun, run)
+
+    def finish(self, task: Task, verdict: Verdict, error: Optional[Error] = None) -> None:
+        """Settles a task. An `error` says why this function must get no more tasks."""
+        if error:
+            self.places.is_closed = True
+            self._worker.post(self._session.fail, self, error, time.monotonic())
+        run = cast(Run, task._attempt)
+        self.places.leave(run)
+        self._worker.post(self._session.finished, run, verdict)
+
+    def stop(self, at_once: bool = False) -> None:
+        """Takes no more tasks. With `at_once`, it also gives back the running ones. A signal handler may call this."""
+        if self.is_draining and not at_once:
+            return
+        self.places.is_closed = True
+        self._worker.post(self._session.drain, self, 0.0 if at_once else time.monotonic() + self.rules.drain_timeout)
+
+    def join(self, timeout: Optional[float] = None) -> bool:
+        """Waits until the consumer has ended, and returns whether it has. A forked child has nothing to wait for."""
+        return self._worker.is_inherited or self._ended.wait(timeout)
+
+    def end(self) -> None:
+        self.places.is_closed = True
+        self._ended.set()
+
+
+class Threads:
+    """The threads of some consumers. There are only as many as have been busy at the same time.
+
+    `ThreadPoolExecutor` would not let the program end while a function hangs.
+    """
+
+    def __init__(self) -> None:
+        self._jobs: queue.SimpleQueue[Optional[Callable[[], None]]] = queue.SimpleQueue()
+        self._lock = threading.Lock()
+        self._idle = 0
+        self._start_at = 0.0
+
+    def run(self, job: Callable[[], None]) -> bool:
+        """Gives a job to a thread that has nothing else to do. Returns False if there can be no such thread."""
+        with self._lock:
+            has_idle = self._idle > 0
+            self._idle -= has_idle
+        if not has_idle and not self._start():
+            return False
+        self._jobs.put(job)
+        return True
+
+    def close(self) -> None:
+        """Ends each thread when its job has ended."""
+        self._jobs.put(None)
+
+    def _start(self) -> bool:
+        if time.monotonic() < self._start_at:
+            return False
+        try:
+            threading.Thread(target=self._work, name="z4-task", daemon=True).start()
+        except RuntimeError as error:
+            log.warning("the consumer cannot start a thread and tries again; lower its concurrency: %s", error)
+            self._start_at = time.monotonic() + START_AGAIN
+            return False
+        return True
+
+    def _work(self) -> None:
+        for job in iter(self._jobs.get, None):
+            job()
+            with self._lock:
+                self._idle += 1
+        # For the next thread.
+        self._jobs.put(None)
+
+
+class ThreadDriver(Driver):
+    """Calls a function in threads. It calls `ended` at its end.
+
+    Only one thread can run Python at a time. So we wake only one, and that wakes the next before it calls the function.
+    If the tasks are short, a few threads then do all of them, and the others do not fight for the GIL.
     """
 
     def __init__(
         self,
-        cluster: Cluster,
+        worker: Worker,
         rules: Rules,
-        start: Callable[[Task], object],
-        tell: Optional[Callable[[Task, str], object]] = None,
-        ended: Optional[Callable[[], object]] = None,
-        linger: float = 0.0,
+        function: Callable[[Task], Any],
+        threads: Threads,
+        ended: Callable[[Driver], None],
     ) -> None:
-        self._linger = linger
-        self.pool = Pool(rules, cluster.endpoints, self, care.process())
-        self._cluster = cluster
-        self._on_start, self._on_tell, self._on_end = start, tell, ended
-        self._events: queue.SimpleQueue[Event] = queue.SimpleQueue()
-        self._thread = threading.Thread(target=self._run, name="z4-consumer", daemon=True)
-        self._thread.start()
-
-    def finish(self, task: Task, verdict: pb.Settlement) -> None:
-        """Settles a task, unless its lease is over. A second call has no effect."""
-        self.post(Finished(task, verdict))
-
-    def change(self, *, concurrency: Optional[int] = None, queues: Optional[Queues] = None) -> None:
-        """Changes the number of places, or replaces the queues. Running tasks go on."""
-        self.post(Change(None if queues is None else sources(queues), concurrency))
-
-    def stop(self, at_once: bool = False) -> None:
-        """Takes no more tasks. With `at_once`, it also gives back the running ones. A signal handler may call this."""
-        self.post(Stop(at_once))
-
-    def join(self, timeout: Optional[float] = None) -> bool:
-        """Waits until the pool has ended, and returns whether it has."""
-        self._thread.join(timeout)
-        return not self._thread.is_alive()
-
-    # For the pool; see `Host`.
-
-    def post(self, event: Event) -> None:
-        self._events.put(event)
-
-    def connect(self, address: str, first: pb.PullRequest) -> Stream:
-        return ThreadStream(self._cluster, address, first, self._events.put)
-
-    def call(self, steps: Steps[Event]) -> bool:
-        return _start_thread(lambda: self.post(self._cluster.run(steps)), "z4-call")
-
-    def start(self, task: Task) -> bool:
-        self._on_start(task)
-        return True
-
-    def tell(self, task: Task, reason: str) -> None:
-        if self._on_tell:
-            self._on_tell(task, reason)
-
-    def abandon(self, task: Task) -> bool:
-        return True
-
-    def _run(self) -> None:
-        _drivers.add(self)
-        depth = forking.depth
-        try:
-            # Under gevent, a fork copies all threads.
-            while depth == forking.depth and (wait := self.pool.step(time.monotonic())) is not None:
-                if self._linger and self.pool.is_full:
-                    time.sleep(min(self._linger * self.pool.rules.concurrency, LINGER_MAX, wait))
-                with contextlib.suppress(queue.Empty):
-                    event = self._events.get(timeout=wait)
-                    while depth == forking.depth:
-                        self.pool.take(event, time.monotonic())
-                        event = self._events.get_nowait()
-        except BaseException as error:
-            self.pool.error = ReportBug(f"the consumer has failed: {error!r}")
-            self.pool.close(time.monotonic())
-            raise
-        finally:
-            _drivers.discard(self)
-            if self._on_end:
-                self._on_end()
-
-
-class ThreadDriver(Driver):
-    """Runs a pool and its function. It starts a thread whenever it has more tasks at a time than ever before."""
-
-    def __init__(self, cluster: Cluster, rules: Rules, function: Callable[[Task], Any], failed: Callable[[], None]):
+        super().__init__(worker, rules)
         self._function = function
-        self._failed = failed
-        self._jobs: queue.SimpleQueue[Optional[Task]] = queue.SimpleQueue()
-        self._threads = 0
-        #: The runs that have a thread, and those of them that have no place any more.
-        self._busy: Set[Attempt] = set()
-        self._abandoned: Set[Attempt] = set()
-        super().__init__(cluster, rules, self._jobs.put, ended=self._ended)
+        self._threads = threads
+        self._on_end = ended
+        #: A thread is on its way. If two callers both find this false, one thread too many wakes up.
+        self._is_waking = False
 
-    def start(self, task: Task) -> bool:
-        if len(self._busy) >= self._threads:
-            if not _start_thread(self._work, "z4-task"):
-                return False
-            self._threads += 1
-        self._busy.add(task._attempt)
-        return super().start(task)
+    def wake(self) -> None:
+        if not self._is_waking and self.places.startable() > 0:
+            self._is_waking = True
+            if not self._threads.run(self._work):
+                self._is_waking = False
 
-    def abandon(self, task: Task) -> bool:
-        # Python cannot end a thread. It ends with its function, or with the process.
-        self._abandoned &= self._busy
-        return _abandon(self._abandoned, task)
+    def end(self) -> None:
+        self._on_end(self)
+        super().end()
 
     def _work(self) -> None:
-        for task in iter(self._jobs.get, None):
-            finished = self._call_function(task)
-            self._busy.discard(task._attempt)
-            self._events.put(finished)
+        self._is_waking = False
+        while not self._worker.is_inherited and (task := self.take()):
+            self.wake()
+            self.finish(task, *self._call(task))
 
-    def _call_function(self, task: Task) -> Finished:
+    def _call(self, task: Task) -> Outcome:
         depth = forking.depth
         began = time.perf_counter()
         try:
@@ -177,102 +184,86 @@ class ThreadDriver(Driver):
             return _raised(task, error, depth, time.perf_counter() - began)
         return _returned(task, result, depth, time.perf_counter() - began)
 
-    def _ended(self) -> None:
-        for _ in range(self._threads):
-            self._jobs.put(None)
-        if self.pool.error:
-            self._failed()
 
+class AsyncDriver(Driver):
+    """Calls a function in the running event loop. Each run has an asyncio task, which we call a *job*."""
 
-class AsyncDriver:
-    """Runs a pool and its function in the running event loop."""
-
-    def __init__(self, cluster: AsyncCluster, rules: Rules, function: Callable[[Task], Awaitable[Any]]) -> None:
-        self.pool = Pool(rules, cluster.endpoints, self, care.process())
-        self._cluster = cluster
+    def __init__(self, worker: Worker, rules: Rules, function: Callable[[Task], Awaitable[Any]]) -> None:
+        super().__init__(worker, rules)
         self._function = function
         self._loop = asyncio.get_running_loop()
-        self._events: Deque[Event] = deque()
-        self._waiter: asyncio.Future[None] = self._loop.create_future()
-        # The loop does not keep its tasks alive.
-        self._calls: Set[asyncio.Task[None]] = set()
+        #: Each job gets a copy of this, and not of the context variables of the job before it.
+        self._context = contextvars.copy_context()
+        #: The jobs that have not taken a run yet, and the others. The loop does not keep them alive.
+        self._fresh: Set[asyncio.Task[None]] = set()
         self._jobs: Dict[Attempt, asyncio.Task[None]] = {}
-        self._abandoned: Set[Attempt] = set()
-        self.task = self._loop.create_task(self._run())
+        #: The runs whose jobs we have cancelled.
+        self._cancelled: Set[Attempt] = set()
+        self._end: asyncio.Future[None] = self._loop.create_future()
 
-    def stop(self, at_once: bool = False) -> None:
-        """Takes no more tasks. With `at_once`, it also gives back the running ones. A signal handler may call this."""
-        self.post(Stop(at_once))
+        #: It is done when the consumer has ended. At its end, `asyncio.run` cancels it, as it does all tasks.
+        self.task = self._loop.create_task(self._wait())
+        self.task.add_done_callback(lambda _: self.stop(at_once=True))
 
-    # For the pool; see `Host`.
+    # In the worker's thread
 
-    def post(self, event: Event) -> None:
-        self._events.append(event)
-        with contextlib.suppress(RuntimeError):  # The loop is closed.
-            self._loop.call_soon_threadsafe(self._wake)
+    def wake(self) -> None:
+        self._in_loop(self._add_jobs)
 
-    def connect(self, address: str, first: pb.PullRequest) -> Stream:
-        if forking.use_grpc():
-            return AsyncStream(self._cluster, address, first, self._post_here)
-        return ThreadStream(self._cluster, address, first, self.post)
+    def tell(self, run: Run, reason: str) -> None:
+        if reason in (CANCELLED, EXPIRED, TIME_LIMIT) and reason != run.reason:
+            # The job must find the reason when it is cancelled, and must not wake up from `stopped` before that.
+            run.reason = reason
+            self._in_loop(self._cancel, run)
+        super().tell(run, reason)
 
-    def call(self, steps: Steps[Event]) -> bool:
-        async def call() -> None:
-            self._post_here(await self._cluster.run(steps))
+    def abandon(self, run: Run) -> None:
+        self._in_loop(self._cancel, run)
 
-        calling = self._loop.create_task(call())
-        self._calls.add(calling)
-        calling.add_done_callback(self._calls.discard)
-        return True
+    def end(self) -> None:
+        super().end()
+        self._in_loop(self._end_waiting)
 
-    def start(self, task: Task) -> bool:
-        self._jobs[task._attempt] = self._loop.create_task(self._work(task))
-        return True
-
-    def tell(self, task: Task, reason: str) -> None:
-        if reason in (CANCELLED, EXPIRED, TIME_LIMIT):
-            self._cancel(task)
-
-    def abandon(self, task: Task) -> bool:
-        self._cancel(task)
-        self._abandoned &= self._jobs.keys()
-        return _abandon(self._abandoned, task)
-
-    def _cancel(self, task: Task) -> None:
-        job = self._jobs.get(task._attempt)
-        if job and not self._loop.is_closed():
-            # Behind its first step: a job that is cancelled before that never runs, so it could not say `Finished`.
-            self._loop.call_soon(job.cancel)
-
-    def _post_here(self, event: Event) -> None:
-        self._events.append(event)
-        self._wake()
-
-    def _wake(self) -> None:
-        if not self._waiter.done():
-            self._waiter.set_result(None)
-
-    async def _run(self) -> None:
+    def _in_loop(self, function: Callable[..., object], *arguments: Any) -> None:
         try:
-            while (wait := self.pool.step(time.monotonic())) is not None:
-                self._waiter = self._loop.create_future()
-                timer = self._loop.call_later(0 if self._events else wait, self._wake)
-                await self._waiter
-                timer.cancel()
-                while self._events:
-                    self.pool.take(self._events.popleft(), time.monotonic())
-        except Exception as error:
-            self.pool.error = ReportBug(f"the consumer has failed: {error!r}")
-            log.exception("the consumer has failed")
-        finally:
-            with contextlib.suppress(RuntimeError):  # The loop is closed.
-                self.pool.close(time.monotonic())
-                for calling in self._calls:
-                    calling.cancel()
+            self._loop.call_soon_threadsafe(function, *arguments)
+        except RuntimeError:  # The loop is closed.
+            self.stop(at_once=True)
 
-    async def _work(self, task: Task) -> None:
+    # In the event loop
+
+    async def _wait(self) -> None:
+        await self._end
+
+    def _end_waiting(self) -> None:
+        if not self._end.done():
+            self._end.set_result(None)
+
+    def _add_jobs(self) -> None:
+        if self._is_torn_down():
+            return
+        # One job looks even if the runs were given back meanwhile. That shows that the loop works again.
+        for _ in range(max(self.places.startable(), 1) - len(self._fresh)):
+            self._fresh.add(self._context.run(self._loop.create_task, self._work()))
+
+    def _cancel(self, run: Run) -> None:
+        if run in self._jobs:
+            self._cancelled.add(run)
+            self._jobs[run].cancel()
+
+    async def _work(self) -> None:
+        job = cast("asyncio.Task[None]", asyncio.current_task())
+        if job not in self._fresh:
+            # An eager task factory runs us inside the job before us, and the stack would grow with each run.
+            await asyncio.sleep(0)
+        self._fresh.discard(job)
+        task = self.take()
+        if not task:
+            return
+
+        self._jobs[task._attempt] = job
+        outcome: Outcome = (release(), None)
         depth = forking.depth
-        finished = Finished(task, release())
         began = time.perf_counter()
         try:
             with processing(task):
@@ -280,58 +271,34 @@ class AsyncDriver:
         except BaseException as error:  # Also SystemExit, which would end the event loop.
             if depth == forking.depth and (self._loop.is_closed() or signals.may_be_ctrl_c(error)):
                 raise
-            is_ours = task.stop_reason in (CANCELLED, EXPIRED, TIME_LIMIT) or task._attempt in self._abandoned
-            if not (isinstance(error, asyncio.CancelledError) and (is_ours or self._is_torn_down())):
-                finished = _raised(task, error, depth, time.perf_counter() - began)
+            is_ours = task._attempt in self._cancelled or self._is_torn_down()
+            if not (isinstance(error, asyncio.CancelledError) and is_ours):
+                outcome = _raised(task, error, depth, time.perf_counter() - began)
         else:
-            finished = _returned(task, result, depth, time.perf_counter() - began)
+            outcome = _returned(task, result, depth, time.perf_counter() - began)
         finally:
             del self._jobs[task._attempt]
-            if not self._loop.is_closed():
-                self._post_here(finished)
+            self._cancelled.discard(task._attempt)
+            self.finish(task, *outcome)
+
+        if self.places.startable() > len(self._fresh):
+            self._add_jobs()
 
     def _is_torn_down(self) -> bool:
-        """Returns whether the driver was cancelled. At its end, `asyncio.run` does that to all tasks."""
-        return self.task.done() or self._waiter.cancelled()
+        return self.task.done() or self._end.cancelled()
 
 
-def _returned(task: Task, result: Any, depth: int, seconds: float) -> Finished:
+def _returned(task: Task, result: Any, depth: int, seconds: float) -> Outcome:
     if depth != forking.depth:
         forking.end_child(None)
     verdict, error = returned(task, result)
     add_details(verdict, task, seconds)
-    return Finished(task, verdict, error)
+    return verdict, error
 
 
-def _raised(task: Task, error: BaseException, depth: int, seconds: float) -> Finished:
+def _raised(task: Task, error: BaseException, depth: int, seconds: float) -> Outcome:
     if depth != forking.depth:
         forking.end_child(error)
     verdict = release() if signals.has_ended_child(error) else raised(task, error)
     add_details(verdict, task, seconds)
-    return Finished(task, verdict)
-
-
-def _abandon(abandoned: Set[Attempt], task: Task) -> bool:
-    if len(abandoned) >= ABANDONED_MAX and task.stop_reason == TIME_LIMIT:
-        log.error("task %s keeps its place, because %d functions hang; restart this worker", task.id, len(abandoned))
-        return False
-    abandoned.add(task._attempt)
-    return True
-
-
-def _start_thread(target: Callable[[], None], name: str) -> bool:
-    try:
-        threading.Thread(target=target, name=name, daemon=True).start()
-    except RuntimeError as error:
-        log.warning("the consumer cannot start a thread and tries again; lower its concurrency: %s", error)
-        return False
-    return True
-
-
-@atexit.register
-def _give_back_at_exit() -> None:
-    drivers, until = list(_drivers), time.monotonic() + EXIT_WAIT
-    for driver in drivers:
-        driver.stop(at_once=True)
-    for driver in drivers:
-        driver.join(max(until - time.monotonic(), 0))
+    return verdict, None

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Any, Dict, Iterable, List, Optional, Tuple
+from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
 
 from z4._target import parse
 from z4.errors import FixRequest
@@ -40,6 +40,8 @@ class _Address:
         self.text = text
         self.given = given
         self.alone_until = 0.0
+        #: Another address was faster. Unlike `alone_until`, this ends with its first answer.
+        self.silent_until = 0.0
 
 
 class Endpoints:
@@ -52,6 +54,8 @@ class Endpoints:
             raise FixRequest("no address was given; give at least one host:port", "FIELD_MISSING")
         self._current = self._list[0]
         self._leaders: Dict[str, str] = {}
+        #: The addresses that have answered since the last failure of any. Hosts often fail together.
+        self._answering: Set[str] = set()
         self._look_at = 0.0
         #: The metadata for each call. It is empty until we have met a cluster.
         self.metadata: Tuple[Tuple[str, str], ...] = ()
@@ -61,6 +65,7 @@ class Endpoints:
     def forked(self) -> None:
         """Replaces the lock in a child, because another thread of the parent may have held it."""
         self._lock = threading.Lock()
+        self._answering = set()
 
     def met(self, *metadata: Any) -> None:
         """Remembers the cluster that the metadata of an answer names, if it is the first or its successor."""
@@ -76,6 +81,32 @@ class Endpoints:
             leader = self._find(self._leaders.get(queue, ""))
             return (leader if leader and self._usable(leader) else self._current).text
 
+    def alternatives(self, address: str) -> List[str]:
+        """Returns the addresses to try if this one is silent, the best first. There are none if it is known to work."""
+        if address in self._answering:
+            return []
+        with self._lock:
+            at = self._list.index(self._current)
+            others = [each for each in self._list[at:] + self._list[:at] if each.text != address]
+            return [each.text for each in sorted(others, key=lambda each: not self._usable(each))]
+
+    def answered(self, address: str) -> None:
+        """Notes that an address works."""
+        if address not in self._answering:
+            with self._lock:
+                self._answering.add(address)
+                if found := self._find(address):
+                    found.silent_until = 0.0
+
+    def prefer(self, address: str, others: Iterable[str]) -> None:
+        """Uses an address in place of others that had a head start. A leader among them must not delay each call."""
+        with self._lock:
+            for other in filter(None, map(self._find, others)):
+                if other.text not in self._answering:
+                    other.silent_until = time.monotonic() + LEFT_ALONE
+                if other is self._current:
+                    self._current = self._find(address) or other
+
     def count(self) -> int:
         """Returns how many addresses we know."""
         return len(self._list)
@@ -84,6 +115,7 @@ class Endpoints:
         """Stops using `address`, unless another call has done that already."""
         with self._lock:
             now = time.monotonic()
+            self._answering.clear()
             self._leaders = {queue: leader for queue, leader in self._leaders.items() if leader != address}
             self._look_at = min(self._look_at, now + LOOK_AGAIN)
             found = self._find(address)
@@ -135,7 +167,7 @@ class Endpoints:
             self._list = [each for each in self._list if each.given or each is self._current or each in kept]
 
     def _usable(self, address: _Address) -> bool:
-        return address.alone_until <= time.monotonic()
+        return max(address.alone_until, address.silent_until) <= time.monotonic()
 
     def _find(self, text: str) -> Optional[_Address]:
         return next((each for each in self._list if each.text == text), None)

@@ -21,6 +21,8 @@ from typing import Any, Callable, List, NoReturn, Optional, Set, Tuple
 
 import grpc
 
+from z4 import _green as green
+
 FORK_SUPPORT = "GRPC_ENABLE_FORK_SUPPORT"
 
 #: How many forks lie between the start of the program and this process.
@@ -44,8 +46,7 @@ def use_grpc() -> bool:
     """Returns whether gRPC works in this process. If so, notes that it will not work in children."""
     global _has_used_grpc  # noqa: PLW0603
     # gevent runs all its threads in one, and a call of gRPC would block that.
-    gevent = sys.modules.get("gevent.monkey")
-    if _is_grpc_unusable or (gevent and gevent.is_module_patched("socket")):
+    if _is_grpc_unusable or green.is_active():
         return False
     if not _has_used_grpc and FORK_SUPPORT not in os.environ:
         # gRPC reads this once, for its first channel. Programs that we start later should not inherit it.

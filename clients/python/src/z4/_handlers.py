@@ -47,13 +47,13 @@ def _refuse_overlap(handler: Handler, handlers: List[Handler]) -> None:
     own = handler.rules
     for other in (each.rules for each in handlers if each.rules.sources != own.sources):
         names = [source.name for source in own.sources + other.sources]
-        for queue in own.queues(names).keys() & other.queues(names).keys():
+        for queue in (name for name in names if own.covers(name) and other.covers(name)):
             raise check.refuse(f"queue {queue} has functions with types, so they must all name the same queues")
 
 
 def _shared_rules(handlers: List[Handler]) -> Rules:
     first = handlers[0].rules
-    default = replace(rules("*", first.timeout), sources=first.sources)
+    default = replace(rules("*"), sources=first.sources)
     given = {handler.rules for handler in handlers} - {default}
     if len(given) > 1:
         queue = first.sources[0].name

@@ -2,14 +2,15 @@
 
 `Channel` has the few functions of `grpc.Channel` that we use, and fails with the same errors. Each call under way has a
 connection of its own, which the calling thread reads and writes. So there is no thread in the background, and nothing
-that another fork could leave half done. The package `h2` does the framing.
+that another fork could leave half done. A call also takes less CPU time, so Celery's calls always come here.
 
-Caveat: our pings need the GIL. If a function holds it for longer than the lease, the server takes the worker for lost.
+Under gevent, any task can block the thread that reads a stream. So there a thread of the system sends pings.
+
+Caveat: our pings need the GIL. If a function holds it for ten seconds or more, the server may give up the worker.
 """
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import math
 import selectors
@@ -17,26 +18,24 @@ import socket
 import ssl
 import time
 from collections import deque
-from typing import Any, Callable, Deque, Iterable, Iterator, List, Optional, Sequence, Tuple
+from typing import Any, Callable, Deque, Iterable, Iterator, Optional, Tuple
 from urllib.parse import unquote
 
 import grpc
-from h2 import events, settings
-from h2.config import H2Configuration
-from h2.connection import H2Connection
-from h2.exceptions import H2Error
 
+from z4 import _green as green
 from z4._channels import CONNECT_TIMEOUT, PING_AFTER, PING_TIMEOUT, Requests
+from z4._dialing import Peer, dial
+from z4._frames import Call, Frames, Metadata
 
-WINDOW = 16 << 20
-"""How many bytes the server may send before we have read them."""
+CLOSE_WAIT = 0.1
+READ_BYTES = 64 << 10
 IDLE_MAX = 8
 """How many unused connections to a host we keep."""
 IDLE_TIME_MAX = 30.0
 """An unused connection is not pinged, so after so many seconds we do not trust it any more."""
 
-Metadata = Sequence[Tuple[str, Any]]
-
+_WOULD_BLOCK = (BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError)
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
 # Unlike epoll, these need no descriptor that a child would share.
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
@@ -83,6 +82,7 @@ class Channel:
         def call(requests: Iterable[Any], metadata: Metadata = ()) -> Stream:
             stream = Stream(self, path, metadata, request_serializer, response_deserializer)
             if isinstance(requests, Requests):
+                stream.is_lasting = True
                 requests.pass_to(stream.send)
             else:
                 for request in (*requests, None):
@@ -99,11 +99,15 @@ class Channel:
                 if connection.is_usable():
                     return connection
                 connection.close()
-        return _Connection(self, deadline)
+
+        try:
+            return dial(self.address, lambda peer: _Connection(self, peer, deadline), _Connection.close)
+        except (OSError, ValueError) as error:
+            raise _not_connected(error) from None
 
     def give_back(self, connection: _Connection) -> None:
-        """Keeps a connection for the next call, if its last one has ended in good order."""
-        if connection.is_clean and len(self._idle) < IDLE_MAX:
+        """Ends the call of a connection, and keeps that for the next one."""
+        if connection.end_call() and len(self._idle) < IDLE_MAX:
             self._idle.append(connection)
         else:
             connection.close()
@@ -126,30 +130,39 @@ class Unary:
     def __call__(self, request: Any, timeout: float, metadata: Metadata) -> Any:
         return self.with_call(request, timeout, metadata)[0]
 
-    def with_call(self, request: Any, timeout: float, metadata: Metadata) -> Tuple[Any, _Call]:
+    def with_call(self, request: Any, timeout: float, metadata: Metadata) -> Tuple[Any, Call]:
         """Returns the answer, and the call with its metadata."""
         deadline = time.monotonic() + timeout
+        call = Call()
+        call.requests.extend((self._write(request), None))
+
         connection = self._channel.take(deadline)
         try:
             left = min(max(round((deadline - time.monotonic()) * 1000), 1), 99_999_999)
-            call = connection.begin(self._path, (*metadata, ("grpc-timeout", f"{left}m")))
-            call.requests.extend((self._write(request), None))
+            connection.begin(call, self._path, (*metadata, ("grpc-timeout", f"{left}m")))
             while not call.has_ended:
                 connection.exchange(deadline)
-        finally:
-            self._channel.give_back(connection)
-        call.check()
+        except BaseException:
+            connection.close()
+            raise
+        self._channel.give_back(connection)
+
+        _check(call)
         if not call.replies:
             raise Failure(grpc.StatusCode.INTERNAL, "the answer has no message")
         return self._read(call.replies[0]), call
 
 
 class Stream:
-    """A call with streams. Whoever reads the answers also writes the requests to the socket."""
+    """A call with streams. Whoever reads the answers also writes the requests that did not fit into the socket."""
+
+    #: Whether other threads add requests, and the host must hear from us even while nobody reads.
+    is_lasting = False
 
     def __init__(self, channel: Channel, path: str, metadata: Metadata, write: Any, read: Any) -> None:
         self._channel, self._path, self._metadata, self._write, self._read = channel, path, metadata, write, read
-        self._call = _Call()
+        self._call = Call()
+        self._connection: Optional[_Connection] = None
         self._is_cancelled = False
         self._bell, self._ringer = socket.socketpair()
         self._ringer.setblocking(False)
@@ -167,7 +180,7 @@ class Stream:
     def __next__(self) -> Any:
         while not self._call.replies:
             if not next(self._rounds, False):
-                self._call.check()
+                _check(self._call)
                 raise StopIteration
         return self._read(self._call.replies.popleft())
 
@@ -179,7 +192,9 @@ class Stream:
     def send(self, request: Any) -> None:
         """Adds a request. None ends them. Any thread may do that."""
         self._call.requests.append(None if request is None else self._write(request))
-        self._ring()
+        connection = self._connection
+        if not connection or not connection.flush():
+            self._ring()
 
     def _ring(self) -> None:
         # If the socket is full, the reader will wake up anyway. If it is closed, the call has ended.
@@ -187,75 +202,54 @@ class Stream:
             self._ringer.send(b"!")
 
     def _exchange(self) -> Iterator[bool]:
-        with self._bell, self._ringer, contextlib.closing(self._channel.take(math.inf)) as connection:
-            connection.begin(self._path, self._metadata, self._call)
-            while not self._call.has_ended:
-                if self._is_cancelled:
-                    raise Failure(grpc.StatusCode.CANCELLED, "the call was cancelled")
+        with self._bell, self._ringer, contextlib.ExitStack() as closing:
+            connection = self._channel.take(math.inf)
+            closing.callback(connection.close)
+            connection.begin(self._call, self._path, self._metadata)
+            if self.is_lasting:
+                self._connection = connection
+                if green.is_active():
+                    green.original("_thread", "start_new_thread")(connection.ping_while_unused, ())
+
+            while not self._call.has_ended and not self._is_cancelled:
                 connection.exchange(math.inf, self._bell)
                 yield True
 
-
-class _Call:
-    """What is to be sent and what has come, for one call."""
-
-    def __init__(self) -> None:
-        self.id = 0
-        #: The messages to send. None ends them.
-        self.requests: Deque[Optional[bytes]] = deque()
-        #: The rest of the message that is being sent.
-        self.unsent = memoryview(b"")
-        self.replies: Deque[bytes] = deque()
-        self.headers: Metadata = ()
-        self.trailers: Metadata = ()
-        self.has_ended = False
-        self._received = bytearray()
-
-    def initial_metadata(self) -> Metadata:
-        return self.headers
-
-    def receive(self, data: bytes) -> None:
-        """Each message begins with a byte that says "not compressed", and four bytes for its length."""
-        self._received += data
-        while len(self._received) >= (end := 5 + int.from_bytes(self._received[1:5], "big")):
-            self.replies.append(bytes(self._received[5:end]))
-            del self._received[:end]
-
-    def check(self) -> None:
-        """Raises the failure of a call that has ended. Without any message, the status can be in the headers."""
-        trailers = self.trailers or self.headers
-        said = dict(trailers)
-        status = said.get("grpc-status", "")
-        if not status.isdigit():
-            raise Failure(grpc.StatusCode.UNAVAILABLE, f"no gRPC status came (HTTP status {said.get(':status')})")
-        if status != "0":
-            code = _CODES.get(int(status), grpc.StatusCode.UNKNOWN)
-            raise Failure(code, unquote(said.get("grpc-message", "")), self.headers, trailers)
+            has_ended = self._call.has_ended
+            if not self.is_lasting:
+                closing.pop_all()
+                self._channel.give_back(connection)
+            if not has_ended:
+                raise Failure(grpc.StatusCode.CANCELLED, "the call was cancelled")
 
 
 class _Connection:
     """A connection with one call at a time."""
 
-    def __init__(self, channel: Channel, deadline: float) -> None:
-        self._channel = channel
-        self._call = _Call()
-        self._out = bytearray()
-        self._is_greeted = self._is_going_away = False
-        self._heard_at = time.monotonic()
+    def __init__(self, channel: Channel, peer: Peer, deadline: float) -> None:
+        self._frames = Frames()
+        self._headers = (
+            (":method", "POST"),
+            (":scheme", "https" if channel.tls else "http"),
+            (":authority", channel.address),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+        )
+        self._heard_at = self._used_at = time.monotonic()
         self._pinged_at: Optional[float] = None
-        # We write the headers ourselves, so they need no check. That check is a large part of the time of a call.
-        self._h2 = H2Connection(H2Configuration(header_encoding="latin-1", validate_outbound_headers=False))
-        self._h2.initiate_connection()
-        self._h2.update_settings({settings.SettingCodes.INITIAL_WINDOW_SIZE: WINDOW})
-        self._h2.increment_flow_control_window(WINDOW)
+        self._is_closed = False
+        # Guards the frames and the socket. Nothing waits while it holds this, so it cannot block an event loop.
+        self._lock = green.original("_thread", "allocate_lock")()
+
         deadline = min(deadline, time.monotonic() + CONNECT_TIMEOUT)
-        try:
-            self._socket = _connect(channel, max(deadline - time.monotonic(), 0.001))
-        except (OSError, ValueError) as error:
-            raise _not_connected(error) from None
+        self._socket = _connect(channel, peer, max(deadline - time.monotonic(), 0.001))
+        self._selector = _Selector()
+        self._selector.register(self._socket, selectors.EVENT_READ)
+        self._is_writing = False
+        self._bell: Optional[socket.socket] = None
         try:
             # The kernel accepts connections even for a server that stands still.
-            while not self._is_greeted:
+            while not self._frames.is_greeted:
                 self.exchange(deadline)
         except Failure as failure:
             self.close()
@@ -263,122 +257,142 @@ class _Connection:
             why = "Unwrap failed" if "_ALERT_" in failure.details() else failure.details()
             raise _not_connected(why) from None
 
-    @property
-    def is_clean(self) -> bool:
-        """Whether another call can follow."""
-        return self._call.has_ended and not self._h2.open_outbound_streams and self._call.id < 1 << 30
-
     def is_usable(self) -> bool:
         """Returns whether an unused connection is still open, as far as we can tell without waiting."""
         if self._heard_at + IDLE_TIME_MAX < time.monotonic():
             return False
         try:
-            self._receive()
-        except (OSError, H2Error, Failure):
+            while self._receive():
+                pass
+        except OSError:
             return False
-        return not self._is_going_away
+        return not self._frames.is_going_away
 
-    def begin(self, path: str, metadata: Metadata, call: Optional[_Call] = None) -> _Call:
+    def begin(self, call: Call, path: str, metadata: Metadata) -> None:
         """Begins a call."""
-        self._call = call or _Call()
-        self._call.id = self._h2.get_next_available_stream_id()
         self._heard_at, self._pinged_at = time.monotonic(), None
-        where = [(":scheme", "https" if self._channel.tls else "http"), (":authority", self._channel.address)]
-        kind = [("content-type", "application/grpc"), ("te", "trailers")]
+        self._frames.begin(call, ((":path", path), *self._headers, *metadata))
+
+    def end_call(self) -> bool:
+        """Ends the call. Returns whether another one can follow."""
+        if self._bell:
+            self._selector.unregister(self._bell)
+            self._bell = None
+        self._frames.end()
+        return self.flush() and self._frames.call.id < 1 << 30
+
+    def flush(self) -> bool:
+        """Sends what it can without waiting. Returns whether the socket has taken it. Any thread may do that."""
         try:
-            self._h2.send_headers(self._call.id, [(":method", "POST"), (":path", path), *where, *kind, *metadata])
-        except H2Error as error:
-            raise _not_connected(error) from None
-        return self._call
+            with self._lock:
+                self._send()
+                return not self._frames.out
+        except OSError:
+            return False
 
     def exchange(self, deadline: float, bell: Optional[socket.socket] = None) -> None:
         """Sends what it can, waits until something happens or the bell rings, and reads what has come."""
+        is_greeted = self._frames.is_greeted
         try:
-            now = time.monotonic()
-            if self._is_greeted and self._pinged_at is None and self._heard_at + PING_AFTER <= now:
-                self._h2.ping(bytes(8))
-                self._pinged_at = now
-            self._send()
+            now = self._used_at = time.monotonic()
+            with self._lock:
+                if is_greeted and self._pinged_at is None and self._heard_at + PING_AFTER <= now:
+                    self._frames.ping()
+                    self._pinged_at = now
+                self._send()
+
             silent_at = self._heard_at + PING_AFTER if self._pinged_at is None else self._pinged_at + PING_TIMEOUT
-            with _Selector() as selector:
-                selector.register(self._socket, selectors.EVENT_READ | (selectors.EVENT_WRITE if self._out else 0))
-                if bell:
-                    selector.register(bell, selectors.EVENT_READ)
-                ready = selector.select(max(min(deadline, silent_at if self._is_greeted else math.inf) - now, 0))
-            if bell and any(key.fileobj is bell for key, _ in ready):
-                bell.recv(4096)
-            now = time.monotonic()
-            self._receive()
-        except (OSError, H2Error) as error:
+            self._wait(min(deadline, silent_at if is_greeted else math.inf) - now, bell)
+            now = self._used_at = time.monotonic()
+            with self._lock:
+                self._receive()
+        except OSError as error:
             raise Failure(grpc.StatusCode.UNAVAILABLE, str(error) or type(error).__name__) from None
-        if self._call.has_ended:
+
+        if self._frames.call.has_ended:
             return
         if self._pinged_at is not None and self._pinged_at + PING_TIMEOUT <= now:
             raise Failure(grpc.StatusCode.UNAVAILABLE, "the host does not answer pings")
         if deadline <= now:
             raise Failure(grpc.StatusCode.DEADLINE_EXCEEDED, "timed out")
 
+    def ping_while_unused(self) -> None:
+        """Shows the host that we live, until the connection is closed. It runs in a thread of the system."""
+        sleep = green.original("time", "sleep")
+        while not self._is_closed:
+            # The reader finds the same error when it is back.
+            with self._lock, contextlib.suppress(OSError):
+                if self._used_at + PING_AFTER < time.monotonic() and not self._is_closed:
+                    # The host has pings of its own, which want an answer.
+                    while self._receive():
+                        pass
+                    self._frames.ping()
+                    self._send()
+            sleep(PING_AFTER / 2)
+
     def close(self) -> None:
         """Closes our descriptor and sends nothing, so a child may do this to a connection of its parent."""
+        self._is_closed = True
+        # Another thread may still be writing. In a child, that thread is gone.
+        if self._lock.acquire(timeout=CLOSE_WAIT):
+            self._lock.release()
+        self._selector.close()
         self._socket.close()
 
+    def _wait(self, seconds: float, bell: Optional[socket.socket]) -> None:
+        if bell and not self._bell:
+            self._bell = bell
+            self._selector.register(bell, selectors.EVENT_READ)
+        if self._is_writing != bool(self._frames.out):
+            self._is_writing = not self._is_writing
+            self._selector.modify(
+                self._socket, selectors.EVENT_READ | (selectors.EVENT_WRITE if self._is_writing else 0)
+            )
+
+        for key, _ in self._selector.select(max(seconds, 0)):
+            if bell and key.fileobj is bell:
+                bell.recv(4096)
+
     def _send(self) -> None:
-        call = self._call
-        while call.unsent or call.requests:
-            if not call.unsent:
-                message = call.requests.popleft()
-                if message is None:
-                    self._h2.end_stream(call.id)
-                    break
-                call.unsent = memoryview(len(message).to_bytes(5, "big") + message)
-            room = min(self._h2.local_flow_control_window(call.id), self._h2.max_outbound_frame_size)
-            if room <= 0:
-                break
-            self._h2.send_data(call.id, bytes(call.unsent[:room]))
-            call.unsent = call.unsent[room:]
-        self._out += self._h2.data_to_send()
-        with contextlib.suppress(BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
-            while self._out:
-                del self._out[: self._socket.send(self._out)]
-
-    def _receive(self) -> None:
-        has_ended = self._call.has_ended
-        with contextlib.suppress(BlockingIOError, ssl.SSLWantWriteError, ssl.SSLWantReadError):
-            # The server may close the connection right behind its answer, and that is no failure of the call.
-            while self._call.has_ended == has_ended:
-                data = self._socket.recv(64 << 10)
-                if not data:
-                    raise ConnectionResetError("the host has closed the connection")
-                self._heard_at, self._pinged_at = time.monotonic(), None
-                for event in self._h2.receive_data(data):
-                    self._handle(event)
-
-    def _handle(self, event: Any) -> None:
-        call = self._call
-        if isinstance(event, events.RemoteSettingsChanged):
-            self._is_greeted = True
-        elif isinstance(event, events.ConnectionTerminated):
-            self._is_going_away = True
-            if call.id and not call.has_ended and (event.last_stream_id or 0) < call.id:
-                raise _not_connected("the host is stopping")
-            # The server finishes the calls that it has, but h2 would refuse to go on.
-            self._h2.state_machine.state = type(self._h2.state_machine.state).CLIENT_OPEN
-        elif getattr(event, "stream_id", None) != call.id:
+        self._frames.write_requests()
+        out = self._frames.out
+        try:
+            while out and not self._is_closed:
+                del out[: self._socket.send(out)]
+        except _WOULD_BLOCK:
             pass
-        elif isinstance(event, events.DataReceived):
-            call.receive(event.data)
-            self._h2.acknowledge_received_data(event.flow_controlled_length, call.id)
-        elif isinstance(event, events.ResponseReceived):
-            call.headers = _metadata(event.headers)
-        elif isinstance(event, events.TrailersReceived):
-            call.trailers = _metadata(event.headers)
-        elif isinstance(event, (events.StreamEnded, events.StreamReset)):
-            call.has_ended = True
+
+    def _receive(self) -> bool:
+        """Reads once. That takes a whole record of TLS, so the rest is where the selector sees it."""
+        try:
+            data = self._socket.recv(READ_BYTES)
+        except _WOULD_BLOCK:
+            return False
+        if not data:
+            raise ConnectionResetError("the host has closed the connection")
+        self._heard_at, self._pinged_at = time.monotonic(), None
+        self._frames.read(data)
+        return True
 
 
-def _connect(channel: Channel, timeout: float) -> socket.socket:
-    host, _, port = channel.address.rpartition(":")
-    connected = socket.create_connection((host.strip("[]"), int(port)), timeout)
+def _check(call: Call) -> None:
+    """Raises the failure of a call that has ended. Without any message, the status can be in the headers."""
+    if call.is_refused:
+        raise _not_connected("the host is stopping")
+
+    trailers = call.trailers or call.headers
+    said = dict(trailers)
+    status = said.get("grpc-status", "")
+    if not status.isdigit():
+        raise Failure(grpc.StatusCode.UNAVAILABLE, f"no gRPC status came (HTTP status {said.get(':status')})")
+    if status != "0":
+        code = _CODES.get(int(status), grpc.StatusCode.UNKNOWN)
+        raise Failure(code, unquote(said.get("grpc-message", "")), call.headers, trailers)
+
+
+def _connect(channel: Channel, peer: Peer, timeout: float) -> socket.socket:
+    host = channel.address.rpartition(":")[0]
+    connected = socket.create_connection(peer, timeout)
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if channel.tls:
         connected = channel.tls.wrap_socket(connected, server_hostname=channel.name or host.strip("[]"))
@@ -392,8 +406,3 @@ def _not_connected(why: object) -> Failure:
     if "mismatch, certificate is not valid for" in said:
         said = "Hostname Verification"
     return Failure(grpc.StatusCode.UNAVAILABLE, f"failed to connect: {said}")
-
-
-def _metadata(headers: Any) -> List[Tuple[str, Any]]:
-    # Binary values are in Base64, perhaps without padding.
-    return [(key, base64.b64decode(value + "==") if key.endswith("-bin") else value) for key, value in headers]

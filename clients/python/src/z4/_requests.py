@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 import warnings
+from dataclasses import replace
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar, Union, overload
 
 from google.protobuf.descriptor_pb2 import MethodOptions
@@ -15,14 +16,16 @@ from google.protobuf.descriptor_pb2 import MethodOptions
 from z4 import _check as check
 from z4 import _convert as convert
 from z4 import _tracing as tracing
-from z4._calls import AsyncCluster, Call, Cluster, Effect, Method, Steps, attempts
+from z4._calls import Call, Effect, Method, Steps, attempts
+from z4._cluster import AsyncCluster, Cluster
 from z4._convert import Seconds
 from z4.errors import Error, FixRequest, NotFound, SomeFailed, TaskFailed, TryAgain, WaitTimeout, from_failure
+from z4.labels import BATCH
 from z4.queues import ConsumerInfo, Event, QueueStats
 from z4.results import Matched, Result
 from z4.schedules import Schedule
 from z4.tasks import NewTask, StoredTask, TaskOptions, new_task, request_id
-from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2
+from z4.v1 import admin_pb2, events_pb2, queues_pb2, schedules_pb2, steps_pb2
 from z4.v1 import tasks_pb2 as pb
 
 T = TypeVar("T")
@@ -34,6 +37,8 @@ BATCH_TASKS_MAX = 8192
 BATCH_BYTES_MAX = 7 << 20
 """A little less than the 8 MiB that the server takes."""
 PAGE_SIZE = 1000
+SENT_BACK_MAX = 1000
+"""How many dead letters the server sends back in one call."""
 POLL_SECONDS = 30.0
 """How long the server waits for us in one call. Proxies often end calls that are silent for a minute."""
 KEEP_FOR_WAITING = 600
@@ -45,11 +50,12 @@ _METHODS: Dict[Any, Tuple[Method, Effect]] = {
         Method(f"/{service.full_name}/{rpc.name}", getattr(module, rpc.output_type.name)),
         _EFFECTS.get(rpc.GetOptions().idempotency_level, Effect.WRITES_ONCE),
     )
-    for module in (pb, queues_pb2, schedules_pb2, events_pb2, admin_pb2)
+    for module in (pb, queues_pb2, schedules_pb2, events_pb2, admin_pb2, steps_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
     for rpc in service.methods
+    if rpc.input_type.name != "BatchRequest"
 }
-"""For each type of request: its method, and whether the API says that it may be repeated."""
+"""For each type of request: its method, and whether the API says that it may be repeated. See also `of_batch`."""
 
 
 @overload
@@ -81,17 +87,22 @@ def push(hosts: Hosts, queue: str, payload: Any, options: TaskOptions) -> Steps[
     return id
 
 
-def _id(reply: pb.CreateTaskResponse) -> str:
+def _id(reply: Union[pb.CreateTaskResponse, steps_pb2.OpenBatchResponse]) -> str:
     return reply.id
 
 
-def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any]) -> Steps[List[str]]:
+def push_many(hosts: Hosts, queue: str, tasks: Iterable[Any], batch_id: Optional[str]) -> Steps[List[str]]:
     """Creates tasks. Returns their ids, or raises `SomeFailed`."""
     check.filled("queue", queue)
+    check.optional(check.filled, "batch", batch_id)
     ids: Dict[int, str] = {}
     errors: Dict[int, Error] = {}
     for batch in _batches(check.items("tasks", tasks), errors):
         request = pb.BatchCreateTasksRequest(queue=queue, tasks=batch.values(), request_id=request_id())
+        if batch_id:
+            # These are copies, so a `NewTask` can be used for another batch. `BATCH_BYTES_MAX` leaves room for this.
+            for task in request.tasks:
+                task.metadata[BATCH] = batch_id
         with tracing.sending(queue, request.tasks):
             reply = yield from _make(hosts, call(request, repeatable=True))
         indexes = list(batch)
@@ -261,6 +272,37 @@ def purge(hosts: Hosts, queue: str, states: Iterable[str]) -> Steps[int]:
         request.page_token = reply.next_page_token
 
 
+# Work of several steps
+
+
+def open_batch(hosts: Hosts, request: steps_pb2.OpenBatchRequest) -> Steps[str]:
+    """Opens a batch. Returns its id."""
+    tasks = [each.task for each in (*request.tasks, request.on_success, request.on_end) if each.queue]
+    opening = replace(call(request, _id, repeatable=True), request_id=request.request_id)
+    with tracing.sending(request.queue, tasks):
+        return (yield from _make(hosts, opening))
+
+
+def of_batch(method: str, id: str, effect: Effect) -> Call[Any]:
+    """Returns a call about one batch. They all have the same type of request, so `call` cannot tell them apart."""
+    reply = steps_pb2.Batch if effect is Effect.READS else steps_pb2.ChangeBatchResponse
+    request = steps_pb2.BatchRequest(id=check.filled("id", id))
+    return Call(Method(f"/z4.v1.Steps/{method}", reply), request, lambda reply: reply, effect)
+
+
+def send_back(hosts: Hosts, ids: List[str]) -> Steps[List[str]]:
+    """Sends dead letters back. Returns their queues, or raises `SomeFailed`."""
+    results: List[steps_pb2.SentBack] = []
+    for first in range(0, len(ids), SENT_BACK_MAX):
+        request = steps_pb2.SendBackTasksRequest(ids=ids[first : first + SENT_BACK_MAX])
+        results += (yield from _make(hosts, call(request))).results
+
+    errors = {index: from_failure(each.failure) for index, each in enumerate(results) if each.HasField("failure")}
+    if errors:
+        raise SomeFailed([None if index in errors else id for index, id in enumerate(ids)], errors)
+    return [each.queue for each in results]
+
+
 # Lists
 
 
@@ -269,7 +311,8 @@ def pages(hosts: Hosts, request: Any, read: Callable[[Any], Iterable[T]]) -> Cal
 
     def page(token: str) -> Steps[Page[T]]:
         request.page_token = token
-        return _make(hosts, call(request, lambda reply: (list(read(reply)), reply.next_page_token or None)))
+        listing = call(request, lambda reply: (list(read(reply)), reply.next_page_token or None))
+        return _make(hosts, replace(listing, effect=Effect.READS))
 
     return page
 

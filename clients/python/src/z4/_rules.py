@@ -1,19 +1,19 @@
-"""The options of a consumer, and which queue comes next."""
+"""The options of a consumer, and their checks. The host applies them."""
 
 from __future__ import annotations
 
 import math
 from collections import abc
 from dataclasses import dataclass
-from typing import Any, Dict, Generic, Iterable, Mapping, Optional, Protocol, Sequence, Tuple, TypeVar, Union
+from typing import Any, Mapping, Optional, Sequence, Tuple, Union
 
 from z4 import _check as check
 from z4._convert import Seconds
 
 HOLD_MAX = 10_000
-#: With fewer, short tasks would wait for the network.
+"""The server allows no more."""
 HOLD_DEFAULT = 256
-"""The server allows no more credit."""
+"""With fewer, short tasks would wait for the network."""
 WEIGHT_MAX = 1_000_000
 
 Queues = Union[str, Sequence[str], Mapping[str, int]]
@@ -47,22 +47,16 @@ class Rules:
     lease: Optional[float]
     total: Optional[int]
     drain_timeout: float
-    timeout: float
+    #: Whether each task runs in a child process.
+    is_forking: bool = False
 
-    def queues(self, found: Iterable[str]) -> Dict[str, Source]:
-        """Returns the queues to consume, if the `found` ones exist. A name counts first, then the longest pattern."""
-        queues = {source.name: source for source in self.sources if source.prefix is None}
-        patterns = [source for source in self.sources if source.prefix is not None]
-        for name in found:
-            matching = [pattern for pattern in patterns if name.startswith(pattern.name[:-1])]
-            if matching:
-                queues.setdefault(name, max(matching, key=lambda pattern: len(pattern.name)))
-        return queues
+    def covers(self, queue: str) -> bool:
+        """Returns whether one of the sources is this queue, or a pattern that matches it."""
+        return any(queue == it.name if it.prefix is None else queue.startswith(it.prefix) for it in self.sources)
 
 
 def rules(
     queues: Queues,
-    timeout: float,
     *,
     name: str = "",
     concurrency: int = 16,
@@ -70,13 +64,12 @@ def rules(
     lease: Optional[Seconds] = None,
     total: Optional[int] = None,
     drain_timeout: Seconds = 30,
-    may_be_empty: bool = False,
 ) -> Rules:
-    """Checks the options of a consumer. With `may_be_empty`, it may begin without queues or places."""
+    """Checks the options of a consumer."""
     checked = sources(queues)
-    if not checked and not may_be_empty:
+    if not checked:
         raise check.wrong("queue", queues, "name at least one queue", check.WrongValue)
-    concurrency = _within("concurrency", concurrency, 0 if may_be_empty else 1, HOLD_MAX)
+    concurrency = _within("concurrency", concurrency, 1, HOLD_MAX)
     hold = check.optional(check.whole, "hold", hold) or max(2 * concurrency, HOLD_DEFAULT)
     span = check.optional(check.seconds, "lease", lease)
     if span is not None and not 0.1 <= span <= 12 * 3600:
@@ -89,7 +82,6 @@ def rules(
         lease=span,
         total=check.optional(check.whole, "total", total, "of at least 0", 62),
         drain_timeout=math.inf if drain_timeout == math.inf else check.seconds("drain_timeout", drain_timeout),
-        timeout=timeout,
     )
 
 
@@ -118,33 +110,3 @@ def _within(name: str, value: Any, least: int, most: int) -> int:
     if not least <= number <= most:
         raise check.wrong(name, value, f"give a whole number from {least} to {most}", check.WrongValue)
     return number
-
-
-class _HasSource(Protocol):
-    source: Source
-
-
-T = TypeVar("T", bound=_HasSource)
-
-
-class Turns(Generic[T]):
-    """Chooses among queues: the lowest rank, and within it by smooth weighted round robin."""
-
-    def __init__(self) -> None:
-        self._owed: Dict[T, int] = {}
-
-    def next(self, candidates: Sequence[T]) -> T:
-        """Returns the one whose turn it is. There must be at least one."""
-        if len(candidates) == 1:
-            return candidates[0]
-        rank = min(each.source.rank for each in candidates)
-        equals = [each for each in candidates if each.source.rank == rank]
-        for each in equals:
-            self._owed[each] = self._owed.get(each, 0) + each.source.weight
-        chosen = max(equals, key=self._owed.__getitem__)
-        self._owed[chosen] -= sum(each.source.weight for each in equals)
-        return chosen
-
-    def forget(self, gone: T) -> None:
-        """Forgets one that will not be a candidate again."""
-        self._owed.pop(gone, None)

@@ -1,137 +1,103 @@
-"""The stream of a lane, for threads and for asyncio. Each gives what happens to `post`, as `Replied` and `Ended`."""
+"""One attempt to have a worker's stream: a thread finds a host, makes the call, and reads the replies.
+
+This is a thread for asyncio, too. So a function that blocks the event loop does not keep its worker from following a
+stop or changing its host.
+"""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import threading
 import time
-from typing import Any, Callable, Optional
+from typing import Any, Callable, Optional, Union
 
 import grpc
 
 from z4 import _forking as forking
-from z4._calls import AsyncCluster, Hosts
-from z4._channels import Channel, Requests
-from z4._consuming import Ended, Event, Replied
-from z4.errors import CheckFirst, Error
-from z4.v1 import tasks_pb2 as pb
+from z4._calls import look_around, reach
+from z4._channels import Requests
+from z4._cluster import Cluster
+from z4.errors import CheckFirst, Error, FixRequest
+from z4.v1 import workers_pb2 as pb
 
-PULL = "/z4.v1.Tasks/Pull"
+WORK = "/z4.v1.Workers/Work"
+TOO_OLD = "HOST_TOO_OLD"
+"""The reason of the error for a host that does not know the stream."""
 
-Post = Callable[[Event], None]
+News = Union[pb.WorkReply, Error, None]
+"""A reply, or how the stream has ended. None is an end in good order."""
 
 
-class ThreadStream:
-    """A stream with a thread that opens and reads it."""
+class Stream:
+    """Gives all that happens to `post`. None of its methods waits."""
 
-    def __init__(self, hosts: Hosts, address: str, first: pb.PullRequest, post: Post) -> None:
-        self._requests = Requests()
-        self._requests.put(first)
+    def __init__(self, cluster: Cluster, post: Callable[[Stream, News], None]) -> None:
+        self.address = cluster.endpoints.address()
+        #: When the call was made. None while we look for a host.
+        self.called_at: Optional[float] = None
+        self._cluster = cluster
         self._post = post
+        self._requests = Requests()
         # It keeps the call from being made after the stream was cancelled.
         self._lock = threading.Lock()
         self._call: Any = None
         self._is_cancelled = False
         try:
-            threading.Thread(target=self._read, args=(hosts, address), name="z4-stream", daemon=True).start()
+            threading.Thread(target=self._run, name="z4-stream", daemon=True).start()
         except RuntimeError as error:
-            post(Ended(self, _broken(error)))
+            post(self, _broken(error))
 
-    def _read(self, hosts: Hosts, address: str) -> None:
-        began = time.monotonic()
-        try:
-            forking.note_peer(address)
-            pull = _pull(hosts.channel(address, hosts.timeout))
-            with self._lock:
-                if self._is_cancelled:
-                    return
-                self._call = pull(self._requests, metadata=hosts.metadata)
-            hosts.endpoints.met(self._call.initial_metadata())
-            for reply in self._call:
-                self._post(Replied(self, reply))
-            self._post(Ended(self, None))
-        except grpc.RpcError as error:
-            self._post(Ended(self, hosts.failure(address, error, began)))
-        except Exception as error:
-            self._post(Ended(self, _broken(error)))
-
-    def send(self, request: pb.PullRequest) -> None:
+    def send(self, request: pb.WorkRequest) -> None:
         """Sends a request."""
         self._requests.put(request)
 
-    def close(self) -> None:
-        """Says that there are no more requests."""
-        self._requests.put(None)
-
     def cancel(self) -> None:
-        """Gives the stream up."""
+        """Gives the stream up. The leaders then wait two seconds for the worker to come back."""
         with self._lock:
             self._is_cancelled = True
             if self._call is not None:
                 self._call.cancel()
         self._requests.put(None)
 
-
-class AsyncStream:
-    """A stream with a task that opens and reads it, and one that writes it."""
-
-    def __init__(self, cluster: AsyncCluster, address: str, first: pb.PullRequest, post: Post) -> None:
-        self._requests: asyncio.Queue[Optional[pb.PullRequest]] = asyncio.Queue()
-        self._requests.put_nowait(first)
-        self._post = post
-        self._call: Any = None
-        self._tasks = [asyncio.ensure_future(self._read(cluster, address))]
-        # Not in the loop's executor, because the functions may keep all its threads busy.
-        with contextlib.suppress(RuntimeError):
-            threading.Thread(target=forking.note_peer, args=(address,), name="z4-names", daemon=True).start()
-
-    async def _read(self, cluster: AsyncCluster, address: str) -> None:
-        began = time.monotonic()
+    def _run(self) -> None:
+        cluster = self._cluster
         try:
-            self._call = _pull(await cluster.await_channel(address, cluster.timeout))(metadata=cluster.metadata)
-            self._tasks.append(asyncio.ensure_future(self._write()))
-            cluster.endpoints.met(await self._call.initial_metadata())
-            async for reply in self._call:
-                self._post(Replied(self, reply))
-            self._post(Ended(self, None))
+            self.address, error = cluster.run(reach(cluster.endpoints, self.address, cluster.timeout))
+            self._post(self, error or self._read())
+        except Exception as failure:
+            self._post(self, _broken(failure))
+
+    def _read(self) -> Optional[Error]:
+        cluster, began = self._cluster, time.monotonic()
+        forking.note_peer(self.address)
+        try:
+            work = cluster.channel(self.address, cluster.timeout).grpc.stream_stream(
+                WORK,
+                request_serializer=pb.WorkRequest.SerializeToString,
+                response_deserializer=pb.WorkReply.FromString,
+            )
+            with self._lock:
+                if self._is_cancelled:
+                    return None
+                self._call = work(self._requests, metadata=cluster.metadata)
+                self.called_at = time.monotonic()
+
+            cluster.endpoints.met(self._call.initial_metadata())
+            for reply in self._call:
+                self._post(self, reply)
+            return None
         except grpc.RpcError as error:
-            self._post(Ended(self, cluster.failure(address, error, began)))
-        except (Exception, asyncio.CancelledError) as error:  # gRPC raises the latter if the channel is closed.
-            self._post(Ended(self, _broken(error)))
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                return self._too_old()
+            return cluster.failure(self.address, error, began)
 
-    async def _write(self) -> None:
-        # If the stream has ended, the reader knows why.
-        with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
-            while True:
-                request = await self._requests.get()
-                if request is None:
-                    await self._call.done_writing()
-                    return
-                await self._call.write(request)
-
-    def send(self, request: pb.PullRequest) -> None:
-        """Sends a request."""
-        self._requests.put_nowait(request)
-
-    def close(self) -> None:
-        """Says that there are no more requests."""
-        self._requests.put_nowait(None)
-
-    def cancel(self) -> None:
-        """Gives the stream up."""
-        if self._call is not None:
-            self._call.cancel()
-        for task in self._tasks:
-            task.cancel()
-
-
-def _pull(channel: Channel) -> Any:
-    return channel.grpc.stream_stream(
-        PULL,
-        request_serializer=pb.PullRequest.SerializeToString,
-        response_deserializer=pb.PullReply.FromString,
-    )
+    def _too_old(self) -> Error:
+        # During an upgrade, it can name a host that is new enough.
+        self._cluster.run(look_around(self._cluster.endpoints, self.address))
+        what = (
+            f"{self.address} cannot serve this worker, which needs a host newer than z4 0.1.0; upgrade the cluster"
+            " before the workers, or install z4db 0.1.0"
+        )
+        return FixRequest(what, TOO_OLD)
 
 
 def _broken(error: BaseException) -> Error:

@@ -18,8 +18,10 @@ import socket
 import ssl
 import time
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Iterator, Optional
 
+from z4._dialing import Peer, dial
 from z4._target import Target
 from z4.errors import FixRequest, unreachable, untrusted
 
@@ -77,7 +79,7 @@ def read_files(target: Target, known: Optional[Files] = None) -> Files:
 def fetch_roots(target: Target, address: str) -> Roots:
     """Asks a host for the CAs that the target has the hashes of. Raises `Untrusted` or `TryAgain`."""
     try:
-        answer = _get_ca(address)
+        answer = dial(address, partial(_get_ca, address))
     except (OSError, ValueError) as error:
         if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
             raise untrusted(address, "WRONG_VERSION_NUMBER") from None
@@ -93,11 +95,10 @@ def fetch_roots(target: Target, address: str) -> Roots:
     return Roots(pem.encode(), ANY_HOST if of_secrets else "")
 
 
-def _get_ca(address: str) -> bytes:
+def _get_ca(address: str, peer: Peer) -> bytes:
     """Returns the whole answer to `GET /ca.pem`. `http.client` has no limit for the time of a whole request."""
     until = time.monotonic() + FETCH_TIMEOUT
-    host, _, port = address.rpartition(":")
-    host = host.strip("[]")
+    host = address.rpartition(":")[0].strip("[]")
 
     def left() -> float:
         seconds = until - time.monotonic()
@@ -109,7 +110,7 @@ def _get_ca(address: str) -> bytes:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     answer = bytearray()
-    with socket.create_connection((host, int(port)), left()) as plain:
+    with socket.create_connection(peer, left()) as plain:
         plain.settimeout(left())
         with context.wrap_socket(plain, server_hostname=host) as stream:
             # In HTTP/1.0 an answer has no chunks, and ends with the connection.

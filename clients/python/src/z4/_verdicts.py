@@ -1,4 +1,4 @@
-"""Turns whatever a function returns or raises into a verdict: a settlement without id and token.
+"""Turns whatever a function returns or raises into a verdict, which tells the host how a run has ended.
 
 Invariant: `returned` and `raised` never raise, and the server accepts their verdicts. They call code that we do not
 know, such as `__str__`, so they catch everything.
@@ -30,6 +30,7 @@ from z4._texts import TRACE_MAX, cut_middle
 from z4.errors import Error, FixRequest
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
+from z4.v1.workers_pb2 import WorkRequest
 
 log = logging.getLogger("z4")
 
@@ -39,7 +40,9 @@ TEXT_MAX = 1024
 DELAY_MAX = 10 * 365 * 24 * 3600
 SLOW_GROUP_MAX = 24 * 3600
 
-Outcome = Tuple[pb.Settlement, Optional[Error]]
+Verdict = WorkRequest.Finished
+"""How a run has ended. The session fills in its number."""
+Outcome = Tuple[Verdict, Optional[Error]]
 """A verdict, and why the function must get no more tasks."""
 
 
@@ -72,22 +75,22 @@ class Release(Exception):
         self.after = after
 
 
-def ack(result: bytes = b"") -> pb.Settlement:
+def ack(result: bytes = b"") -> Verdict:
     """Returns the verdict for a task that is done."""
-    verdict = pb.Settlement()
+    verdict = Verdict()
     verdict.ack.result = result
     return verdict
 
 
-def nack(reason: str, trace: str = "", **fields: Any) -> pb.Settlement:
+def nack(reason: str, trace: str = "", **fields: Any) -> Verdict:
     """Returns the verdict for a failure."""
-    return pb.Settlement(nack=pb.Nack(reason=cut(reason), stack_trace=cut_middle(trace, TRACE_MAX), **fields))
+    return Verdict(nack=pb.Nack(reason=cut(reason), stack_trace=cut_middle(trace, TRACE_MAX), **fields))
 
 
-def release(after: Seconds = 0, unstarted: bool = False) -> pb.Settlement:
+def release(after: Seconds = 0, unstarted: bool = False) -> Verdict:
     """Returns the verdict for a task that is given back."""
     delay = _span("the time of Release", after, DELAY_MAX) if after else None
-    return pb.Settlement(release=pb.Release(delay=delay, unstarted=unstarted))
+    return Verdict(release=pb.Release(delay=delay, unstarted=unstarted))
 
 
 def cut(text: str) -> str:
@@ -120,7 +123,7 @@ def returned(task: Task, result: Any) -> Outcome:
     return nack(what, dead=True), None
 
 
-def raised(task: Task, error: BaseException) -> pb.Settlement:
+def raised(task: Task, error: BaseException) -> Verdict:
     """Returns the verdict for a function that has raised an exception."""
     try:
         leaves = _leaves(error)
@@ -139,8 +142,12 @@ def raised(task: Task, error: BaseException) -> pb.Settlement:
     return nack(reason, _trace(error))
 
 
-def add_details(verdict: pb.Settlement, task: Task, seconds: float) -> None:
-    """Adds the run time and the log to the verdict of a task that is done or has failed."""
+def add_details(verdict: Verdict, task: Task, seconds: float) -> None:
+    """Adds the run time and the log to the verdict of a task that is done or has failed, and follow-ups to an ack."""
+    task._attempt.has_returned = True
+    if task._attempt.follow_ups and verdict.HasField("ack"):
+        verdict.ack.follow_ups.extend(task._attempt.follow_ups)
+
     if not verdict.HasField("release"):
         verdict.run_micros = max(int(seconds * 1e6), 1)
         if task._attempt.lines:
@@ -164,7 +171,7 @@ def refuse_lazy(function: Any, *, awaited: bool) -> None:
         raise TypeError(f"{function!r} is not an async function; use z4.Client for others")
 
 
-def _retry(retry: Retry) -> pb.Settlement:
+def _retry(retry: Retry) -> Verdict:
     reason = describe(retry.reason) if isinstance(retry.reason, BaseException) else _text(retry.reason)
     delay = _span("the time of Retry", retry.after, DELAY_MAX)
     # People look for the place of the error, and not for the one where it was caught.

@@ -8,8 +8,9 @@ from z4 import _check as check
 from z4 import consumers
 from z4._api.aio.queues import QueueCalls
 from z4._api.aio.schedules import ScheduleCalls
+from z4._api.aio.steps import StepCalls
 from z4._api.aio.tasks import TaskCalls
-from z4._calls import AsyncCluster
+from z4._cluster import AsyncCluster
 from z4._convert import Seconds
 from z4._handlers import Handler, combine
 from z4._rules import Queues
@@ -18,7 +19,7 @@ from z4.consumers import AsyncRunning, Counts, Function
 from z4.errors import FixRequest
 
 
-class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
+class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
     """Creates tasks, runs consumers, and manages queues and schedules.
 
     Without an address, it uses the environment variable `Z4_URL` or `Z4_TARGET`, or `localhost:6355`. One address is
@@ -89,7 +90,6 @@ class AsyncClient(TaskCalls, QueueCalls, ScheduleCalls):
         check.optional(check.filled, "type", type)
         checked = consumers.rules(
             queue,
-            self._cluster.timeout,
             name=name,
             concurrency=concurrency,
             hold=hold,

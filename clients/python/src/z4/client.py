@@ -8,8 +8,9 @@ from z4 import _check as check
 from z4 import consumers
 from z4._api.queues import QueueCalls
 from z4._api.schedules import ScheduleCalls
+from z4._api.steps import StepCalls
 from z4._api.tasks import TaskCalls
-from z4._calls import Cluster
+from z4._cluster import Cluster
 from z4._convert import Seconds
 from z4._handlers import Handler, combine
 from z4._rules import Queues
@@ -22,7 +23,7 @@ from z4.errors import FixRequest
 __all__ = ["Client", "DistributedDict"]
 
 
-class Client(TaskCalls, QueueCalls, ScheduleCalls):
+class Client(TaskCalls, QueueCalls, ScheduleCalls, StepCalls):
     """Creates tasks, runs consumers, and manages queues and schedules.
 
     Without an address, it uses the environment variable `Z4_URL` or `Z4_TARGET`, or `localhost:6355`. One address is
@@ -101,7 +102,6 @@ class Client(TaskCalls, QueueCalls, ScheduleCalls):
         check.optional(check.filled, "type", type)
         checked = consumers.rules(
             queue,
-            self._cluster.timeout,
             name=name,
             concurrency=concurrency,
             hold=hold,

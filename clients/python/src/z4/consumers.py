@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Any, Awaitable, Callable, Iterable, List, Tuple, TypeVar, Union
+from typing import Any, Awaitable, Callable, Iterable, List, Sequence, Set, Tuple, TypeVar
 
 from z4 import _signals as signals
-from z4._calls import AsyncCluster, Cluster
-from z4._driving import EXIT_WAIT, AsyncDriver, ThreadDriver
-from z4._lane import Counts
+from z4._cluster import AsyncCluster, Cluster
+from z4._consumer import Counts
+from z4._driving import AsyncDriver, Driver, ThreadDriver, Threads
 from z4._rules import Queues, Rules, rules
 from z4._verdicts import Reject, Release, Retry, refuse_lazy
+from z4._worker import EXIT_WAIT, joining
 from z4.tasks import Task
 
 __all__ = ["AsyncRunning", "Counts", "Queues", "Reject", "Release", "Retry", "Running", "refuse_lazy", "rules"]
@@ -26,15 +27,14 @@ class Running:
     """Consumers that run in the background. At the end of a `with` block, they are stopped."""
 
     def __init__(self, cluster: Cluster, consumers: Iterable[Tuple[Rules, Callable[[Task], Any]]]) -> None:
-        self._drivers: List[ThreadDriver] = []
-        try:
-            for checked, function in consumers:
-                self._drivers.append(ThreadDriver(cluster, checked, function, self.stop))
-        except BaseException:
-            self.stop()
-            raise
-        if any(driver.pool.error for driver in self._drivers):
-            self.stop()
+        self._threads = Threads()
+        with joining(cluster) as worker:
+            self._drivers = [
+                ThreadDriver(worker, checked, function, self._threads, self._one_has_ended)
+                for checked, function in consumers
+            ]
+            self._working: Set[Driver] = set(self._drivers)
+            worker.add(self._drivers)
 
     def stop(self) -> None:
         """Takes no more tasks, and gives back those that have not begun. Does not wait for running functions."""
@@ -58,6 +58,13 @@ class Running:
         self.stop()
         self.wait()
 
+    def _one_has_ended(self, driver: Driver) -> None:
+        self._working.discard(driver)
+        if driver.error:
+            self.stop()
+        if not self._working:
+            self._threads.close()
+
 
 class AsyncRunning:
     """Consumers that run in the background. At the end of an `async with` block, they are stopped."""
@@ -65,7 +72,9 @@ class AsyncRunning:
     def __init__(
         self, cluster: AsyncCluster, consumers: Iterable[Tuple[Rules, Callable[[Task], Awaitable[Any]]]]
     ) -> None:
-        self._drivers = [AsyncDriver(cluster, checked, function) for checked, function in consumers]
+        with joining(cluster) as worker:
+            self._drivers = [AsyncDriver(worker, checked, function) for checked, function in consumers]
+            worker.add(self._drivers)
         for driver in self._drivers:
             driver.task.add_done_callback(self._one_has_ended)
 
@@ -90,7 +99,7 @@ class AsyncRunning:
         await self.wait()
 
     def _one_has_ended(self, _: object) -> None:
-        if any(driver.pool.error for driver in self._drivers):
+        if any(driver.error for driver in self._drivers):
             self.stop()
 
 
@@ -130,9 +139,8 @@ async def run_async(running: AsyncRunning) -> List[Counts]:
             raise
 
 
-def _result(drivers: Iterable[Union[ThreadDriver, AsyncDriver]]) -> List[Counts]:
-    pools = [driver.pool for driver in drivers]
-    for pool in pools:
-        if pool.error:
-            raise pool.error
-    return [pool.counts for pool in pools]
+def _result(drivers: Sequence[Driver]) -> List[Counts]:
+    for driver in drivers:
+        if driver.error:
+            raise driver.error
+    return [driver.counts for driver in drivers]

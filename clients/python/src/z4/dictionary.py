@@ -23,7 +23,8 @@ from typing import (
 from urllib.parse import quote
 
 from z4 import wire_pb2 as wire
-from z4._calls import Call, Cluster, Effect, Method
+from z4._calls import Call, Effect, Method
+from z4._cluster import Cluster
 from z4._convert import Seconds, seconds
 from z4._target import DEFAULT_PORT, Addresses, File, resolve
 from z4._values import Value, dump, load

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Callable, Dict, List, Mapping, Optional, Tuple, TypedDict
+from typing import TYPE_CHECKING, Any, Callable, Dict, List, Mapping, Optional, Tuple, TypedDict
 
 from google.protobuf.field_mask_pb2 import FieldMask
 
@@ -15,6 +15,9 @@ from z4._convert import Seconds
 from z4.queues import Pause
 from z4.tasks import RetryPolicy, new_task
 from z4.v1 import schedules_pb2 as pb
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 
 class ScheduleOptions(TypedDict, total=False):
@@ -52,6 +55,36 @@ class ScheduleChanges(ScheduleOptions, total=False):
 
     cron: str
     payload: Any
+
+
+class NewSchedule:
+    """A schedule for `declare_schedules`. It has the same arguments as `Client.schedule`."""
+
+    def __init__(
+        self, queue: str, name: str, cron: str, payload: Any = b"", **options: Unpack[ScheduleOptions]
+    ) -> None:
+        schedule = plan(check.filled("cron", cron), payload, options)
+        self._pb = pb.CreateScheduleRequest(**named(queue, name), schedule=schedule)
+
+    def to_pb(self) -> pb.CreateScheduleRequest:
+        """Returns the schedule as it is sent."""
+        return self._pb
+
+
+@dataclass(frozen=True)
+class Declared:
+    """What `declare_schedules` has changed. Each schedule is given as its queue and its name."""
+
+    created: List[Tuple[str, str]]
+    updated: List[Tuple[str, str]]
+    #: Those that have left the set. Their tasks stay.
+    deleted: List[Tuple[str, str]]
+
+    @classmethod
+    def from_pb(cls, reply: pb.DeclareSchedulesResponse) -> Declared:
+        """Reads the answer."""
+        lists = (reply.created, reply.updated, reply.deleted)
+        return cls(*([(each.queue, each.name) for each in names] for names in lists))
 
 
 @dataclass(frozen=True)
@@ -99,6 +132,8 @@ class Schedule:
     payload_hidden: bool
     #: The type of its tasks.
     type: str = ""
+    #: The set in which it was declared. Empty if there is none.
+    set: str = ""
 
     @property
     def paused(self) -> bool:

@@ -84,6 +84,7 @@ class QueueSettings(TypedDict, total=False):
     * `retention`: how long finished tasks are kept: a length of time, or a `Retention`. By default, the latest
       10,000 are kept for up to a day. With 0, none are.
     * `dead_retention`: how long dead tasks are kept. By default, for ever.
+    * `dead_letter_queue`: the queue to which tasks move when they die. By default, they stay.
     * `default_ttl`: how long after its due time a task expires.
     * `default_priority`: 0 to 255. By default 128.
     * `max_backlog`: how many tasks can wait or run. Further ones are refused.
@@ -102,6 +103,7 @@ class QueueSettings(TypedDict, total=False):
     non_retryable_reasons: Optional[Sequence[str]]
     retention: Union[Retention, Seconds, None]
     dead_retention: Optional[Seconds]
+    dead_letter_queue: Optional[str]
     default_ttl: Optional[Seconds]
     default_priority: Optional[int]
     max_backlog: Optional[int]
@@ -201,6 +203,7 @@ QUEUE: _Table[QueueSettings] = _Table(
         ),
         "retention": (_retention, lambda kept: Retention(convert.span(kept.age), kept.count or None)),
         "dead_retention": _SPAN,
+        "dead_letter_queue": (check.text, str),
         "default_ttl": _SPAN,
         "default_priority": (check.priority, int),
         "max_backlog": (_count, int),

@@ -13,8 +13,10 @@ from google.protobuf.field_mask_pb2 import FieldMask
 
 from z4 import _check as check
 from z4 import _convert as convert
+from z4 import _tracing as tracing
 from z4._attempt import Attempt
 from z4._convert import Seconds
+from z4.labels import BATCH, Labelled
 from z4.v1 import tasks_pb2 as pb
 
 if TYPE_CHECKING:
@@ -64,7 +66,7 @@ class TaskOptions(TypedDict, total=False):
     * `priority`: 0 to 255; lower numbers are delivered first. By default 128.
     * `key`: only one open task of the queue can have this key.
     * `key_policy`: what to do if an open task has the key: `fail` (the default), `keep`, `replace`, `debounce` or
-      `coalesce`.
+      `coalesce`. With the last two, the new task waits behind one that is running.
     * `key_window`: how long the key stays taken after the task has ended.
     * `key_max_wait`: with `debounce`, the task is not postponed beyond this long after its creation.
     * `group`: the group of the task, such as a customer. The groups of a queue take turns.
@@ -75,7 +77,9 @@ class TaskOptions(TypedDict, total=False):
     * `time_limit`: how long one attempt may take. Then it has failed.
     * `keep`: how long the task and its result are kept after it has ended. By default, as the queue's retention says.
     * `after`: the ids of tasks that have to end before this one is delivered.
-    * `on_failure`: what to do if one of those fails: `cancel` this one (the default), or `run` it.
+    * `on_failure`: what to do if one of those fails: `wait` until it is redriven or given up, `cancel` this one (the
+      default), or `run` it. With `wait`, a failed step can be repaired.
+    * `batch`: the id of a batch that the task joins.
     * `request_id`: if you create a task again with the same request id within ten minutes, you get the first one.
     """
 
@@ -96,6 +100,7 @@ class TaskOptions(TypedDict, total=False):
     keep: Seconds
     after: Sequence[str]
     on_failure: str
+    batch: Optional[str]
     request_id: str
 
 
@@ -120,6 +125,19 @@ class NewTask:
         return self._pb
 
 
+class FollowUp:
+    """A task that z4 creates later, such as the callback of a batch. It has the arguments of `push`, except `after`."""
+
+    def __init__(self, queue: str, payload: Any, **options: Unpack[TaskOptions]) -> None:
+        self._pb = pb.FollowUp(queue=check.filled("queue", queue), task=new_task(payload, options))
+        if self._pb.task.after or self._pb.task.on_failure:
+            raise check.refuse("a follow-up or an outbox cannot have after or on_failure; push such a task directly")
+
+    def to_pb(self) -> pb.FollowUp:
+        """Returns the follow-up as it is sent."""
+        return self._pb
+
+
 _CHECKS: Dict[str, Callable[[str, Any], Any]] = {
     "type": check.text,
     "delay": check.span,
@@ -138,6 +156,7 @@ _CHECKS: Dict[str, Callable[[str, Any], Any]] = {
     "keep": check.span,
     "after": check.ids,
     "on_failure": partial(check.choice, enum=pb.OnFailure),
+    "batch": check.filled,
     "request_id": check.text,
 }
 """How each of the `TaskOptions` is checked and sent."""
@@ -148,7 +167,10 @@ def new_task(payload: Any, options: Mapping[str, Any]) -> pb.NewTask:
     if isinstance(payload, NewTask):
         raise check.WrongType("payload cannot be a NewTask; that is for push_many", "FIELD_INVALID", field="payload")
     check.known("a task", options, _CHECKS)
-    return pb.NewTask(payload=check.payload("payload", payload), **_fields(options))
+    fields = _fields(options)
+    if "batch" in fields:
+        fields.setdefault("metadata", {})[BATCH] = fields.pop("batch")
+    return pb.NewTask(payload=check.payload("payload", payload), **fields)
 
 
 def task_update(changes: Mapping[str, Any]) -> Dict[str, Any]:
@@ -190,7 +212,7 @@ class _Payload:
 
 
 @dataclass(frozen=True)
-class Task(_Payload):
+class Task(_Payload, Labelled):
     """A task that a consumer works on."""
 
     id: str
@@ -249,6 +271,21 @@ class Task(_Payload):
         """
         self._attempt.log(str(line))
 
+    def follow_up(self, queue: str, payload: Any, **options: Unpack[TaskOptions]) -> None:
+        """Adds a task that is created if, and only if, this attempt succeeds. It does not wait, and returns no id.
+
+        The arguments are those of `push`, except `after`. With `batch=task.batch`, it joins the batch of this task.
+        An attempt can have 1,000 follow-ups, with 1 MiB together.
+        """
+        if self._attempt is Task._attempt or not self._attempt.is_running_here():
+            raise check.refuse("this follow-up would be lost; add it in the handler's own process, before it returns")
+
+        follow_up = FollowUp(queue, payload, **options).to_pb()
+        if follow_up.task.metadata.get(BATCH) not in (None, self.batch):
+            raise check.refuse("a follow-up can join only the batch of its own task; for another batch, use push")
+        with tracing.sending(queue, (follow_up.task,)):
+            self._attempt.follow_up(follow_up)
+
     def __getstate__(self) -> Dict[str, Any]:
         return {name: getattr(self, name) for name in self.__dataclass_fields__ if name != "_attempt"}
 
@@ -303,7 +340,7 @@ class StoredAttempt:
 
 
 @dataclass(frozen=True)
-class StoredTask(_Payload):
+class StoredTask(_Payload, Labelled):
     """A task as z4 stores it."""
 
     id: str

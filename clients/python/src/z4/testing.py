@@ -15,7 +15,7 @@ import tempfile
 import threading
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, Optional
+from typing import Any, List, Optional
 
 from z4 import _check as check
 from z4._attempt import Attempt
@@ -25,7 +25,7 @@ from z4.client import Client
 from z4.tasks import Task
 from z4.v1 import tasks_pb2 as pb
 
-__all__ = ["DevServer", "StartFailed", "logged", "make_task"]
+__all__ = ["DevServer", "StartFailed", "follow_ups", "logged", "make_task"]
 
 START_TIMEOUT = 60.0
 """How many seconds the server may take to start. It needs far less, but test machines can be very busy."""
@@ -45,6 +45,15 @@ def make_task(payload: Any = b"", **fields: Any) -> Task:
 def logged(task: Task) -> str:
     """Returns what a handler has written with `task.log`."""
     return task._attempt.logged()
+
+
+def follow_ups(task: Task) -> List[Task]:
+    """Returns what a handler has added with `task.follow_up`, as tasks that you can pass to the next handler."""
+    added = ((each.queue, each.task) for each in task._attempt.follow_ups)
+    return [
+        make_task(new.payload, queue=queue, type=new.type, key=new.key, group=new.group, metadata=dict(new.metadata))
+        for queue, new in added
+    ]
 
 
 class StartFailed(RuntimeError):

@@ -1,0 +1,251 @@
+"""Does the steps that `_calls` asks for: `Cluster` with threads, and `AsyncCluster` with asyncio.
+
+Each has the addresses of one cluster, and the channels to its hosts. Neither decides when or where a call is repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import time
+import weakref
+from typing import Any, Callable, Dict, Optional, Tuple, TypeVar, Union
+
+import grpc
+import grpc.aio
+
+from z4 import _forking as forking
+from z4._batching import AsyncBatcher, Batcher, may_share
+from z4._calls import ATTEMPT_MIN, INFO, Call, Method, Pause, Probe, Race, Send, Steps, attempts
+from z4._channels import PING_AFTER, Channel, Channels
+from z4._dialing import HEAD_START, in_thread
+from z4._endpoints import Endpoints
+from z4._target import Target
+from z4.errors import CheckFirst, Error, blames_host, unreachable
+from z4.v1 import admin_pb2
+
+T = TypeVar("T")
+
+LOAD_TIMEOUT = 3.0
+"""How many seconds we wait for the CAs of a host. Only a slow name server makes it take that long."""
+
+
+class Hosts:
+    """What `Cluster` and `AsyncCluster` have in common."""
+
+    _batching: Union[Batcher, AsyncBatcher]
+
+    def __init__(self, target: Target, timeout: float, library: Any, ping_after: float = PING_AFTER) -> None:
+        self.target = target
+        self.endpoints = Endpoints(target.addresses)
+        self.timeout = timeout
+        self._channels = Channels(target, library, ping_after)
+        #: The last probe of each address, as a future. Calls at the same time share it.
+        self._probes: Dict[str, Any] = {}
+        _all.add(self)
+
+    @property
+    def metadata(self) -> Tuple[Tuple[str, str], ...]:
+        """The metadata for each call."""
+        return self.endpoints.metadata + self._channels.token.metadata()
+
+    def failure(self, address: str, error: grpc.RpcError, began: float) -> Error:
+        """Returns the error of a call that began at the time `began`, before it asked for its channel."""
+        self.endpoints.met(error.initial_metadata(), error.trailing_metadata())
+        return self._channels.failure(address, error, began)
+
+    def send_and_block(self, step: Send) -> Any:
+        """Makes one attempt. Returns the answer or the error."""
+        began = time.monotonic()
+        try:
+            method = _unary(self.channel(step.address, step.timeout), step.method)
+            if not self.endpoints.is_unsure:
+                return method(step.request, timeout=_left(step, began), metadata=self.metadata)
+            answer, call = method.with_call(step.request, timeout=_left(step, began), metadata=self.metadata)
+            self.endpoints.met(call.initial_metadata())
+            return answer
+        except grpc.RpcError as error:
+            return self.failure(step.address, error, began)
+        except Error as error:
+            return error
+        except BaseException:
+            # A caller whose alarm rings before our timeouts, as Airflow's does, would stay with a frozen host.
+            if began + HEAD_START < time.monotonic():
+                self.endpoints.failed(step.address, may_return=True)
+            raise
+
+    def channel(self, address: str, timeout: float) -> Channel:
+        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
+        channel = self._channels.ready(address)
+        if channel:
+            return channel
+        try:
+            return self._channels.open(address, self._channels.load(address).result(min(timeout, LOAD_TIMEOUT)))
+        except concurrent.futures.TimeoutError:
+            raise unreachable(address, "timed out") from None
+
+    def _probe(self, address: str, start: Callable[[Send], Any]) -> Any:
+        probe = self._probes.get(address)
+        if not probe or probe.done():
+            question = Send(address, INFO, admin_pb2.InfoRequest(addresses_only=True), self.timeout)
+            probe = self._probes[address] = start(question)
+        return probe
+
+    def _probed(self, address: str, answer: Any) -> Optional[Error]:
+        """Returns why a host is of no use. A refusal such as that of a wrong token shows that it works."""
+        if isinstance(answer, CheckFirst):
+            # The call itself was not sent, so there is nothing to check.
+            return unreachable(address, "it does not answer")
+        if isinstance(answer, Error) and blames_host(answer):
+            return answer
+        self.endpoints.answered(address)
+        return None
+
+
+_all: weakref.WeakSet[Hosts] = weakref.WeakSet()
+
+
+@forking.in_child
+def _forked() -> None:
+    for hosts in _all:
+        hosts.endpoints.forked()
+        hosts._channels.forked()
+        hosts._batching.reset()
+        hosts._probes = {}
+
+
+class Cluster(Hosts):
+    """Makes calls and waits for their answers. Several threads may use it."""
+
+    _batching: Batcher
+
+    def __init__(self, target: Target, timeout: float, ping_after: float = PING_AFTER) -> None:
+        self._batching = Batcher()
+        super().__init__(target, timeout, grpc, ping_after)
+
+    def call(self, call: Call[T]) -> T:
+        """Makes a call."""
+        return self.run(attempts(self.endpoints, call, self.timeout))
+
+    def run(self, steps: Steps[T]) -> T:
+        """Does what the generator asks for, and returns its result."""
+        answer: Any = None
+        while True:
+            try:
+                step = steps.send(answer)
+            except StopIteration as done:
+                return done.value  # type: ignore[no-any-return]
+            answer = None
+            if isinstance(step, Pause):
+                time.sleep(step.seconds)
+            elif isinstance(step, Probe):
+                answer = self._probe(step.address, self._start_probe)
+            elif isinstance(step, Race):
+                concurrent.futures.wait(step.futures, step.seconds, concurrent.futures.FIRST_COMPLETED)
+            elif may_share(step):
+                answer = self._batching.send(step, self.send)
+            else:
+                answer = self.send(step)
+
+    send = Hosts.send_and_block
+
+    def _start_probe(self, step: Send) -> Any:
+        return in_thread(lambda: self._probed(step.address, self.send(step)))
+
+    def close(self) -> None:
+        """Closes all connections."""
+        for channel in self._channels.take_all():
+            channel.grpc.close()
+
+
+class AsyncCluster(Hosts):
+    """The same for asyncio. All calls must come from one event loop."""
+
+    _batching: AsyncBatcher
+
+    def __init__(self, target: Target, timeout: float) -> None:
+        self._batching = AsyncBatcher()
+        super().__init__(target, timeout, grpc.aio)
+
+    async def call(self, call: Call[T]) -> T:
+        """Makes a call."""
+        return await self.run(attempts(self.endpoints, call, self.timeout))
+
+    async def run(self, steps: Steps[T]) -> T:
+        """Does what the generator asks for, and returns its result."""
+        answer: Any = None
+        while True:
+            try:
+                step = steps.send(answer)
+            except StopIteration as done:
+                return done.value  # type: ignore[no-any-return]
+            answer = None
+            if isinstance(step, Pause):
+                await asyncio.sleep(step.seconds)
+            elif isinstance(step, Probe):
+                answer = self._probe(step.address, self._start_probe)
+            elif isinstance(step, Race):
+                await asyncio.wait(step.futures, timeout=step.seconds, return_when=asyncio.FIRST_COMPLETED)
+            elif may_share(step):
+                answer = await self._batching.send(step, self.send)
+            else:
+                answer = await self.send(step)
+
+    async def send(self, step: Send) -> Any:
+        """Makes one attempt. Returns the answer or the error."""
+        if not forking.use_grpc():
+            # The channels of `_http2` block. The loop's executor has too few threads for calls that wait long.
+            return await asyncio.wrap_future(in_thread(lambda: self.send_and_block(step)))
+        began = time.monotonic()
+        try:
+            method = _unary(await self.await_channel(step.address, step.timeout), step.method)
+            call = method(step.request, timeout=_left(step, began), metadata=self.metadata)
+            answer = await call
+            if self.endpoints.is_unsure:
+                self.endpoints.met(await call.initial_metadata())
+            return answer
+        except grpc.RpcError as error:
+            return self.failure(step.address, error, began)
+        except Error as error:
+            return error
+
+    def _start_probe(self, step: Send) -> Any:
+        async def probe() -> Optional[Error]:
+            return self._probed(step.address, await self.send(step))
+
+        return asyncio.ensure_future(probe())
+
+    async def await_channel(self, address: str, timeout: float) -> Channel:
+        """Returns the channel to a host. With TLS, this can wait, and raise `TryAgain` or `Untrusted`."""
+        channel = self._channels.ready(address)
+        if channel:
+            return channel
+        try:
+            loading = asyncio.wrap_future(self._channels.load(address))
+            return self._channels.open(address, await asyncio.wait_for(loading, min(timeout, LOAD_TIMEOUT)))
+        except asyncio.TimeoutError:
+            raise unreachable(address, "timed out") from None
+
+    async def close(self) -> None:
+        """Closes all connections."""
+        for probe in self._probes.values():
+            probe.cancel()
+        for channel in self._channels.take_all():
+            if channel.is_of_grpc:
+                await channel.grpc.close()
+            else:
+                channel.grpc.close()
+
+
+def _left(step: Send, began: float) -> float:
+    return max(began + step.timeout - time.monotonic(), ATTEMPT_MIN)
+
+
+def _unary(channel: Channel, method: Method) -> Any:
+    if method.path not in channel.methods:
+        channel.methods[method.path] = channel.grpc.unary_unary(
+            method.path,
+            request_serializer=lambda request: request.SerializeToString(),
+            response_deserializer=method.reply.FromString,
+        )
+    return channel.methods[method.path]
