@@ -7,15 +7,16 @@ The program is the one that the environment variable `Z4_BINARY` names, or `targ
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import Iterator, List
 
 import pytest
-from servers import REPOSITORY, Server, until
+from celery_site import Site
+from hosts import Hosts
+from servers import REPOSITORY, Server
 
 from z4 import Client
-from z4._calls import INFO, Call
-from z4.v1 import admin_pb2 as admin
 
 
 @pytest.fixture(autouse=True)
@@ -48,27 +49,8 @@ def server(program: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 @pytest.fixture
 def cluster(program: Path, tmp_path: Path) -> Iterator[List[Server]]:
     """Three hosts, each with all data."""
-    servers = [Server(program, tmp_path / "a", "a")]
-    try:
-        for name in "bc":
-            servers.append(Server(program, tmp_path / name, name, join=servers[0]))
-        until(lambda: _is_complete(servers), "three replicas of each shard")
-        yield servers
-    finally:
-        for server in servers:
-            server.kill()
-
-
-def _is_complete(servers: List[Server]) -> bool:
-    """Returns whether each host is a voter of each shard, and the clients of one host can learn the others."""
-    shards = set()
-    for server in servers:
-        with Client(server.address) as client:
-            info = client._cluster.call(Call(INFO, admin.InfoRequest(), lambda reply: reply))
-        if sum(bool(member.service_address) for member in info.members) < len(servers):
-            return False
-        shards.add(tuple(sorted((shard.id, shard.role == admin.REPLICA_ROLE_VOTER) for shard in info.shards)))
-    return len(shards) == 1 and all(votes for _, votes in shards.pop())
+    with Hosts(program, tmp_path) as hosts:
+        yield hosts.servers
 
 
 @pytest.fixture
@@ -82,3 +64,10 @@ def client(server: Server) -> Iterator[Client]:
 def queue(request: pytest.FixtureRequest) -> str:
     """The name of a queue that no other test uses."""
     return str(request.node.name)
+
+
+@pytest.fixture
+def site(server: Server, tmp_path: Path, queue: str) -> Iterator[Site]:
+    """A Celery application with a namespace of its own."""
+    with closing(Site(f"z4://{server.address}", tmp_path, queue)) as site:
+        yield site

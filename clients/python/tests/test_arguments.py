@@ -69,6 +69,11 @@ def test_the_errors_of_push_say_what_to_give(options: Dict[str, Any], message: s
     [
         (lambda: NOWHERE.push_many("q", "abc"), "tasks cannot be 'abc'; give a list"),
         (lambda: NOWHERE.push_many("q", {"to": "ann"}), "tasks cannot be {'to': 'ann'}; give a list"),
+        (lambda: z4.FollowUp("q", "x", after=[ID]), "cannot have after"),
+        (lambda: NOWHERE.open_batch("q", tasks=["x"]), "tasks[0] cannot be 'x'; give a z4.FollowUp"),
+        (lambda: z4.outbox.push(None, "q", "x", batch=ID), "cannot join a batch"),
+        (lambda: z4.outbox.push(None, "q", bytes(2 << 20)), "the limit is 1 MiB"),
+        (lambda: z4.outbox.push("postgres://", "q", "x"), "connection cannot be of type str"),
         (NOWHERE.get, "either by its id or by its queue and key"),
         (lambda: NOWHERE.update(ID), "say what to change"),
         (lambda: NOWHERE.cancel(queue="q", key="k", etag="1"), "an etag needs the id"),
@@ -96,7 +101,7 @@ def test_the_errors_of_other_calls_say_what_to_give(call: Callable[[], Any], mes
 def every_argument() -> Iterator[Tuple[str, str, Dict[str, Any]]]:
     """Returns each call with each of its arguments and options, and other arguments that are right."""
     right = {"queue": "q", "name": "n", "cron": "@daily", "key": "k", "group": "g", "pattern": "*", "filter": ""}
-    right.update(id=ID, payload="x", tasks=[], by=1)
+    right.update(id=ID, payload="x", tasks=[], by=1, set="s", schedules=[])
     for base in Client.__bases__:
         for call, function in ((name, it) for name, it in vars(base).items() if not name.startswith("_")):
             parameters = list(inspect.signature(function).parameters.values())[1:]
@@ -121,6 +126,8 @@ def test_every_argument_of_every_call_is_checked() -> None:
     async def refusal(client: Any, call: str, arguments: Dict[str, Any]) -> str:
         try:
             answer = getattr(client, call)(**arguments)
+            if call == "batch":
+                answer = answer.__enter__() if client is NOWHERE else answer.__aenter__()
             if inspect.isawaitable(answer):
                 await answer
         except z4.FixRequest as error:

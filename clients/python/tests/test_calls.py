@@ -1,5 +1,6 @@
 """Which calls are repeated, and where. No server is needed."""
 
+from concurrent.futures import Future
 from typing import Any, List, Optional, Tuple
 
 import grpc
@@ -8,7 +9,7 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 
 from z4 import CheckFirst, Error, FixRequest, TryAgain
 from z4 import wire_pb2 as wire
-from z4._calls import INFO, Call, Effect, Method, Pause, Send, attempts
+from z4._calls import INFO, Call, Effect, Method, Pause, Probe, Race, Send, attempts
 from z4._endpoints import Endpoints
 from z4._target import parse
 from z4.errors import from_rpc
@@ -61,8 +62,11 @@ def play(answers: List[Any], effect: Effect, endpoints: Optional[Endpoints] = No
     try:
         while True:
             step = steps.send(answer)
-            if isinstance(step, Pause):
+            if isinstance(step, (Pause, Race)):
                 answer = None
+            elif isinstance(step, Probe):
+                answer = Future()
+                answer.set_result(None)
             elif isinstance(step, Send) and step.method is INFO:
                 answer = admin.InfoResponse(members=[admin.Member(service_address="c:1")])
             else:

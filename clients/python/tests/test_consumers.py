@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import List
 
 import pytest
-from servers import Server, until
+from servers import Server
 
 import z4
 from z4 import AsyncClient, Client, NewTask, Task
@@ -51,22 +51,6 @@ def test_an_exception_fails_the_task_with_its_text(client: Client, queue: str) -
     assert [tasks[kind].failures for kind in ids] == [1, 1, 1, 0]
     assert tasks["reject"].state == "dead"
     assert tasks["retry"].state == tasks["release"].state == "scheduled"
-
-
-def test_the_lease_is_extended_while_the_function_works(client: Client, queue: str) -> None:
-    client.push(queue, "slow")
-
-    @client.consumer(queue, total=1, lease=1)
-    def work(task: Task) -> None:
-        def lease_is_over() -> bool:
-            now = client.get(task.id)
-            assert (now.state, now.deliveries) == ("leased", 1)
-            return bool(first and now.lease_until and now.lease_until > first + timedelta(seconds=1.5))
-
-        first = client.get(task.id).lease_until
-        until(lease_is_over, "a lease that was extended several times")
-
-    assert client.run()[0].acked == 1
 
 
 def test_a_consumer_that_stops_finishes_its_task_and_gives_back_the_others(client: Client, queue: str) -> None:

@@ -76,30 +76,23 @@ def test_work_that_is_still_to_be_done_is_never_acknowledged(server: Server, laz
             assert [(task.state, task.failures) for task in client.tasks(queue)] == [("due", 0)] * 3
 
 
-def test_a_client_talks_only_to_the_cluster_that_it_met_first(program: Path, tmp_path: Path) -> None:
+def test_a_dictionary_talks_only_to_the_cluster_that_it_met_first(program: Path, tmp_path: Path) -> None:
     first = Server(program, tmp_path / "first", "a")
-    client, d, taken = Client(first.address, timeout=3), DistributedDict(first.address, timeout=3), []
-    worker = Client(first.address, timeout=1)
-    worker.consumer("q")(lambda task: taken.append(task.text))
+    d = DistributedDict(first.address, timeout=3)
     try:
-        client.push("q", "first")
-        d["key"] = 1
-        running = worker.start()
-        until(lambda: taken and not list(client.tasks("q")), "the first task done")
+        DistributedDict(first.address, timeout=WITHIN)["key"] = 1
+        assert d["key"] == 1
     finally:
         first.kill()
     second = Server(program, tmp_path / "second", "a", Z4_SERVICE_PORT=str(first.port))
     try:
-        with Client(second.address) as other:
-            other.push("q", "second")
-            for call in (lambda: client.push("q", "stray"), lambda: d.update(key=2)):
-                with pytest.raises(TryAgain, match="another cluster"):
-                    call()
-            assert [(task.payload, task.deliveries) for task in other.tasks("q")] == [(b"second", 0)]
+        other = DistributedDict(second.address, timeout=WITHIN)
+        other["key"] = 2
+        with pytest.raises(TryAgain, match="another cluster"):
+            d["key"] = 3
+        assert other["key"] == 2
     finally:
-        running.stop()
         second.kill()
-    assert taken == ["first"]
 
 
 def test_clients_take_lists_of_addresses_and_skip_names_that_they_cannot_resolve(server: Server) -> None:

@@ -22,15 +22,20 @@ def test_the_calls_for_asyncio_are_up_to_date() -> None:
     assert found == expected, "a file in src/z4/_api has changed; run clients/python/generate.py"
 
 
+def test_the_schema_of_the_outbox_is_up_to_date() -> None:
+    hint = "run clients/python/generate.py; if the old schema was released, also add a migration"
+    assert generate.OUTBOX_SCHEMA_COPY.read_text() == generate.OUTBOX_SCHEMA.read_text(), hint
+
+
 def test_both_clients_have_the_same_calls() -> None:
     assert {name for name in dir(Client) if name[0] != "_"} == {name for name in dir(AsyncClient) if name[0] != "_"}
 
 
 COVERED_OTHERWISE = {
     "Push": "push_many sends the same batches with BatchCreateTasks",
-    "Pull": "consumers",
-    "LeaseTasks": "consumers get their tasks through Pull",
-    "Settle": "consumers settle their tasks through Pull",
+    "Pull": "consumers use Workers.Work",
+    "LeaseTasks": "consumers get their tasks through Workers.Work",
+    "Settle": "consumers settle their tasks through Workers.Work",
     "Watch": "tail waits with ListEvents",
 }
 
@@ -45,7 +50,7 @@ def test_every_rpc_has_a_call() -> None:
 
 
 def test_every_field_of_a_new_task_and_of_the_settings_is_an_option() -> None:
-    assert {"payload", *TaskOptions.__annotations__} == set(tasks_pb2.NewTask.DESCRIPTOR.fields_by_name)
+    assert {"payload", *TaskOptions.__annotations__} - {"batch"} == set(tasks_pb2.NewTask.DESCRIPTOR.fields_by_name)
     assert set(GroupSettings.__annotations__) == set(queues_pb2.GroupSettings.DESCRIPTOR.fields_by_name)
     settings = {"lease_duration" if name == "lease" else name for name in QueueSettings.__annotations__}
     assert settings == set(queues_pb2.QueueSettings.DESCRIPTOR.fields_by_name)

@@ -14,12 +14,14 @@ from z4 import Client, Counts
 def blocks(text: str) -> Iterator[Tuple[int, str, str]]:
     """Returns the examples: the number of their first line, the code, and what it prints."""
     for found in re.finditer(r"^```python\n(.*?)^```\n(?:```text\n(.*?)^```\n)?", text, re.DOTALL | re.MULTILINE):
-        yield text[: found.start(1)].count("\n"), found[1], found[2] or ""
+        # clients/outbox-tests runs the example that needs PostgreSQL.
+        if "z4.outbox" not in found[1]:
+            yield text[: found.start(1)].count("\n"), found[1], found[2] or ""
 
 
 def run_until_done(self: Client) -> List[Counts]:
     """Does the same as `Client.run`, and ends when no task is due. A user would press Ctrl-C."""
-    queues = [name for handler in self._consumers for name in handler.rules.queues([])]
+    queues = [source.name for handler in self._consumers for source in handler.rules.sources]
 
     def done() -> bool:
         return not any(task.state in ("due", "leased") for queue in queues for task in self.tasks(queue))
@@ -29,7 +31,7 @@ def run_until_done(self: Client) -> List[Counts]:
     return running.wait()
 
 
-@pytest.mark.parametrize(("page", "examples"), [("docs/guide/python.md", 16), ("README.md", 1)])
+@pytest.mark.parametrize(("page", "examples"), [("docs/guide/python.md", 20), ("README.md", 1)])
 def test_the_examples_print_what_the_page_says(
     server: Server, monkeypatch: pytest.MonkeyPatch, page: str, examples: int
 ) -> None:

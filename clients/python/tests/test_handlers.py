@@ -15,7 +15,7 @@ from servers import WITHIN, Server, until
 from workers import both_clients, consuming
 
 import z4
-from z4 import AsyncClient, Client, NewTask, Task, _consuming, _lane
+from z4 import AsyncClient, Client, NewTask, Task
 
 
 class Mute(Exception):
@@ -162,9 +162,8 @@ def test_a_function_is_told_why_to_stop(client: Client, server: Server, queue: s
 
 @both_clients
 def test_a_function_that_ignores_its_time_limit_loses_its_place(
-    client: Client, server: Server, queue: str, kind: str, monkeypatch: pytest.MonkeyPatch
+    client: Client, server: Server, queue: str, kind: str
 ) -> None:
-    monkeypatch.setattr(_consuming, "GRACE", 0.1)
     client.push(queue, "hangs", time_limit=1, max_attempts=1)
     client.push(queue, "next")
     end = threading.Event()
@@ -204,66 +203,7 @@ def test_progress_is_shown_and_the_latest_wins(client: Client, server: Server, q
 
 
 @both_clients
-@pytest.mark.parametrize("why", ["cancel", "ttl", "pause"])
-def test_a_task_that_was_fetched_ahead_does_not_begin_too_late(
-    client: Client, server: Server, queue: str, kind: str, why: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # So that only the server's message can keep it from beginning.
-    monkeypatch.setattr(_consuming, "WAIT_MAX", 600)
-    monkeypatch.setattr(_consuming, "AHEAD", 600)
-    begun: List[str] = []
-    go_on = threading.Event()
-
-    def work(task: Task) -> None:
-        begun.append(task.text)
-        go_on.wait(WITHIN if task.text == "long" else 0)
-        # The answer to this comes behind the news about the other task.
-        if task.text == "long":
-            task.progress("through")
-            until(lambda: client.get(task.id).progress, "the report")
-
-    async def work_async(task: Task) -> None:
-        await asyncio.to_thread(work, task)
-
-    client.push_many(queue, ["short", "long"])
-    with consuming(server.address, kind, queue, work if kind == "threads" else work_async, concurrency=1):
-        until(lambda: len(begun) == 2, "the long task begun")
-        id = client.push(queue, "ahead", ttl=2 if why == "ttl" else HOUR, keep=600)
-        until(lambda: client.get(id).deliveries == 1, "the task fetched ahead")
-        if why == "cancel":
-            client.cancel(id)
-        elif why == "pause":
-            client.pause_queue(queue)
-        until(lambda: client.get(id).state != "leased", "the end of its lease")
-        go_on.set()
-        until(lambda: not list(client.tasks(queue, "leased")), "the long task done")
-    assert begun == ["short", "long"]
-
-
-@both_clients
-def test_queues_are_served_by_order_or_by_weight(
-    client: Client, server: Server, queue: str, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # On a busy machine, a slow answer must not look like an empty queue.
-    monkeypatch.setattr(_consuming, "DRY_AFTER", 1)
-    monkeypatch.setattr(_lane, "TRIAL", 5)
-    high, low = f"{queue}/high", f"{queue}/low"
-    for queues, least, most in (([high, low], 100, 100), ({high: 3, low: 1}, 65, 85)):
-        for name in (high, low):
-            client.push_many(name, range(150))
-        begun: List[str] = []
-        note = lambda task: begun.append(task.queue)  # noqa: B023, E731
-        with consuming(server.address, kind, queues, note, concurrency=1, hold=2):
-            until(lambda: len(begun) == 300, "all tasks done")  # noqa: B023
-        both = 0 if least == 100 else max(begun.index(high), begun.index(low))
-        assert least <= begun[both : both + 100].count(high) <= most
-
-
-@both_clients
-def test_a_pattern_follows_the_queues_that_exist(
-    client: Client, server: Server, queue: str, kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_consuming, "FIND_EVERY", 0.05)
+def test_a_pattern_follows_the_queues_that_exist(client: Client, server: Server, queue: str, kind: str) -> None:
     begun: List[str] = []
     client.push(f"{queue}-other", "x")
     client.push(f"{queue}/a", "x")

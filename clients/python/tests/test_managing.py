@@ -168,6 +168,7 @@ def test_settings_are_read_as_they_are_written(client: Client, queue: str) -> No
         "non_retryable_reasons": ["no such user"],
         "retention": z4.Retention(HOUR, 10),
         "dead_retention": 3 * HOUR,
+        "dead_letter_queue": f"{queue}/dead",
         "default_ttl": 4 * HOUR,
         "default_priority": 0,
         "max_backlog": 1 << 40,
@@ -308,3 +309,18 @@ def test_a_wait_goes_on_when_its_host_dies(cluster: List[Server], queue: str) ->
         cluster[0].kill()
         work(cluster[1], queue, lambda task: "done")
         assert waiting.result().text == "done"
+
+
+def test_a_schedule_that_has_left_its_set_is_deleted(client: Client, queue: str) -> None:
+    daily, weekly = z4.NewSchedule(queue, "daily", "0 9 * * *"), z4.NewSchedule(queue, "weekly", "0 9 * * mon")
+    assert client.declare_schedules(queue, [daily, weekly]).created == [(queue, "daily"), (queue, "weekly")]
+    with pytest.raises(z4.AlreadyExists):
+        client.declare_schedules("another", [daily])
+    with pytest.raises(z4.FixRequest, match=r"schedules\[0\] cannot be 'daily'; give a z4.NewSchedule"):
+        client.declare_schedules(queue, ["daily"])
+
+    changed = z4.NewSchedule(queue, "daily", "0 9 * * *", {"a": 1}, time_zone="Europe/Berlin")
+    for dry_run in (True, False):
+        declared = client.declare_schedules(queue, [changed], dry_run=dry_run)
+        assert declared == z4.Declared(created=[], updated=[(queue, "daily")], deleted=[(queue, "weekly")])
+    assert [(each.set, each.time_zone) for each in client.schedules(queue)] == [(queue, "Europe/Berlin")]

@@ -106,15 +106,14 @@ def test_a_forked_child_has_tls_and_the_same_errors(program: Path, server: Serve
 
 
 @both_clients
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_lets_running_tasks_finish(
-    client: Client, server: Server, queue: str, tmp_path: Path, kind: str, number: int
+def test_ctrl_c_lets_running_tasks_finish(
+    client: Client, server: Server, queue: str, tmp_path: Path, kind: str
 ) -> None:
     client.push_many(queue, ["gate", "gate"])
     with Workers(tmp_path, queue) as workers:
         worker = workers.start(server.address, kind, concurrency=1)
         until(workers.begun, "a task begun")
-        worker.send_signal(number)
+        worker.send_signal(signal.SIGINT)
         until(lambda: client.consumers(queue)[0].draining, "a worker that stops")
         workers.open_gate()
         assert worker.wait(WITHIN) == 0

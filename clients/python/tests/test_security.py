@@ -167,7 +167,7 @@ def test_hosts_that_are_down_silent_or_foreign_give_way(secured: Secured, server
                 # If the client blocked the loop while it waits for the silent host, it would have left by now.
                 connection, _ = await asyncio.get_running_loop().sock_accept(silent)
                 with connection:
-                    assert client._cluster.endpoints.address().endswith(f":{silent.getsockname()[1]}")
+                    assert not pushing.done()
                     await pushing
 
         asyncio.run(main())

@@ -130,3 +130,17 @@ client.run()
 assert not [name for name in sys.modules if name.startswith("opentelemetry")]
 """
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+def test_follow_ups_and_callbacks_continue_the_trace(spans: InMemorySpanExporter, client: Client, queue: str) -> None:
+    traces = []
+
+    @client.consumer(queue, total=3)
+    def handle(task: z4.Task) -> None:
+        traces.append(trace.get_current_span().get_span_context().trace_id)
+        if task.text == "first":
+            task.follow_up(queue, "second")
+
+    client.open_batch(queue, tasks=[z4.FollowUp(queue, "first")], on_end=z4.FollowUp(queue, "end"), close=True)
+    client.run()
+    assert traces == [traces[0]] * 3

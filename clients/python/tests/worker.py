@@ -12,7 +12,6 @@ if sys.argv[3:4] == ["gevent"]:
     monkey.patch_all()
 
 import asyncio
-import ctypes
 import json
 import multiprocessing
 import os
@@ -42,18 +41,10 @@ def crash(_: z4.Task) -> None:
     os._exit(9)
 
 
-def sleep(_: z4.Task, seconds: str) -> None:
-    time.sleep(float(seconds))
-
-
 def gate(_: z4.Task) -> None:
     """Waits until the test opens the gate."""
     while not Path(FOLDER, "gate").exists():
         time.sleep(0.02)
-
-
-def hold_gil(_: z4.Task, seconds: str) -> None:
-    ctypes.PyDLL(None).sleep(int(seconds))
 
 
 def push(task: z4.Task) -> str:

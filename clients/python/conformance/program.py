@@ -1,0 +1,206 @@
+"""Python's program for the conformance suite. testing/conformance/README.md has its orders and events.
+
+The argument is `threads` for `Client`, or `asyncio` for `AsyncClient`. Only the main thread gets signals, so it runs
+the worker, and another thread reads the orders.
+"""
+
+import asyncio
+import contextlib
+import ctypes
+import json
+import logging
+import os
+import signal
+import sys
+import threading
+import time
+import traceback
+from base64 import b64decode, b64encode
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Callable, Dict, Optional
+
+import z4
+
+Json = Dict[str, Any]
+
+TIMEOUT = int(os.environ["Z4_CONFORMANCE_TIMEOUT_MS"]) / 1000
+
+printing = threading.Lock()
+gate = threading.Event()
+work_order: "Future[Json]" = Future()
+
+
+def say(**line: Any) -> None:
+    with printing:
+        sys.stdout.write(json.dumps(line) + "\n")
+        sys.stdout.flush()
+
+
+def described(error: Exception) -> Json:
+    message = "".join(traceback.format_exception(type(error), error, error.__traceback__))
+    return {"reason": getattr(error, "reason", ""), "message": message}
+
+
+def seconds(fields: Json, name: str) -> Optional[float]:
+    return int(fields[name]) / 1000 if fields.get(name) is not None else None
+
+
+# Orders
+
+
+def new_task(task: Json) -> Json:
+    options = {name: task.get(name) for name in ("type", "key", "max_attempts", "metadata")}
+    times = {name: seconds(task, f"{name}_ms") for name in ("delay", "time_limit")}
+    return {"payload": b64decode(task["payload"]), **options, **times}
+
+
+def obey(client: Any, result_of: Callable[[Any], Any], order: Json) -> Json:
+    """Returns the answer to an order. `result_of` waits for a call of the client."""
+    name = order["order"]
+    answer: Json = {}
+    if name == "push":
+        answer["id"] = result_of(client.push(order["queue"], **new_task(order["task"])))
+    elif name == "push_many":
+        tasks = [z4.NewTask(**new_task(task)) for task in order["tasks"]]
+        answer["ids"] = result_of(client.push_many(order["queue"], tasks))
+    elif name == "get":
+        task = result_of(client.get(order["id"]))
+        answer = {"state": task.state, "payload": b64encode(task.payload).decode()}
+    elif name == "wait":
+        answer["result"] = b64encode(result_of(client.wait(order["id"], timeout=60)).data).decode()
+    elif name == "cancel":
+        result_of(client.cancel(order["id"]))
+    elif name == "explain":
+        answer["text"] = str(result_of(client.explain(order["id"])))
+    elif name == "declare":
+        schedules = [z4.NewSchedule(**{**each, "payload": b64decode(each["payload"])}) for each in order["schedules"]]
+        declared = result_of(client.declare_schedules(order["set"], schedules))
+        answer = {what: len(names) for what, names in vars(declared).items()}
+    elif name not in ("work", "open_gate"):
+        raise ValueError(f"there is no order {name}")
+    return answer
+
+
+def read_orders(client: Any, result_of: Callable[[Any], Any]) -> None:
+    say(event="started")
+    # Not `sys.stdin`: Python cannot exit while a thread holds its lock.
+    with open(0, closefd=False) as lines:
+        for order in map(json.loads, lines):
+            try:
+                say(ok=obey(client, result_of, order))
+            except Exception as error:
+                say(error=described(error))
+
+            # These come behind their answers, because they can end the program.
+            if order["order"] == "work":
+                work_order.set_result(order)
+            elif order["order"] == "open_gate":
+                gate.set()
+    os._exit(0)
+
+
+# The handler
+
+
+def begin(task: z4.Task, is_quiet: bool) -> str:
+    if not is_quiet:
+        say(event="begin", id=task.id, queue=task.queue, type=task.type, token=str(task.token))
+    return task.metadata.get("do", "")
+
+
+def conclude(task: z4.Task, do: str) -> Optional[bytes]:
+    """Does what is the same for threads and for asyncio."""
+    if do == "block":
+        # Calls through PyDLL keep the GIL.
+        ctypes.PyDLL(None).usleep(int(task.metadata["ms"]) * 1000)
+    elif do == "until_stop":
+        say(event="stop", id=task.id, reason=task.stop_reason)
+        raise z4.Release()
+    elif do == "fail":
+        raise z4.Retry(reason="planned failure")
+    elif do == "panic":
+        raise RuntimeError("planned panic")
+    elif do == "give_up":
+        raise z4.Reject("planned failure")
+    elif do == "crash":
+        os.kill(os.getpid(), signal.SIGKILL)
+    return task.payload if do == "echo" else None
+
+
+def handle(is_quiet: bool, task: z4.Task) -> Optional[bytes]:
+    do = begin(task, is_quiet)
+    if do == "sleep":
+        time.sleep(seconds(task.metadata, "ms"))
+    elif do == "gate":
+        gate.wait()
+    elif do == "until_stop":
+        task.progress("waiting")
+        task.wait_for_stop()
+    return conclude(task, do)
+
+
+async def handle_async(is_quiet: bool, task: z4.Task) -> Optional[bytes]:
+    do = begin(task, is_quiet)
+    if do == "sleep":
+        await in_spite_of_cancels(asyncio.sleep(seconds(task.metadata, "ms")))
+    elif do == "gate":
+        await in_spite_of_cancels(gate_opened())
+    elif do == "until_stop":
+        task.progress("waiting")
+        await in_spite_of_cancels(task.stopped())
+    return conclude(task, do)
+
+
+async def gate_opened() -> None:
+    while not gate.is_set():
+        await asyncio.sleep(0.02)
+
+
+async def in_spite_of_cancels(work: Any) -> None:
+    job = asyncio.ensure_future(work)
+    while not job.done():
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.wait([job])
+
+
+# The worker
+
+
+def register(client: Any, order: Json, function: Any) -> None:
+    for handler in order["handlers"]:
+        client.consumer(
+            dict.fromkeys(handler["queues"], 1),
+            concurrency=handler["concurrency"],
+            lease=seconds(handler, "lease_ms"),
+            drain_timeout=seconds(order, "drain_ms"),
+        )(partial(function, bool(order.get("quiet"))))
+
+
+def with_threads() -> None:
+    client = z4.Client(timeout=TIMEOUT)
+    threading.Thread(target=read_orders, args=(client, lambda result: result), daemon=True).start()
+    register(client, work_order.result(), handle)
+    client.run()
+
+
+async def with_asyncio() -> None:
+    client = z4.AsyncClient(timeout=TIMEOUT)
+    loop = asyncio.get_running_loop()
+
+    def result_of(call: Any) -> Any:
+        return asyncio.run_coroutine_threadsafe(call, loop).result()
+
+    threading.Thread(target=read_orders, args=(client, result_of), daemon=True).start()
+    register(client, await asyncio.wrap_future(work_order), handle_async)
+    await client.run()
+
+
+if __name__ == "__main__":
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    logging.getLogger("z4").setLevel(logging.DEBUG)
+    try:
+        {"threads": with_threads, "asyncio": lambda: asyncio.run(with_asyncio())}[sys.argv[1]]()
+        say(event="ended")
+    except z4.Error as failure:
+        say(event="ended", error=described(failure))
