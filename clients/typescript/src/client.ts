@@ -1,0 +1,180 @@
+// The full client: it has connections of its own, and can run workers.
+
+import process from "node:process";
+import { BaseClient, type ProducerOptions } from "./base.ts";
+import { type Codec, json } from "./codec.ts";
+import { invalid, refuseUnknown } from "./failures.ts";
+import { Caller } from "./net/caller.ts";
+import { checkFiles } from "./net/files.ts";
+import type { Hosts } from "./net/hosts.ts";
+import { http2Hosts } from "./net/http2.ts";
+import { resolveTarget } from "./net/target.ts";
+import type { PushOptions } from "./options.ts";
+import { type Owner, ProducerQueue, type QueueOptions } from "./queue.ts";
+import { checkHandler, type Logger, type Queues, type Worker, type WorkerOptions } from "./worker/options.ts";
+import type { Handler, Middleware } from "./worker/task.ts";
+import { Workers } from "./worker/workers.ts";
+
+const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+
+/** The settings of a {@link Client}. */
+export interface ClientOptions extends ProducerOptions {
+  /** A file with the token, which is read again while the program runs. The default is `Z4_TOKEN_FILE`. */
+  tokenFile?: string;
+  /** The CA to trust, in place of a hash or the CAs of the runtime. The default is `Z4_CA_FILE`. */
+  caFile?: string;
+  /** A certificate to log in with. The default is `Z4_CERT_FILE`. */
+  certFile?: string;
+  /** The key of that certificate. The default is `Z4_KEY_FILE`. */
+  keyFile?: string;
+  /** Gets the warnings of workers. The default is `console`. */
+  logger?: Logger;
+  /** Runs around each handler, for example to continue the trace in a task's metadata. */
+  middleware?: Middleware;
+}
+
+/**
+ * Talks to one cluster. It connects when it is first used, and does not keep an idle process alive.
+ *
+ * Use one client for the whole process. Its workers share a stream, so z4 can tell which task has caused a crash.
+ */
+export class Client extends BaseClient implements AsyncDisposable {
+  readonly #owner: Owner<Client>;
+  readonly #hosts: Hosts;
+  readonly #workers: Workers;
+
+  /** Checks the settings and creates a client. A string stands for `url`. */
+  constructor(options: string | ClientOptions = {}) {
+    const settings: ClientOptions = typeof options === "string" ? { url: options } : options;
+    const { timeout, inject, logger = console, middleware, ...login } = settings;
+    const target = checkFiles(resolveTarget(login));
+    const hosts = http2Hosts(target);
+    const caller = new Caller(hosts, timeout);
+
+    super(caller);
+    this.#owner = { client: this, caller, inject };
+    this.#hosts = hosts;
+    this.#workers = new Workers({ target, hosts, logger, middleware });
+  }
+
+  /** Returns a queue whose tasks have data of the type `T` and results of the type `R`. */
+  queue<T = unknown, R = unknown>(name: string, options?: QueueOptions<T>): Queue<T, R> {
+    return new Queue(this.#owner, name, options);
+  }
+
+  /** Returns a queue with several types of tasks. `Types` has the data of each: `{ charge: Charge; ship: Ship }`. */
+  mixedQueue<Types extends object>(name: string, options?: QueueOptions<unknown>): MixedQueue<Types> {
+    return new MixedQueue(this, name, options);
+  }
+
+  /** Starts a worker whose places are shared by several queues. */
+  consume<T = unknown>(
+    queues: Queues,
+    handler: Handler<T>,
+    options: WorkerOptions & { codec?: Codec<T> } = {},
+  ): Worker {
+    const { codec = json(), ...rest } = options;
+    return this.#workers.start(queues, handler as Handler, codec, rest);
+  }
+
+  /**
+   * Waits for SIGTERM or Ctrl-C, and then closes all workers in good order. A second signal ends the process at once.
+   * If you give a `signal`, it waits for that instead.
+   *
+   * It also returns when all workers were closed. If one of them cannot work, it closes the others and rejects.
+   */
+  async run({ signal, ...rest }: { signal?: AbortSignal } = {}): Promise<void> {
+    refuseUnknown(rest);
+    if (this.#workers.isEmpty) throw invalid("there is no worker to run; call consume first");
+
+    const stop = () => {
+      unlisten();
+      this.#workers.closeAll();
+    };
+    const unlisten = () => {
+      signal?.removeEventListener("abort", stop);
+      for (const name of SIGNALS) process.off(name, stop);
+    };
+
+    if (signal?.aborted) stop();
+    else if (signal) signal.addEventListener("abort", stop);
+    else for (const name of SIGNALS) process.on(name, stop);
+
+    try {
+      await this.#workers.ended();
+    } finally {
+      unlisten();
+      await this.#workers.closeAll();
+    }
+  }
+
+  /** Closes all workers in good order, and then the connection. */
+  async close(): Promise<void> {
+    this.#workers.isClosed = true;
+    await this.#workers.closeAll();
+    this.#hosts.close();
+  }
+
+  /** Calls `close`, for `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}
+
+/** A queue for both sides: it pushes tasks, and runs workers for them. Get it from {@link Client.queue}. */
+export class Queue<T = unknown, R = unknown> extends ProducerQueue<T, R> {
+  readonly #client: Client;
+
+  /** @internal */
+  constructor(owner: Owner<Client>, name: string, options?: QueueOptions<T>) {
+    super(owner, name, options);
+    this.#client = owner.client;
+  }
+
+  /** Starts a worker, which calls `handler` for each task. It outlasts changes of leader and outages of any length. */
+  consume(handler: Handler<T, R>, options?: WorkerOptions): Worker {
+    return this.#client.consume(this.name, handler, { ...options, codec: this.codec });
+  }
+}
+
+/** A handler for each type of task. */
+export type Handlers<Types> = { [Type in keyof Types]: Handler<Types[Type]> };
+
+/** A queue with several types of tasks. Get it from {@link Client.mixedQueue}. */
+export class MixedQueue<Types extends object> {
+  /** The name of the queue. */
+  readonly name: string;
+  readonly #client: Client;
+  readonly #options: QueueOptions<unknown>;
+
+  /** @internal */
+  constructor(client: Client, name: string, options: QueueOptions<unknown> = {}) {
+    this.name = name;
+    this.#client = client;
+    this.#options = options;
+  }
+
+  /** Creates a task of one type, and returns its id. */
+  push<Type extends keyof Types & string>(type: Type, data: Types[Type], options?: PushOptions): Promise<string> {
+    return this.type(type).push(data, options);
+  }
+
+  /** Returns the queue as the producers of one type see it, with `pushMany`, `prepare`, `schedule` and more. */
+  type<Type extends keyof Types & string>(type: Type): ProducerQueue<Types[Type]> {
+    const options = { ...this.#options, defaults: { ...this.#options.defaults, type } };
+    return this.#client.queue(this.name, options as QueueOptions<Types[Type]>);
+  }
+
+  /** Starts a worker for all types. A task of another type fails, since the next deployment may know it. */
+  consume(handlers: Handlers<Types>, options?: WorkerOptions): Worker {
+    const byType = new Map(Object.entries(handlers as Record<string, Handler>));
+    if (!byType.size) throw invalid("give a plain object with a handler for each type");
+    for (const handler of byType.values()) checkHandler(handler);
+
+    return this.#client.queue(this.name, this.#options).consume((task) => {
+      const handler = byType.get(task.type);
+      if (!handler) throw new Error(`this worker has no handler for the type "${task.type}"`);
+      return handler.call(handlers, task);
+    }, options);
+  }
+}

@@ -1,0 +1,198 @@
+// Typed queues, and how tasks are pushed. Each request has an id, so that repeating it creates no second task.
+
+import type { BaseClient, ProducerOptions } from "./base.ts";
+import { type Codec, json, toBase64 } from "./codec.ts";
+import { toMillis } from "./duration.ts";
+import { FixRequest, SomeFailed, TryAgain, type Z4Error } from "./errors.ts";
+import { brief, fromItem, invalid, type ItemError, ours, refuseUnknown } from "./failures.ts";
+import { BATCH_LABEL } from "./labels.ts";
+import { type Caller, CREATE_TASK } from "./net/caller.ts";
+import { toFields, withTrace } from "./options.ts";
+import type { CallOptions, NewTask, PushOptions, TaskOptions, WaitOptions } from "./options.ts";
+import { insert, type Transaction } from "./outbox.ts";
+import { type Schedule, type ScheduleOptions, toSchedule } from "./schedules.ts";
+import type { PreparedTask } from "./steps.ts";
+
+const PAYLOAD_BYTES_MAX = 1 << 20;
+// A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
+const BATCH_TASKS = 2000;
+const BATCH_LENGTH = 2 << 20;
+// As long as a repeated push finds the same task.
+const KEEP_FOR_WAITING = "10m";
+
+/** The settings of a queue in this program. */
+export interface QueueOptions<T> {
+  /** How data becomes a payload. The default is JSON. */
+  codec?: Codec<T>;
+  /** Options for all its pushes and schedules. */
+  defaults?: Omit<TaskOptions, "requestId">;
+}
+
+/** @internal */
+export interface Owner<Client = BaseClient> extends Pick<ProducerOptions, "inject"> {
+  client: Client;
+  caller: Caller;
+}
+
+/** The JSON of some tasks, by their indexes in the caller's list. */
+type Batch = Map<number, string>;
+
+/** A queue whose tasks have data of the type `T` and results of the type `R`. The first task creates it in z4. */
+export class ProducerQueue<T = unknown, R = unknown> {
+  /** The name of the queue. */
+  readonly name: string;
+  /** How data becomes a payload. */
+  readonly codec: Codec<T>;
+  readonly #owner: Owner;
+  readonly #defaults: Record<string, unknown>;
+
+  /** @internal */
+  constructor(owner: Owner, name: string, { codec = json(), defaults = {}, ...rest }: QueueOptions<T> = {}) {
+    refuseUnknown(rest);
+    this.name = name;
+    this.codec = codec;
+    this.#owner = owner;
+    this.#defaults = toFields(defaults);
+  }
+
+  /** Creates a task and returns its id. Then the task is on the disks of a majority of the hosts. */
+  async push(data: T, { signal, ...options }: PushOptions = {}): Promise<string> {
+    const requestId = options.requestId || crypto.randomUUID();
+    const task = this.#task(data, { ...options, requestId }, this.#trace());
+
+    const body = JSON.stringify({ queue: this.name, task });
+    const create = { method: CREATE_TASK, body, effect: "writes", requestId, signal } as const;
+    return (await this.#owner.caller.call<{ id: string }>(create)).id;
+  }
+
+  /**
+   * Creates any number of tasks, much faster than `push`, and returns their ids in the same order. It is not atomic:
+   * `SomeFailed` says which tasks were created. With the option `batch`, they all join the batch with this id.
+   */
+  async pushMany(tasks: Iterable<NewTask<T>>, options: CallOptions & { batch?: string } = {}): Promise<string[]> {
+    const { signal, batch: batchId, ...rest } = options;
+    refuseUnknown(rest);
+    const all = [...tasks].map((task) => batchId === undefined ? task : { ...task, batch: batchId });
+    const ids = all.map((): string | undefined => undefined);
+    const errors = new Map<number, Z4Error>();
+
+    let notSent: Z4Error | undefined;
+    for (const batch of this.#batches(all, errors)) {
+      const indexes = [...batch.keys()];
+      try {
+        // After a whole batch has failed, each further one would take as long to fail.
+        if (notSent) throw notSent;
+        const reply = await this.#send(batch, signal);
+        for (const [position, index] of indexes.entries()) ids[index] = reply.ids[position] || undefined;
+        for (const item of reply.errors ?? []) errors.set(indexes[item.index ?? 0]!, fromItem(item));
+      } catch (error) {
+        for (const index of indexes) errors.set(index, ours(error));
+        notSent ??= new TryAgain("an earlier batch has failed", "NOT_SENT");
+      }
+    }
+
+    if (errors.size) throw new SomeFailed(ids, errors);
+    return ids as string[];
+  }
+
+  /**
+   * Pushes in your own PostgreSQL transaction: the task exists if, and only if, you commit. This only inserts a row
+   * into the table `z4_outbox`, and returns the id of the row. The task gets that as its label `z4.outbox.id`.
+   */
+  async pushInTransaction(
+    transaction: Transaction,
+    data: T,
+    options?: Omit<TaskOptions, "after" | "onFailure" | "batch">,
+  ): Promise<string> {
+    return await insert(transaction, this.prepare(data, options));
+  }
+
+  /** Describes a task of this queue. It has no effect until you pass it to `task.followUp`, or to a new batch. */
+  prepare(data: T, options: Omit<TaskOptions, "after" | "onFailure"> = {}): PreparedTask {
+    const task = this.#task(data, options, this.#trace());
+    if (task.after || task.onFailure) {
+      throw invalid("a follow-up or an outbox cannot have after or onFailure; push such a task directly", "after");
+    }
+    if (task.delay && task.deliverAt) throw invalid("give either delay or deliverAt, not both", "delay");
+    return { queue: this.name, task };
+  }
+
+  /** Waits as `client.wait` does, and reads the result as JSON. */
+  async wait(id: string, options?: WaitOptions): Promise<R> {
+    return (await this.#owner.client.wait(id, options)).json<R>();
+  }
+
+  /** Creates a task and waits for its result. So that this cannot be missed, `keep` is ten minutes by default. */
+  async pushAndWait(data: T, { timeout, ...options }: PushOptions & WaitOptions = {}): Promise<R> {
+    // A wrong timeout must be refused before there is a task.
+    toMillis("timeout", timeout);
+    if (!this.#defaults.keep) options.keep ??= KEEP_FOR_WAITING;
+    return this.wait(await this.push(data, options), { timeout, signal: options.signal });
+  }
+
+  /**
+   * Describes a periodic task of this queue. It has no effect until you pass it to `client.declareSchedules`.
+   * @param cron An expression such as `0 9 * * mon-fri`, or a period such as `"@every 90s"`.
+   */
+  schedule(name: string, cron: string, data: T, options: ScheduleOptions = {}): Schedule {
+    return { queue: this.name, name, schedule: toSchedule(cron, options, (ofTask) => this.#task(data, ofTask)) };
+  }
+
+  #task(data: T, options: TaskOptions, trace?: Record<string, string>): Record<string, unknown> {
+    let payload;
+    try {
+      payload = this.codec.encode(data);
+    } catch (error) {
+      throw invalid(`the data cannot be encoded: ${brief(error)}`, "data");
+    }
+    if (payload.length > PAYLOAD_BYTES_MAX) {
+      const message = `the payload has ${payload.length} bytes, and the limit is 1 MiB; push a reference to it`;
+      throw new FixRequest(message, "PAYLOAD_TOO_LARGE", { field: "data" });
+    }
+
+    const { batch, ...fields } = { ...this.#defaults, ...toFields(options) };
+    fields.payload = toBase64(payload);
+    if (trace) fields.metadata = withTrace(fields.metadata as TaskOptions["metadata"], trace);
+    if (batch !== undefined) fields.metadata = { ...fields.metadata as object, [BATCH_LABEL]: batch };
+    return fields;
+  }
+
+  #trace(): Record<string, string> | undefined {
+    if (!this.#owner.inject) return undefined;
+    const trace = {};
+    this.#owner.inject(trace);
+    return trace;
+  }
+
+  /** Wrong tasks go to `errors`, because earlier batches may have been sent, and the caller needs their ids. */
+  *#batches(tasks: NewTask<T>[], errors: Map<number, Z4Error>): Generator<Batch> {
+    const trace = this.#trace();
+    let batch: Batch = new Map();
+    let length = 0;
+
+    for (const [index, task] of tasks.entries()) {
+      try {
+        if (!("data" in Object(task))) throw invalid("each task must be like { data, ...options }");
+        const { data, ...options } = task;
+        const written = JSON.stringify(this.#task(data, options, trace));
+        batch.set(index, written);
+        length += written.length;
+      } catch (error) {
+        errors.set(index, error instanceof FixRequest ? error : invalid(brief(error)));
+      }
+
+      if (batch.size >= BATCH_TASKS || length >= BATCH_LENGTH) {
+        yield batch;
+        batch = new Map();
+        length = 0;
+      }
+    }
+    if (batch.size) yield batch;
+  }
+
+  #send(batch: Batch, signal?: AbortSignal): Promise<{ ids: string[]; errors?: ItemError[] }> {
+    const requestId = crypto.randomUUID();
+    const body = `{"queue":${JSON.stringify(this.name)},"requestId":"${requestId}","tasks":[${[...batch.values()]}]}`;
+    return this.#owner.caller.call({ method: "Tasks/BatchCreateTasks", body, effect: "writes", requestId, signal });
+  }
+}

@@ -1,0 +1,191 @@
+// One worker on the main thread: a handler and its places.
+//
+// A run waits for a place only if tasks are very short. The host then sends a few ahead, so that no place waits for the
+// network. Each run begins in a callback of its own, and each outcome goes to the stream's thread at once. So a handler
+// that blocks the event loop cannot hold back the outcome of the one before it.
+
+import { setMaxListeners } from "node:events";
+import { setImmediate } from "node:timers";
+import type { Codec } from "../codec.ts";
+import { startTimer, type Timer } from "../net/time.ts";
+import type { Claims, Offer, ToThread } from "./messages.ts";
+import type { Settings, Worker } from "./options.ts";
+import { returned, threw } from "./outcome.ts";
+import { Attempt, type Handler, Stopped, type StopReason } from "./task.ts";
+import { type HandlerSpec, type Outcome, STOP, type Verdict } from "./wire.ts";
+
+const REASONS: Record<number, StopReason> = {
+  [STOP.cancelled]: "cancelled",
+  [STOP.expired]: "expired",
+  [STOP.timeLimit]: "time_limit",
+  [STOP.abandoned]: "time_limit",
+};
+
+/** What a consumer needs of the stream's thread. */
+export interface Port {
+  readonly claims: Claims;
+  post(message: ToThread): void;
+  warn(text: string): void;
+  /** After the last consumer, this waits for the goodbye. */
+  remove(consumer: Consumer): Promise<void>;
+}
+
+type Job = Settings & { handle: Handler; codec: Codec<unknown> };
+
+export class Consumer implements Worker {
+  readonly #port: Port;
+  readonly #job: Job;
+  readonly #onEnd: (error?: Error) => void;
+  readonly #ready = deferred();
+  readonly #closed = deferred();
+  readonly #stopping = new AbortController();
+
+  /** Runs without a place, oldest first. Some may have been given back. */
+  readonly #waiting: Offer[] = [];
+  /** How many places are reserved for runs that are about to begin. */
+  #beginning = 0;
+  readonly #running = new Map<number, Attempt>();
+
+  #drainTimer?: Timer;
+  /** Set when the stream's thread has finished with this consumer. */
+  #end?: { error?: Error };
+
+  constructor(port: Port, job: Job, onEnd: (error?: Error) => void) {
+    this.#port = port;
+    this.#job = job;
+    this.#onEnd = onEnd;
+
+    // Nobody has to wait for `ready`, and all running handlers may listen for the stop.
+    this.ready.catch(() => {});
+    setMaxListeners(0, this.#stopping.signal);
+  }
+
+  get spec(): HandlerSpec {
+    return this.#job.spec;
+  }
+
+  get ready(): Promise<void> {
+    return this.#ready.promise;
+  }
+
+  get closed(): Promise<void> {
+    return this.#closed.promise;
+  }
+
+  close(): Promise<void> {
+    this.#drain();
+    return this.closed.catch(() => {});
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  opened(): void {
+    this.#ready.resolve();
+  }
+
+  offer(offer: Offer): void {
+    this.#waiting.push(offer);
+    this.#fillPlaces();
+  }
+
+  stop(serial: number, reason: number): void {
+    this.#running.get(serial)?.stop(REASONS[reason] ?? "lease_lost");
+
+    // We cannot end a function, but we can give its place away.
+    if (reason === STOP.abandoned) this.#finish(serial, { verdict: "release" });
+  }
+
+  /** No host serves this consumer any more. After an error, some of its handlers may still be running. */
+  ended(error?: Error): void {
+    if (this.#end) return;
+    this.#drain();
+    this.#end = { error };
+    void this.#closeIfIdle();
+  }
+
+  #fillPlaces(): void {
+    while (this.#waiting.length && this.#running.size + this.#beginning < this.spec.concurrency) {
+      const offer = this.#waiting.shift()!;
+      this.#beginning++;
+
+      setImmediate(() => {
+        this.#beginning--;
+        const mayBegin = !this.#stopping.signal.aborted && this.#port.claims.take(offer.serial);
+        if (mayBegin) void this.#run(offer);
+        else this.#fillPlaces();
+      });
+    }
+  }
+
+  async #run({ serial, task }: Offer): Promise<void> {
+    const { handle, codec } = this.#job;
+    const attempt = new Attempt((text) => this.#port.post({ kind: "progress", serial, text }));
+    this.#running.set(serial, attempt);
+    if (task.hasTimeLimit) this.#port.post({ kind: "begun", serial });
+
+    const began = performance.now();
+    let verdict: Verdict;
+    try {
+      verdict = returned(await handle(attempt.task(task, codec.decode(task.payload), this.#stopping.signal)));
+    } catch (error) {
+      verdict = threw(error);
+    }
+
+    attempt.hasReturned = true;
+    if (verdict.verdict === "ack" && attempt.followUps.length) verdict.followUps = attempt.followUps;
+
+    const runMicros = Math.max(Math.round((performance.now() - began) * 1000), 1);
+    this.#finish(serial, { runMicros, log: attempt.logged, ...verdict });
+    if (verdict.verdict === "nack" && !attempt.stopReason) {
+      this.#port.warn(`task ${task.id} of queue ${task.queue} failed: ${verdict.stackTrace || verdict.reason}`);
+    }
+  }
+
+  /** Sets the outcome of a run unless it has one, and passes its place on. */
+  #finish(serial: number, outcome: Outcome): void {
+    const attempt = this.#running.get(serial);
+    if (!attempt) return;
+    this.#running.delete(serial);
+    attempt.flush();
+    this.#port.post({ kind: "finished", serial, outcome });
+
+    this.#fillPlaces();
+    if (this.#end) void this.#closeIfIdle();
+  }
+
+  #drain(): void {
+    if (this.#stopping.signal.aborted) return;
+    this.#port.post({ kind: "handler", spec: { ...this.spec, draining: true } });
+
+    this.#drainTimer = startTimer(this.#job.drainMs, () => {
+      for (const [serial, attempt] of this.#running) {
+        attempt.stop("stopping");
+        this.#finish(serial, { verdict: "release" });
+      }
+    });
+    this.#stopping.abort(new Stopped("stopping"));
+  }
+
+  async #closeIfIdle(): Promise<void> {
+    if (this.#running.size) return;
+    clearTimeout(this.#drainTimer);
+    await this.#port.remove(this);
+
+    const error = this.#end?.error;
+    this.#onEnd(error);
+    for (const { resolve, reject } of [this.#ready, this.#closed]) {
+      if (error) reject(error);
+      else resolve();
+    }
+  }
+}
+
+/** `Promise.withResolvers`, which Node 20 lacks. */
+export function deferred() {
+  let resolve!: () => void;
+  let reject!: (error: Error) => void;
+  const promise = new Promise<void>((...settle) => [resolve, reject] = settle);
+  return { promise, resolve, reject };
+}

@@ -1,0 +1,123 @@
+// Turns whatever a handler returns or throws into a verdict that the server accepts.
+//
+// `returned` and `threw` never throw. They call code that we do not know, such as getters and `toJSON`.
+
+import { inspect } from "node:util";
+import { bytes, json } from "../codec.ts";
+import { type Duration, toMillis } from "../duration.ts";
+import { Stopped } from "./task.ts";
+import { cutMiddle, TEXT_LENGTH, TRACE_LENGTH } from "./texts.ts";
+import type { Verdict } from "./wire.ts";
+
+// The server's limits. Delays are often computed, as from a header Retry-After.
+const RESULT_BYTES_MAX = 64 << 10;
+const SLOW_GROUP_MAX_MS = 86_400_000;
+const DELAY_MAX_MS = 3650 * 86_400_000;
+// Causes can form a circle.
+const CAUSES_MAX = 8;
+
+/** The options of {@link Retry}. */
+export interface RetryOptions {
+  /** When to try again, whatever the retry policy says. */
+  after?: Duration;
+  /** Also holds back the other tasks of the same group, at most for a day. */
+  slowGroup?: Duration;
+  /** The error behind it, whose stack trace is stored too. */
+  cause?: unknown;
+}
+
+/** Throw this in a handler: the attempt has failed, and you decide when the next one comes. */
+export class Retry extends Error {
+  /** Always `Retry`. */
+  override readonly name = "Retry";
+  /** When to try again. */
+  readonly afterMs?: number;
+  /** How long to hold back the group. */
+  readonly slowGroupMs?: number;
+
+  /** Creates it: `new Retry("too many requests", { after: "1m" })`. */
+  constructor(message: string, options: RetryOptions = {}) {
+    super(message, options);
+    this.afterMs = atMost(toMillis("after", options.after), DELAY_MAX_MS);
+    this.slowGroupMs = atMost(toMillis("slowGroup", options.slowGroup), SLOW_GROUP_MAX_MS);
+  }
+}
+
+/** Throw this in a handler: the task would fail every time, so it is dead at once. */
+export class Reject extends Error {
+  /** Always `Reject`. */
+  override readonly name = "Reject";
+}
+
+/** Throw this in a handler: give the task back to its queue. That is no failure. */
+export class Release extends Error {
+  /** Always `Release`. */
+  override readonly name = "Release";
+  /** When to deliver it again. */
+  readonly afterMs?: number;
+
+  /** Creates it: `new Release()`, or `new Release({ after: "1m" })`. */
+  constructor({ after }: { after?: Duration } = {}) {
+    super("the task was given back");
+    this.afterMs = atMost(toMillis("after", after), DELAY_MAX_MS);
+  }
+}
+
+/** @internal */
+export function returned(value: unknown): Verdict {
+  if (value === undefined) return { verdict: "ack" };
+  try {
+    const result = ArrayBuffer.isView(value) ? bytes.encode(value as Uint8Array) : json().encode(value);
+    if (result.length > RESULT_BYTES_MAX) throw `it has ${result.length} bytes, and the limit is ${RESULT_BYTES_MAX}`;
+
+    // A view would take all of its buffer to the other thread.
+    return { verdict: "ack", result: result.slice() };
+  } catch (error) {
+    // The work is done, so the task must not run again. But somebody may be waiting for the result.
+    const reason = `the handler succeeded, but its result cannot be stored: ${describe(error).slice(0, 300)}. ` +
+      "Return nothing, or up to 64 KiB of JSON or bytes. Do not redrive this task unless it may run twice";
+    return { verdict: "nack", reason, dead: true };
+  }
+}
+
+/** @internal */
+export function threw(error: unknown): Verdict {
+  try {
+    if (error instanceof Release) return { verdict: "release", delayMs: error.afterMs || undefined };
+
+    const causes = [];
+    for (let next = error; next && causes.length < CAUSES_MAX; next = Object(next).cause) causes.push(next);
+    // Only stacks, since the other fields of an error often have a whole request with its secrets.
+    const stacks = causes.map(stackOf).join("\nCaused by: ");
+    const nack = { verdict: "nack", reason: describe(error), stackTrace: cutMiddle(stacks, TRACE_LENGTH) } as const;
+
+    if (error instanceof Reject) return { ...nack, dead: true };
+    if (error instanceof Retry) return { ...nack, delayMs: error.afterMs, slowGroupMs: error.slowGroupMs };
+
+    // Node's functions wrap the reason of a signal in an error of their own.
+    return causes.some((cause) => cause instanceof Stopped) ? { verdict: "release" } : nack;
+  } catch {
+    return { verdict: "nack", reason: describe(error) };
+  }
+}
+
+/** A stack lacks the message if that was changed later, and sometimes in Bun. */
+function stackOf(error: unknown): string {
+  const { stack, message = "" } = Object(error);
+  if (typeof stack !== "string") return describe(error);
+  return stack.includes(message) ? stack : `${describe(error)}\n${stack}`;
+}
+
+function describe(error: unknown): string {
+  try {
+    if (error instanceof Reject || error instanceof Retry) return (error.message || error.name).slice(0, TEXT_LENGTH);
+    const hasText = typeof error === "string" || Object(error).stack;
+    return (hasText ? String(error) : inspect(error, { depth: 0 })).slice(0, TEXT_LENGTH);
+  } catch {
+    return "(the error cannot be shown)";
+  }
+}
+
+function atMost(ms: number | undefined, most: number): number | undefined {
+  return ms && Math.min(ms, most);
+}
