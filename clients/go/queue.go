@@ -1,0 +1,235 @@
+// Typed queues, and how tasks are pushed. Each request has an id, so that repeating it creates no second task.
+
+package z4
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"maps"
+	"slices"
+	"time"
+)
+
+const (
+	createTask = "Tasks/CreateTask"
+	// The server's limits for one task.
+	payloadBytesMax  = 1 << 20
+	metadataPairsMax = 64
+	metadataBytesMax = 16 << 10
+	// A batch is sent when it has reached one of these. The server takes more, but then the first attempt may time out.
+	batchTasks = 2000
+	batchBytes = 2 << 20
+	// keepForWaiting is as long as a repeated push finds the same task.
+	keepForWaiting = 10 * time.Minute
+)
+
+// Queue is a queue whose payloads have the type T. It is safe for concurrent use.
+type Queue[T any] struct {
+	client   *Client
+	name     string
+	defaults []PushOption
+}
+
+// NewTask is a task for [Queue.PushMany].
+type NewTask[T any] struct {
+	Data    T
+	Options []PushOption
+}
+
+// NewQueue returns the queue with this name, and sets options for all its pushes. The first task creates it in z4.
+func NewQueue[T any](client *Client, name string, defaults ...PushOption) *Queue[T] {
+	return &Queue[T]{client: client, name: name, defaults: slices.Clone(defaults)}
+}
+
+// Name returns the name of the queue.
+func (q *Queue[T]) Name() string { return q.name }
+
+// Push creates a task and returns its id. Then the task is on the disks of a majority of the hosts.
+func (q *Queue[T]) Push(ctx context.Context, data T, options ...PushOption) (string, error) {
+	task, err := q.newTask(data, options, q.client.traceContext(ctx))
+	if err != nil {
+		return "", err
+	}
+
+	id, _ := task["requestId"].(string)
+	if id == "" {
+		id = rand.Text()
+		task["requestId"] = id
+	}
+
+	var reply struct{ ID string }
+	request := object{"queue": q.name, "task": task}
+	err = q.client.do(ctx, call{method: createTask, request: request, effect: writes, requestID: id}, &reply)
+	return reply.ID, err
+}
+
+// PushAndWait creates a task, and waits for it as [Client.Wait] does. So that its result cannot be missed, it is kept
+// for ten minutes, unless you give [Keep].
+func (q *Queue[T]) PushAndWait(ctx context.Context, data T, options ...PushOption) (*Result, error) {
+	id, err := q.Push(ctx, data, slices.Concat([]PushOption{Keep(keepForWaiting)}, q.defaults, options)...)
+	if err != nil {
+		return nil, err
+	}
+	return q.client.Wait(ctx, id)
+}
+
+// PushMany creates any number of tasks, much faster than [Queue.Push], and returns their ids in the same order. The
+// options are for all of them.
+//
+// It is not atomic. The error is a [*SomeFailedError], and the tasks that it names have an empty id.
+func (q *Queue[T]) PushMany(ctx context.Context, tasks []NewTask[T], options ...PushOption) ([]string, error) {
+	ids := make([]string, len(tasks))
+	failed := map[int]error{}
+	trace := q.client.traceContext(ctx)
+
+	var next batch
+	var notSent error
+	for index, task := range tasks {
+		if notSent != nil {
+			failed[index] = notSent
+			continue
+		}
+		fields, err := q.newTask(task.Data, slices.Concat(options, task.Options), trace)
+		if err == nil {
+			err = next.add(index, fields)
+		}
+		if err != nil {
+			failed[index] = err
+		}
+
+		// After a whole batch has failed, each further one would take as long to fail.
+		if next.isFull() || index == len(tasks)-1 {
+			if !next.send(ctx, q.client, q.name, ids, failed) {
+				notSent = &Error{Kind: ErrTryAgain, Reason: "NOT_SENT", Message: "an earlier batch has failed"}
+			}
+			next = batch{}
+		}
+	}
+
+	if len(failed) > 0 {
+		return ids, &SomeFailedError{Errors: failed}
+	}
+	return ids, nil
+}
+
+// GetByKey is [Client.Get] for the task with this key.
+func (q *Queue[T]) GetByKey(ctx context.Context, key string) (*StoredTask, error) {
+	return q.client.get(ctx, object{"queue": q.name, "key": key})
+}
+
+// CancelByKey is [Client.Cancel] for the open task with this key.
+func (q *Queue[T]) CancelByKey(ctx context.Context, key string) error {
+	return q.client.change(ctx, "Tasks/CancelTasks", object{"queue": q.name, "keys": []string{key}})
+}
+
+// Consume calls handle for each task of the queue, until ctx ends. [Client.Consume] has the details.
+func (q *Queue[T]) Consume(ctx context.Context, handle HandlerFunc[T], options ...ConsumeOption) error {
+	if handle == nil {
+		return invalid("the handler is nil; give a function")
+	}
+	return q.client.Consume(ctx, Queues(q.name), handle, options...)
+}
+
+func (q *Queue[T]) newTask(data T, options []PushOption, trace map[string]string) (object, error) {
+	payload, err := encode(data)
+	if err != nil {
+		return nil, invalid("the payload cannot be written as JSON: %v", err)
+	}
+	if len(payload) > payloadBytesMax {
+		err := invalid("the payload has %d bytes, and the limit is 1 MiB; push a reference to it", len(payload))
+		err.Reason = "PAYLOAD_TOO_LARGE"
+		return nil, err
+	}
+
+	task := object{"payload": payload}
+	if typed, ok := any(data).(Typed); ok {
+		task["type"] = typed.TaskType()
+	}
+	for _, option := range slices.Concat(q.defaults, options) {
+		if option.field != "" {
+			task[option.field] = option.value
+		}
+	}
+
+	if own, _ := task["metadata"].(map[string]string); len(trace) > 0 && own["traceparent"] == "" {
+		task["metadata"] = withTrace(own, trace)
+	}
+	moveBatchToLabels(task)
+	return task, nil
+}
+
+func (c *Client) traceContext(ctx context.Context) map[string]string {
+	if c.config.Inject == nil {
+		return nil
+	}
+	trace := map[string]string{}
+	c.config.Inject(ctx, trace)
+	return trace
+}
+
+// withTrace adds a trace context to some labels, unless that would make the server refuse the task.
+func withTrace(own, trace map[string]string) map[string]string {
+	all := maps.Clone(trace)
+	maps.Copy(all, own)
+
+	size := 0
+	for key, value := range all {
+		size += len(key) + len(value)
+	}
+	if len(all) > metadataPairsMax || size > metadataBytesMax {
+		return own
+	}
+	return all
+}
+
+// batch has the tasks for one request.
+type batch struct {
+	tasks   []json.RawMessage
+	indexes []int // in the caller's list
+	size    int
+}
+
+func (b *batch) add(index int, task object) error {
+	text, err := json.Marshal(task)
+	if err != nil {
+		return invalid("the options cannot be written as JSON: %v", err)
+	}
+
+	b.tasks = append(b.tasks, text)
+	b.indexes = append(b.indexes, index)
+	b.size += len(text)
+	return nil
+}
+
+func (b *batch) isFull() bool {
+	return len(b.tasks) >= batchTasks || b.size >= batchBytes
+}
+
+// send records an id or an error for each task, and reports whether the call as a whole has worked.
+func (b *batch) send(ctx context.Context, client *Client, queue string, ids []string, failed map[int]error) bool {
+	if len(b.tasks) == 0 {
+		return true
+	}
+
+	var reply struct {
+		IDs    []string
+		Errors []itemError
+	}
+	create := call{method: "Tasks/BatchCreateTasks", effect: writes, requestID: rand.Text()}
+	create.request = object{"queue": queue, "tasks": b.tasks, "requestId": create.requestID}
+	if err := client.do(ctx, create, &reply); err != nil {
+		for _, index := range b.indexes {
+			failed[index] = err
+		}
+		return false
+	}
+
+	for position, id := range reply.IDs {
+		ids[b.indexes[position]] = id
+	}
+	for _, item := range reply.Errors {
+		failed[b.indexes[item.Index]] = item.err()
+	}
+	return true
+}
