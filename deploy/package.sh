@@ -106,9 +106,20 @@ wheel() {
   sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
   "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
   "$bin/pip" install "$out/z4db-$version-"*manylinux*.whl
-  "$bin/python" -c 'import z4'
+  "$bin/python" -c 'import sys, z4; assert "z4_kombu" in sys.modules, "the wheel lacks z4_kombu.pth"'
   try "$bin"
 }
+
+# The clients for TypeScript and Go, with their references. Their pages of the guide try them.
+clients() (
+  local languages=${tools%/real/release}/languages
+  .ci/languages "$languages"
+  PATH=$languages/bin:$PATH
+  node clients/typescript/build.ts "$work/clients"
+  clients/go/package.sh "$work/clients" "$version"
+  Z4_BINARY=$tree/bin/z4 node clients/guides.ts "$work/clients"
+  cp -r "$work/clients"/{"z4db-$version.tgz","z4-go-$version.tar.gz",reference} "$out"
+)
 
 image() {
   docker/rootfs.sh "$programs"
@@ -142,7 +153,7 @@ crates() {
 
 collect
 shift 2
-for kind in ${*:-sbom archive deb wheel image chart site workflows crates}; do
+for kind in ${*:-sbom archive deb wheel clients image chart site workflows crates}; do
   echo "== $kind"
   $kind
 done

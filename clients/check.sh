@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# `check.sh PART…` checks the clients for TypeScript and Go, with the programs of .ci/tools. The parts are the functions
+# below. All but `lint` need the server in $Z4_BINARY. What all clients must do alike is in testing/conformance.
+set -euo pipefail
+cd "$(dirname "$0")"
+
+lint() {
+  cd typescript
+  deno fmt --quiet --check . ../guides.ts
+  deno lint --quiet . ../guides.ts
+  deno check --quiet . ../guides.ts
+
+  cd ../go
+  gofmt -d .
+  go vet ./...
+}
+
+test() {
+  node --test --test-timeout=120000 --test-reporter=dot typescript/test/*.test.ts
+  # The race detector needs a C compiler. Go's cache does not know that the server has changed.
+  CGO_ENABLED=1 CC=gcc go -C go test -race -count=1 -timeout=5m ./...
+}
+
+# Builds the packages, and follows the guide with them.
+guides() {
+  out=$(mktemp -d)
+  trap 'rm -rf "$out"' EXIT
+  node typescript/build.ts "$out"
+  go/package.sh "$out" "$("$Z4_BINARY" --version | cut -d' ' -f2)"
+  node guides.ts "$out"
+}
+
+for part in ${*:-lint test guides}; do
+  ($part)
+done

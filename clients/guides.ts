@@ -1,0 +1,84 @@
+// `node guides.ts PACKAGES` follows the guide's pages on TypeScript and Go, as a new user would.
+//
+// Each run has an empty folder with only the package in it, and a new server. A block of code whose first line names a
+// file is written to that file. A block of `sh` is run, and must print the block of `text` that follows it. Other
+// blocks need libraries that we do not have, and are left out.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import process from "node:process";
+import { text } from "node:stream/consumers";
+import { DevServer } from "./typescript/src/testing.ts";
+
+// With an empty cache, Go first compiles its own library.
+const BLOCK_TIMEOUT_MS = 300_000;
+
+// What the page claims without showing it: the types fit, and the package survives bundlers and `require`.
+const MORE_FOR_NODE = `
+  tsc --noEmit --strict --module nodenext --allowImportingTsExtensions $(grep -L '"node:' *.ts)
+  bun build sums.ts --minify --target=node --outfile=bundle/sums.mjs
+  node bundle/sums.mjs
+  bun build edge.ts --target=browser --external 'node:*' --outfile=bundle/edge.mjs
+  if grep '"node:' bundle/edge.mjs; then exit 1; fi
+  node --no-experimental-require-module -e '
+    const worker = new (require("z4db").Client)().consume("none", () => {});
+    worker.ready.then(() => worker.close())'`;
+
+const packages = process.argv[2]!;
+
+await follow("Node", "typescript", /^z4db-.*tgz$/, (script) => script, MORE_FOR_NODE);
+await follow("Deno", "typescript", /^z4db-.*tgz$/, withRuntime("deno run -A", "deno test -A --no-check"));
+await follow("Bun", "typescript", /^z4db-.*tgz$/, withRuntime("bun", "bun test --timeout 60000"));
+await follow("Go", "go", /^z4-go-/, (script) => script, "go vet ./... && gofmt -d .");
+
+function withRuntime(run: string, test: string): (script: string) => string {
+  return (script) => script.replace(/^node --test/gm, test).replace(/^node/gm, run);
+}
+
+async function follow(name: string, page: string, archive: RegExp, adapt: (script: string) => string, more = "") {
+  await using server = await DevServer.start();
+  const folder = mkdtempSync(join(tmpdir(), "z4-guide-"));
+  for (const file of readdirSync(packages).filter((file) => archive.test(file))) {
+    cpSync(join(packages, file), join(folder, file));
+  }
+
+  const markdown = readFileSync(new URL(`../docs/guide/${page}.md`, import.meta.url), "utf8");
+  let printed = "";
+  for (const [, language, code = ""] of markdown.matchAll(/^```(\w+)\n(.*?)^```$/gms)) {
+    const [, file] = /^\/\/ (\S+\.(?:ts|go))\n/.exec(code) ?? [];
+    if (file) {
+      mkdirSync(dirname(join(folder, file)), { recursive: true });
+      writeFileSync(join(folder, file), code);
+    } else if (language === "sh") {
+      printed = await shell(adapt(code), folder, server.address);
+    } else if (language === "text") {
+      assert.equal(printed, code);
+    }
+  }
+
+  await shell(more, folder, server.address);
+  rmSync(folder, { recursive: true });
+  console.log(`${name}: ${page}.md works`);
+}
+
+/** Runs a script, and returns what it has printed. Nothing that it has started outlives it. */
+async function shell(script: string, cwd: string, address: string): Promise<string> {
+  const env = { ...process.env, Z4_URL: address, NO_COLOR: "1", GOPROXY: "off", npm_config_offline: "true" };
+  const bash = spawn("bash", ["-ec", script], { cwd, env, detached: true, timeout: BLOCK_TIMEOUT_MS });
+  const output = Promise.all([text(bash.stdout), text(bash.stderr)]);
+
+  const [code] = await once(bash, "exit");
+  try {
+    process.kill(-bash.pid!, "SIGKILL");
+  } catch {
+    // Nothing was left.
+  }
+
+  const [stdout, stderr] = await output;
+  assert.equal(code, 0, `in ${cwd}:\n${script}\n${stdout}${stderr}`);
+  return stdout;
+}

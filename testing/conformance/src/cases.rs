@@ -1,0 +1,109 @@
+//! The list of all cases. The slowest ones come first, so that the others run beside them.
+
+mod blame;
+mod calls;
+mod connections;
+mod endurance;
+mod handlers;
+mod outages;
+mod security;
+
+use anyhow::{Result, bail, ensure};
+use futures_util::future::LocalBoxFuture;
+
+use crate::cluster::Setup;
+use crate::program::Bug;
+use crate::trial::Trial;
+
+/// A promise that every client has to keep.
+pub(crate) struct Case {
+    pub(crate) name: String,
+    pub(crate) setup: Setup,
+    /// If set, the Rust program gets this bug, and the case must fail with these words.
+    pub(crate) planted: Option<(Bug, &'static str)>,
+    run: for<'a> fn(&'a Trial<'a>) -> LocalBoxFuture<'a, Result<()>>,
+}
+
+macro_rules! case {
+    ($setup:ident, $module:ident::$name:ident) => {
+        Case {
+            name: concat!(stringify!($module), "::", stringify!($name)).to_owned(),
+            setup: Setup::$setup,
+            planted: None,
+            run: |trial| Box::pin($module::$name(trial)),
+        }
+    };
+}
+
+pub(crate) fn all(is_long: bool) -> Vec<Case> {
+    let mut cases = vec![
+        case!(One, connections::sigterm_ends_a_worker_during_an_outage),
+        case!(One, outages::all_hosts_are_down_for_longer_than_a_lease),
+        case!(One, outages::all_hosts_are_frozen_for_longer_than_a_lease),
+        case!(Three, outages::the_leader_is_killed),
+        case!(Three, outages::the_leader_is_frozen),
+        case!(Hidden, outages::the_host_in_between_is_killed),
+        case!(Hidden, outages::the_host_in_between_is_frozen),
+        case!(Divisible, outages::the_host_in_between_is_cut_off),
+        case!(One, outages::a_bucket_moves),
+        case!(Three, outages::tokens_are_large_after_a_rescue),
+        case!(One, blame::a_poison_task_dies_alone),
+        case!(One, blame::a_poison_task_with_one_attempt_dies_alone),
+        case!(One, blame::isolation_does_not_hold_up_an_urgent_task),
+        case!(One, blame::a_killed_worker_counts_no_failure),
+        case!(One, blame::a_handler_that_blocks_for_longer_than_its_lease_runs_once),
+        case!(One, blame::a_task_that_comes_again_while_it_runs_does_not_run_twice),
+        case!(One, connections::a_name_gets_a_new_ip_address),
+        case!(One, connections::a_thousand_queues_need_no_more_threads_or_connections),
+        case!(One, connections::silent_addresses_are_passed_over),
+        case!(One, connections::the_answer_to_a_push_is_lost),
+        case!(One, connections::an_ack_or_its_answer_is_lost),
+        case!(One, security::another_cluster_at_the_same_address_gets_no_call),
+        case!(Secured, security::a_wrong_ca_or_token_is_refused),
+        case!(Secured, security::a_ca_file_is_checked_with_the_address),
+        case!(Secured, security::a_removed_user_ends_its_worker),
+        case!(Secured, security::an_overloaded_producer_backs_off),
+        case!(One, handlers::long_tasks_are_shared_among_idle_workers),
+        case!(One, handlers::failures_are_recorded),
+        case!(One, handlers::a_cancel_and_a_time_limit_stop_a_handler),
+        case!(One, handlers::nothing_begins_during_a_pause),
+        case!(One, handlers::sigterm_lets_handlers_finish),
+        case!(One, handlers::the_drain_timeout_gives_tasks_back),
+        case!(One, handlers::each_handler_has_its_own_places_and_patterns),
+        case!(One, calls::a_task_is_pushed_explained_and_cancelled),
+        case!(One, calls::payloads_arrive_unchanged),
+        case!(One, calls::answers_come_in_pieces_and_with_unknown_fields),
+        case!(One, calls::a_schedule_that_leaves_its_set_stops),
+        case!(One, handlers::failures_are_recorded).finds(Bug::AcksEarly, "should be Dead"),
+        case!(One, calls::payloads_arrive_unchanged).finds(Bug::DecodesPayloads, "has changed"),
+    ];
+    if is_long {
+        cases.push(case!(Three, outages::all_hosts_are_down_for_longer_than_a_lease));
+        cases
+            .push(case!(Three, outages::tokens_are_large_after_a_rescue).finds(Bug::CutsTokens, "the token"));
+        cases.push(case!(Three, endurance::no_task_is_lost_while_workers_and_hosts_fail));
+    }
+    cases
+}
+
+impl Case {
+    fn finds(self, bug: Bug, words: &'static str) -> Self {
+        Self { name: format!("planted::{bug:?}"), planted: Some((bug, words)), ..self }
+    }
+
+    /// Runs the case with one client.
+    pub(crate) async fn judge(&self, trial: &mut Trial<'_>) -> Result<()> {
+        trial.bug = self.planted.map(|(bug, _)| bug);
+        trial.create_queue().await?;
+        let result = (self.run)(trial).await;
+
+        let log = trial.log();
+        if let Some(at) = log.find("WARNING: DATA RACE") {
+            bail!("{:.4000}", &log[at..]);
+        }
+        let Some((_, words)) = self.planted else { return result };
+        let Err(error) = result else { bail!("the case has passed in spite of the bug") };
+        ensure!(error.to_string().contains(words), "the case has failed for another reason: {error:#}");
+        Ok(())
+    }
+}

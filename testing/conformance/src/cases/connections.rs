@@ -1,0 +1,203 @@
+//! The network between a client and a healthy host fails, or changes.
+
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use serde_json::json;
+use z4_client::{NewTask, TaskState};
+use z4_testkit::{Port, say};
+
+use crate::cluster::NOWHERE;
+use crate::names::with_hosts;
+use crate::program::TIMEOUT_VARIABLE;
+use crate::proxy::{Network, Proxy};
+use crate::remote::{Remote, WAIT, empty};
+use crate::trial::{Trial, doing};
+
+pub(super) async fn the_answer_to_a_push_is_lost(trial: &Trial<'_>) -> Result<()> {
+    let proxy = trial.proxy().await?;
+    let mut program = trial.start(trial.command(&proxy.address)).await?;
+    let cut_when_stored = async |tasks| {
+        trial.counts("the push is stored", |stats| stats.created_total >= tasks).await?;
+        proxy.cut();
+        Ok(())
+    };
+    program.push(&trial.queue, empty()).await?;
+
+    proxy.set(Network::LosesAnswers);
+    let (single, ()) = tokio::try_join!(program.push(&trial.queue, empty()), cut_when_stored(2))?;
+    proxy.set(Network::LosesAnswers);
+    let (many, ()) =
+        tokio::try_join!(program.push_many(&trial.queue, vec![empty(); 10]), cut_when_stored(12))?;
+
+    let created = trial.stats().await?.created_total;
+    ensure!(created == 12, "12 pushes have made {created} tasks");
+    for id in many.into_iter().chain([single]) {
+        trial.admin.get(id).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn an_ack_or_its_answer_is_lost(trial: &Trial<'_>) -> Result<()> {
+    for network in [Network::LosesAnswers, Network::Silent] {
+        let proxy = trial.proxy().await?;
+        let mut worker = trial.worker_at(&proxy.address, 2).await?;
+        let ids = trial.add_all(vec![doing("gate"); 2]).await?;
+        worker.begins_all(&ids).await?;
+
+        proxy.set(network);
+        let before = proxy.requests();
+        worker.open_gate().await?;
+        WAIT.until("the worker sends its ack", async || proxy.requests() > before).await?;
+        if network == Network::LosesAnswers {
+            trial.ends_as(ids[0], TaskState::Done).await?;
+        }
+        proxy.cut();
+
+        // Its places are free again, and it waits for no confirmation.
+        trial.serves(&worker).await?;
+        trial.done_once(&worker, &ids).await?;
+        let took = worker.terminate().await?;
+        ensure!(took < Duration::from_secs(8), "it has needed {took:?} to stop");
+    }
+    Ok(())
+}
+
+pub(super) async fn silent_addresses_are_passed_over(trial: &Trial<'_>) -> Result<()> {
+    /// Three head starts take 750 ms. Three timeouts would take six seconds.
+    const FIRST_ANSWER_MAX: Duration = Duration::from_secs(4);
+
+    for role in ["producer", "worker"] {
+        let mut took = Duration::MAX;
+        // A busy machine can spoil one attempt.
+        for _ in 0..3 {
+            took = time_to_first_answer(trial, role == "worker").await?;
+            if took < FIRST_ANSWER_MAX {
+                break;
+            }
+        }
+        say!("  {}: a {role} has passed three silent addresses in {took:.1?}", trial.language);
+        ensure!(took < FIRST_ANSWER_MAX, "a new {role} has needed {took:?}");
+    }
+    Ok(())
+}
+
+/// Returns the time from a new program's first connection, so without that for loading its code.
+async fn time_to_first_answer(trial: &Trial<'_>, is_worker: bool) -> Result<Duration> {
+    // The kernel accepts their connections, and nobody reads them, as at a frozen host.
+    let ports = [(); 3].map(|()| Port::reserve());
+    let listeners = ports.each_ref().map(Port::listen);
+    let silent = ports.each_ref().map(Port::address).join(",");
+    let target = format!("{silent},{NOWHERE},{}", trial.cluster.addresses[0]);
+
+    let id = trial.add(NewTask::new("")).await?;
+    let mut program = trial.start(trial.command(&target)).await?;
+    let mut answered = pin!(async {
+        if is_worker {
+            program.work(trial.handler(4)).await?;
+            program.begins(id).await.map(drop)
+        } else {
+            program.push(&trial.queue, empty()).await.map(drop)
+        }
+    });
+
+    let _connection = tokio::select! {
+        biased;
+        connection = listeners[0].accept() => connection?,
+        result = &mut answered => return result.and(Err(anyhow!("it has not tried the first address"))),
+    };
+    let began = Instant::now();
+    answered.await.map(|()| began.elapsed())
+}
+
+pub(super) async fn a_name_gets_a_new_ip_address(trial: &Trial<'_>) -> Result<()> {
+    let port = Port::reserve();
+    let hosts = trial.file("hosts");
+    let move_to = async |ip: &str| {
+        let proxy = Proxy::at(&format!("{ip}:{}", port.number()), &trial.cluster.addresses[0]).await?;
+        std::fs::write(&hosts, format!("{ip} z4.test\n")).map(|()| proxy)
+    };
+
+    // Many libraries never use a proxy for loopback, so this is checked here, with a name.
+    let mut command = with_hosts(&trial.command(&format!("z4.test:{}", port.number())), &hosts);
+    for name in ["http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY", "grpc_proxy"] {
+        command.env(name, format!("http://{NOWHERE}"));
+    }
+    let old = move_to("127.0.0.2").await?;
+    let mut worker = trial.start(command).await?;
+    worker.work(trial.handler(4)).await?;
+    push_and_work(trial, &mut worker).await?;
+
+    let _new = move_to("127.0.0.3").await?;
+    drop(old);
+    let began = Instant::now();
+    push_and_work(trial, &mut worker).await?;
+    let took = began.elapsed();
+    say!("  {}: has found the new IP address in {took:.1?}", trial.language);
+    // Go reads the file only every five seconds.
+    ensure!(took < Duration::from_secs(15), "it has needed {took:?}");
+    Ok(())
+}
+
+async fn push_and_work(trial: &Trial<'_>, worker: &mut Remote) -> Result<()> {
+    let id = worker.push(&trial.queue, empty()).await?;
+    trial.done_once(worker, &[id]).await
+}
+
+pub(super) async fn sigterm_ends_a_worker_during_an_outage(trial: &Trial<'_>) -> Result<()> {
+    let proxy = trial.proxy().await?;
+    let start = async |queue: &str| {
+        let mut command = trial.command(&proxy.address);
+        command.env(TIMEOUT_VARIABLE, "5000");
+        let mut worker = trial.start(command).await?;
+        worker.work(json!({ "queues": [queue], "concurrency": 4 })).await.map(|()| worker)
+    };
+
+    let mut busy = start(&trial.queue).await?;
+    busy.begins(trial.add(doing("gate")).await?).await?;
+    let empty_queue = format!("{}/empty", trial.queue);
+    let mut idle = start(&empty_queue).await?;
+    let is_connected =
+        async || trial.admin.consumers(Some(&empty_queue)).await.map(|list| !list.consumers.is_empty());
+    WAIT.until("the idle worker is connected", is_connected).await?;
+
+    proxy.set(Network::Silent);
+    busy.open_gate().await?;
+    let (idle, busy) = tokio::try_join!(idle.terminate(), busy.terminate())?;
+    say!(
+        "  {}: SIGTERM in an outage takes {idle:.1?}, and {busy:.1?} with an unconfirmed ack",
+        trial.language
+    );
+    ensure!(idle < Duration::from_secs(8), "an idle worker has needed {idle:?}");
+    ensure!(busy > Duration::from_secs(5), "a worker has given up its ack after only {busy:?}");
+    ensure!(busy < Duration::from_secs(20), "a worker with an unconfirmed ack has needed {busy:?}");
+    Ok(())
+}
+
+pub(super) async fn a_thousand_queues_need_no_more_threads_or_connections(trial: &Trial<'_>) -> Result<()> {
+    let (few_threads, few_connections) = threads_and_connections(trial, 1).await?;
+    let (threads, connections) = threads_and_connections(trial, 1_000).await?;
+    let figures =
+        format!("threads {few_threads} and {threads}, connections {few_connections} and {connections}");
+    say!("  {}: with 1 and 1,000 queues: {figures}", trial.language);
+
+    // Runtimes start threads for their collectors and compilers when they see fit.
+    let spare_threads = 4 + std::thread::available_parallelism()?.get();
+    ensure!(threads <= few_threads + spare_threads && connections <= few_connections, "{figures}");
+    Ok(())
+}
+
+async fn threads_and_connections(trial: &Trial<'_>, count: usize) -> Result<(usize, usize)> {
+    let queues = Vec::from_iter((0..count).map(|number| format!("{}/{count}/{number}", trial.queue)));
+    let proxy = trial.proxy().await?;
+    let mut worker = trial.start(trial.command(&proxy.address)).await?;
+    worker.work(json!({ "queues": queues, "concurrency": 4 })).await?;
+
+    for step in 0..=10 {
+        let queue = &queues[(count - 1) * step / 10];
+        worker.begins(trial.admin.create(queue, NewTask::new("")).await?).await.context(queue.clone())?;
+    }
+    let process = worker.process.pid().context("the worker has ended")?;
+    Ok((std::fs::read_dir(format!("/proc/{process}/task"))?.count(), proxy.connections()))
+}

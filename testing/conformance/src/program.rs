@@ -1,0 +1,215 @@
+//! The program of the Rust client, as `README.md` describes it. It can also have a bug, to see that the cases find it.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use futures_util::future::{join_all, select_all};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use z4_client::{
+    Client, ClientBuilder, Consumer, HandlerError, KeyPolicy, NewTask, SchedulePatch, ScheduleSet, Stop,
+    Task, Waited,
+};
+use z4_testkit::say;
+
+use crate::remote::{base64, bytes_of, id_of, text_of};
+
+/// The variable with the timeout of a program's calls.
+pub(crate) const TIMEOUT_VARIABLE: &str = "Z4_CONFORMANCE_TIMEOUT_MS";
+
+static GATE: LazyLock<watch::Sender<bool>> = LazyLock::new(watch::Sender::default);
+
+/// A mistake that the author of a client could make.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Bug {
+    /// It does not wait for the handler, as with a forgotten `await`.
+    AcksEarly,
+    /// It takes payloads for text.
+    DecodesPayloads,
+    /// It reads tokens with arithmetic of 32 bits.
+    CutsTokens,
+}
+
+#[derive(Deserialize)]
+struct Work {
+    handlers: Vec<Handler>,
+    drain_ms: u64,
+    #[serde(default)]
+    quiet: bool,
+}
+
+#[derive(Deserialize)]
+struct Handler {
+    queues: Vec<String>,
+    concurrency: usize,
+    lease_ms: Option<u64>,
+}
+
+pub(crate) fn run(bug: Option<Bug>) -> Result<()> {
+    // With one thread, a handler that blocks stops the whole runtime.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let timeout = Duration::from_millis(std::env::var(TIMEOUT_VARIABLE)?.parse()?);
+    let client = ClientBuilder::from_env()?.timeout(timeout).build()?;
+    say!("{}", json!({ "event": "started" }));
+
+    for line in std::io::stdin().lines() {
+        match runtime.block_on(obey(&client, &serde_json::from_str(&line?)?, bug)) {
+            Ok(answer) => say!("{}", json!({ "ok": answer })),
+            Err(error) => say!("{}", json!({ "error": described(&error) })),
+        }
+    }
+    runtime.shutdown_background();
+    Ok(())
+}
+
+async fn obey(client: &Client, order: &Value, bug: Option<Bug>) -> Result<Value> {
+    let queue = text_of(&order["queue"]);
+    let id = id_of(&order["id"]);
+    let list = |name: &str| order[name].as_array().into_iter().flatten();
+
+    Ok(match text_of(&order["order"]) {
+        "push" => json!({ "id": client.create(queue, new_task(&order["task"])?).await?.to_string() }),
+        "push_many" => {
+            let created =
+                client.create_batch(queue, list("tasks").map(new_task).collect::<Result<_>>()?).await?;
+            json!({ "ids": created.into_iter().map(|id| Ok(id?.to_string())).collect::<Result<Value>>()? })
+        }
+        "get" => {
+            let task = client.get(id?).await?;
+            json!({ "state": format!("{:?}", task.state).to_lowercase(), "payload": base64(task.payload) })
+        }
+        "wait" => match client.wait(id?, Some(Duration::from_secs(60))).await? {
+            Waited::Done(result) => json!({ "result": base64(result) }),
+            other => bail!("{other:?}"),
+        },
+        "cancel" => client.cancel(&[id?]).await?.remove(0).map(|()| json!({}))?,
+        "explain" => json!({ "text": client.explain(id?).await?.because }),
+        "declare" => {
+            let mut set = ScheduleSet::new(text_of(&order["set"]));
+            for each in list("schedules") {
+                let patch =
+                    SchedulePatch::new().cron(text_of(&each["cron"])).payload(bytes_of(&each["payload"])?);
+                set = set.schedule(text_of(&each["queue"]), text_of(&each["name"]), patch);
+            }
+            let done = client.declare_schedules(set).await?;
+            json!({ "created": done.created.len(), "updated": done.updated.len(), "deleted": done.deleted.len() })
+        }
+        "work" => work(client, Work::deserialize(order)?, bug).map(|()| json!({}))?,
+        "open_gate" => {
+            GATE.send_replace(true);
+            json!({})
+        }
+        other => bail!("there is no order {other:?}"),
+    })
+}
+
+fn new_task(fields: &Value) -> Result<NewTask> {
+    let mut task = NewTask::new(bytes_of(&fields["payload"])?).task_type(text_of(&fields["type"]));
+    if let Some(key) = fields["key"].as_str() {
+        task = task.key(key, KeyPolicy::default());
+    }
+    if let Some(delay) = fields["delay_ms"].as_u64() {
+        task = task.delay(Duration::from_millis(delay));
+    }
+    if let Some(attempts) = fields["max_attempts"].as_u64() {
+        task = task.max_attempts(attempts.try_into()?);
+    }
+    if let Some(limit) = fields["time_limit_ms"].as_u64() {
+        task = task.time_limit(Duration::from_millis(limit));
+    }
+
+    let metadata = Option::<BTreeMap<String, String>>::deserialize(&fields["metadata"])?;
+    Ok(metadata.into_iter().flatten().fold(task, |task, (key, value)| task.metadata(key, value)))
+}
+
+fn work(client: &Client, Work { handlers, drain_ms, quiet }: Work, bug: Option<Bug>) -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut consumers = Vec::new();
+    for Handler { queues, concurrency, lease_ms } in handlers {
+        let mut builder = client.consumer(&queues[0]).concurrency(concurrency);
+        for queue in &queues[1..] {
+            builder = builder.and(queue);
+        }
+        if let Some(lease) = lease_ms {
+            builder = builder.lease(Duration::from_millis(lease));
+        }
+        let builder = builder.drain_timeout(Duration::from_millis(drain_ms));
+        consumers.push(builder.run(move |task| handle_with_bug(task, quiet, bug))?);
+    }
+
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = select_all(consumers.iter().map(|consumer| Box::pin(consumer.ended()))) => {}
+        }
+        let error =
+            join_all(consumers.into_iter().map(Consumer::drain)).await.into_iter().find_map(Result::err);
+        say!("{}", json!({ "event": "ended", "error": error.map(|error| described(&error.into())) }));
+        std::process::exit(0);
+    });
+    Ok(())
+}
+
+async fn handle_with_bug(
+    mut task: Task,
+    quiet: bool,
+    bug: Option<Bug>,
+) -> Result<Option<Bytes>, HandlerError> {
+    match bug {
+        Some(Bug::AcksEarly) => {
+            tokio::spawn(handle(task, quiet));
+            return Ok(None);
+        }
+        Some(Bug::DecodesPayloads) => {
+            task.payload = String::from_utf8_lossy(&task.payload).into_owned().into()
+        }
+        Some(Bug::CutsTokens) => task.token.0 &= u64::from(u32::MAX),
+        None => {}
+    }
+    handle(task, quiet).await
+}
+
+async fn handle(task: Task, quiet: bool) -> Result<Option<Bytes>, HandlerError> {
+    if !quiet {
+        let (id, token) = (task.id.to_string(), task.token.0.to_string());
+        say!(
+            "{}",
+            json!({ "event": "begin", "id": id, "queue": task.queue, "type": task.task_type, "token": token })
+        );
+    }
+
+    let span = Duration::from_millis(task.metadata.get("ms").and_then(|ms| ms.parse().ok()).unwrap_or(0));
+    match task.metadata.get("do").map_or("", String::as_str) {
+        "echo" => return Ok(Some(task.payload)),
+        "sleep" => tokio::time::sleep(span).await,
+        "block" => std::thread::sleep(span),
+        "gate" => drop(GATE.subscribe().wait_for(|is_open| *is_open).await),
+        "until_stop" => {
+            task.attempt.progress("waiting");
+            let reason = match task.attempt.stopped().await {
+                Stop::Cancelled => "cancelled",
+                Stop::Expired => "expired",
+                Stop::TimeLimit => "time_limit",
+                Stop::Stopping => "stopping",
+                _ => "lease_lost",
+            };
+            say!("{}", json!({ "event": "stop", "id": task.id.to_string(), "reason": reason }));
+            return Err(HandlerError::give_back());
+        }
+        "fail" => return Err(HandlerError::new("planned failure")),
+        "give_up" => return Err(HandlerError::new("planned failure").for_good()),
+        "panic" => panic!("planned panic"),
+        "crash" => std::process::exit(9),
+        _ => {}
+    }
+    Ok(None)
+}
+
+fn described(error: &anyhow::Error) -> Value {
+    json!({ "reason": error.downcast_ref().map(z4_client::Error::reason), "message": format!("{error:#}") })
+}
