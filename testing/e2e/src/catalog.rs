@@ -10,6 +10,8 @@ use z4_testkit::say;
 pub(crate) enum Test {
     /// Build the documentation of all libraries, without a warning.
     Docs,
+    /// Run the clients of all languages through the same faults. `-- --help` lists its options.
+    Conformance,
     /// Test the Python client and Celery.
     Python,
     /// Use the dashboard in Chromium, and check each page with axe-core. Log in at an OpenID Connect provider.
@@ -48,8 +50,12 @@ pub(crate) enum Test {
     Neighbours,
     /// Upgrade three hosts under load. With --long: from the previous release to a build with new formats.
     Upgrade,
+    /// Relay an outbox from PostgreSQL behind PgBouncer. With --long: 200,000 rows under faults, and its speed.
+    Outbox,
     /// Test the backend for Django's tasks.
     Django,
+    /// Test the clients for TypeScript and Go, and run their guides from their packages.
+    Clients,
     /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
     Coredns,
     /// Kill a host at random moments under load, and check that no task is lost.
@@ -83,8 +89,16 @@ pub(crate) enum Test {
     SqlCorpus,
     /// Use etcd's libraries for Go, Rust and Python while the leader is killed.
     EtcdClients,
-    /// Run 10,000 Celery tasks on three hosts while workers and leaders are killed.
+    /// Run 10,000 Celery tasks on three hosts while workers and leaders are killed, and chords across long outages.
     CeleryFaults,
+    /// Run our tests of Celery with its older versions.
+    CeleryVersions,
+    /// Run Celery's own integration suite, with Redis as the control.
+    CelerySuite,
+    /// Run a DAG of Airflow on three secured hosts, which are killed and frozen in turn.
+    Airflow,
+    /// Run one batch through failures, redrives and killed leaders. With --long: a million tasks.
+    Batch,
     /// Grow and shrink a cluster by hand, as a new user would.
     Walk,
     /// Form clusters of hosts that start in random order.
@@ -120,13 +134,14 @@ impl Test {
     fn suite(self) -> Option<Suite> {
         use Test::*;
         match self {
-            Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives | Report
-            | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
-            | Neighbours | Upgrade | Django | Coredns | Crash | Costs | Fleet | Releases | Sql => {
-                Some(Suite::Quick)
-            }
+            Conformance | Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives
+            | Report | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
+            | Neighbours | Upgrade | Outbox | Django | Clients | Coredns | Crash | Costs | Fleet
+            | Releases | Sql => Some(Suite::Quick),
             Mixed | Json | Million | Accounts | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
-            | EtcdClients | CeleryFaults | Walk | Starts => Some(Suite::Slow),
+            | EtcdClients | CeleryFaults | CeleryVersions | CelerySuite | Airflow | Batch | Walk | Starts => {
+                Some(Suite::Slow)
+            }
             Helm | Compose | Scrub | Steady | Record => None,
         }
     }

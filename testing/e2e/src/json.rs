@@ -1,7 +1,7 @@
-//! Uses JSON over HTTP with programs that know nothing of z4: `connectrpc`, `schemathesis`, and the workers of the
+//! Uses JSON over HTTP with programs that know nothing of z4: `connectrpc`, `schemathesis`, and the worker of the
 //! guide.
 //!
-//! The workers are cut out of `docs/guide/http.md`, so the page cannot show one that does not work. `schemathesis`
+//! The worker is cut out of `docs/guide/http.md`, so the page cannot show one that does not work. `schemathesis`
 //! makes random requests from the OpenAPI file that a host serves. No answer may be a 5xx, and each must fit that file.
 //! It comes last, because it leaves the cluster in a random state.
 
@@ -22,12 +22,6 @@ const LEFT_OUT: [&str; 1] = [
     // Only `z4 dev` can move its clock: 501.
     "AdvanceClock",
 ];
-
-/// Uses the guide's `z4.mjs` for a task that takes much longer than its lease.
-const SLOW_WORKER: &str = r#"
-import { work } from "./z4.mjs";
-await work("slow", () => new Promise((done) => setTimeout(done, 5000, "late")), { leaseSeconds: 2 });
-"#;
 
 /// How the programs reach the first host.
 struct Target {
@@ -54,9 +48,7 @@ pub(super) async fn run(store: &mut Store, is_long: bool) -> Result<()> {
     );
 
     workers(store, &target).await?;
-    say!(
-        "the guide's workers in the shell and in JavaScript ack, nack, extend, and outlive a restart of their host"
-    );
+    say!("the guide's worker in the shell acks, nacks, and outlives a restart of its host");
 
     let file = store.folder().join("openapi.json");
     fs::write(&file, target.curl("/v1/openapi.json", &[]).await?)?;
@@ -103,11 +95,11 @@ impl Target {
 
     /// Starts a worker in `folder`, with the variables that the guide names.
     fn start(&self, folder: &Path, program: &str, arguments: &[&str]) -> Result<Process> {
-        let path = format!("{}:{}", tools::install("node")?.display(), std::env::var("PATH")?);
+        let path = format!("{}:{}", tools::install("jq")?.display(), std::env::var("PATH")?);
         let mut command = Command::new(program);
         isolate(&mut command).args(arguments).current_dir(folder).env("PATH", path).env("Z4_HTTP", &self.url);
         if let Some([ca, token]) = &self.login {
-            command.env("CURL_CA_BUNDLE", ca).env("NODE_EXTRA_CA_CERTS", ca).env("Z4_TOKEN", token);
+            command.env("CURL_CA_BUNDLE", ca).env("Z4_TOKEN", token);
         }
         let mut worker = Process::new(command, folder.join(format!("{}.log", arguments[0])));
         worker.start()?;
@@ -118,19 +110,12 @@ impl Target {
 async fn workers(store: &mut Store, target: &Target) -> Result<()> {
     let folder = store.folder().to_owned();
     let page = fs::read_to_string(workspace::root().join("docs/guide/http.md"))?;
-    for name in ["worker.sh", "z4.mjs", "greeter.mjs"] {
-        // A block of code names its file in a comment on its first line.
-        let mut blocks =
-            page.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
-        let code = blocks.find(|code| code.split_whitespace().nth(1) == Some(name));
-        fs::write(folder.join(name), code.with_context(|| format!("the guide has no {name}"))?)?;
-    }
-    fs::write(folder.join("slow.mjs"), SLOW_WORKER)?;
+    let mut scripts = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let code = scripts.find(|code| code.starts_with("# worker.sh")).context("the guide has no worker.sh")?;
+    fs::write(folder.join("worker.sh"), code)?;
 
     let handler = "cat > received; ! grep -q bad received || exit 3";
     let _shell = target.start(&folder, "sh", &["worker.sh", "shell/mail", "sh", "-c", handler])?;
-    let mut greeter = target.start(&folder, "node", &["greeter.mjs"])?;
-    let _slow = target.start(&folder, "node", &["slow.mjs"])?;
 
     let check = async |queue, payload, field: &str, expected: &str| {
         let task = target.outcome(queue, payload).await?;
@@ -141,9 +126,6 @@ async fn workers(store: &mut Store, target: &Target) -> Result<()> {
         Ok(())
     };
     check("shell/mail", "bad", "lastError", "exit code 3").await?;
-    check("greetings", "no JSON", "lastError", "SyntaxError").await?;
-    // Without its extensions, the only attempt would fail before the work is done. The result is `late` in base64.
-    check("slow", "", "result", "bGF0ZQ==").await?;
 
     store.restart(0).await?;
     let payload = "two  words\n\"and\" \\n $HOME %s ü\n";
@@ -152,8 +134,7 @@ async fn workers(store: &mut Store, target: &Target) -> Result<()> {
         fs::read_to_string(folder.join("received"))? == payload,
         "the shell's worker has changed the payload"
     );
-    check("greetings", r#"{"name": "Ann"}"#, "result", "SGVsbG8sIEFubiE=").await?;
-    greeter.stop()
+    Ok(())
 }
 
 async fn fuzz(python: &Path, file: &Path, target: &Target, how: &[&str]) -> Result<()> {

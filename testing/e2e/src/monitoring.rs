@@ -66,7 +66,9 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         () = push(&client, "mail", Duration::ZERO) => {}
         () = push(&client, "uploads", DAY) => {}
     }
-    let untried = Vec::from_iter(alerts()?.into_iter().filter(|alert| !prometheus.has_fired(alert)));
+    // Those of the outbox need PostgreSQL, so `outbox --long` makes their faults.
+    let is_tried = |alert: &str| prometheus.has_fired(alert) || alert.starts_with("Z4Outbox");
+    let untried = Vec::from_iter(alerts()?.into_iter().filter(|alert| !is_tried(alert)));
     ensure!(untried.is_empty(), "no step makes the fault of {untried:?}; add one");
     hosts.servers.check()
 }

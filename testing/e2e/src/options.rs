@@ -53,7 +53,7 @@ pub struct Arguments {
     pub(crate) programs: Programs,
     /// For python, django and browser: arguments of pytest. For sql-clients and etcd-clients: names of clients. For
     /// stalls: faults, such as `kill` or `frozen-disk:leader`. For steady: `busy` or `slow-disks`. For fleet: `idle`,
-    /// `failover` or `overflow`, and perhaps a number of workers, as in `idle:5000`.
+    /// `failover` or `overflow`, and perhaps a number of workers, as in `idle:5000`. For batch: a number of tasks.
     #[arg(last = true)]
     pub(crate) more: Vec<String>,
 }

@@ -36,13 +36,21 @@ pub(crate) fn run(tests: &[Test], programs: &Path, arguments: &Arguments) -> Res
     let xtask = std::env::current_exe()?;
     let next = AtomicUsize::new(0);
     let (sender, outcomes) = mpsc::channel();
+    let run_one = |test: Test| {
+        let mut child = Command::new(&xtask);
+        child.arg("e2e").args(arguments.for_child(test, programs));
+        sender.send(run_child(test, child, &logs)).expect("the receiver outlives the threads");
+    };
+
+    // The conformance suite runs its own cases side by side. With more beside them, workers would miss their leases.
+    let (alone, together): (Vec<Test>, Vec<Test>) =
+        tests.iter().partition(|test| **test == Test::Conformance);
+    alone.into_iter().for_each(run_one);
     std::thread::scope(|scope| {
         for _ in 0..arguments.jobs.get() {
             scope.spawn(|| {
-                while let Some(&test) = tests.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let mut child = Command::new(&xtask);
-                    child.arg("e2e").args(arguments.for_child(test, programs));
-                    sender.send(run_child(test, child, &logs)).expect("the receiver outlives the threads");
+                while let Some(&test) = together.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    run_one(test);
                 }
             });
         }

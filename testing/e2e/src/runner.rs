@@ -10,8 +10,8 @@ use crate::catalog::{self, Test};
 use crate::options::Arguments;
 use crate::store::Store;
 use crate::{
-    cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed, monitoring, neighbours,
-    parallel, patroni, recovery, report, scripts, secured, tools, upgrade,
+    batch, cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed, monitoring,
+    neighbours, parallel, patroni, recovery, report, scripts, secured, tools, upgrade,
 };
 
 /// Runs the chosen tests, each with a new cluster, or lists all. A failed test does not stop the others.
@@ -59,6 +59,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
 
         // Faults and operations.
         Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed),
+        Test::Batch => block_on(batch::run(programs, long, more)),
         Test::Fleet => block_on(fleet::run(programs, long, more)),
         Test::Costs => block_on(costs::run(programs, long, arguments.minutes, seed)),
         Test::Walk => cluster::walk_processes(programs, hosts.unwrap_or(3)),
@@ -91,8 +92,18 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Report => block_on(report::run(programs, arguments.minutes, arguments.skip_fsync)),
 
         // These are written in other languages.
+        Test::Conformance if long => {
+            scripts::run(&format!("{} --long", scripts::CONFORMANCE), programs, more)
+        }
+        Test::Conformance => scripts::run(scripts::CONFORMANCE, programs, more),
+        Test::Outbox if long => scripts::run(scripts::OUTBOX_LONG, programs, more),
+        Test::Outbox => scripts::run(scripts::OUTBOX, programs, more),
         Test::Python => scripts::run(scripts::PYTHON, programs, more),
+        Test::Clients => scripts::run(scripts::CLIENTS, programs, more),
         Test::Django => scripts::run(scripts::DJANGO, programs, more),
+        Test::CeleryVersions => scripts::run(scripts::CELERY_VERSIONS, programs, more),
+        Test::CelerySuite => scripts::run(scripts::CELERY_SUITE, programs, more),
+        Test::Airflow => scripts::run(scripts::AIRFLOW, programs, more),
         Test::CeleryFaults => scripts::run(scripts::CELERY_FAULTS, programs, more),
         Test::Browser => scripts::run(scripts::BROWSER, programs, more),
         Test::Accounts => scripts::run(scripts::ACCOUNTS, programs, more),

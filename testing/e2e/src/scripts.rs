@@ -10,8 +10,22 @@ use anyhow::{Context as _, Result, ensure};
 use crate::workspace;
 
 pub(crate) const PYTHON: &str = r#"pytest --quiet clients/python "$@""#;
+/// A folder with released programs has no runner.
+pub(crate) const CONFORMANCE: &str = r#"runner=("$PROGRAMS/z4-conformance")
+    [ -x "$runner" ] || runner=(cargo run --package z4-conformance --)
+    "${runner[@]}" --z4 "$Z4_BINARY" "$@""#;
 pub(crate) const DJANGO: &str = r#""$DJANGO_PYTHON" -m pytest --quiet clients/python/django_tests "$@""#;
-pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@""#;
+pub(crate) const OUTBOX: &str = r#"with pgbouncer pytest --quiet testing/e2e/outbox/test_quick.py "$@""#;
+pub(crate) const OUTBOX_LONG: &str =
+    r#"with pgbouncer with promtool pytest --quiet -s testing/e2e/outbox "$@""#;
+pub(crate) const CLIENTS: &str = "clients/check.sh test guides";
+pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@"
+    for seconds in 15 300; do OUTAGE_SECONDS=$seconds pytest --quiet clients/python -k outlast_an_outage; done"#;
+pub(crate) const CELERY_VERSIONS: &str = r#"for version in 5.5.0 5.6.3; do
+    with celery-$version pytest --quiet clients/python -k test_celery "$@"; done"#;
+pub(crate) const CELERY_SUITE: &str =
+    r#"with redis with celery-suite python clients/python/tests/celery_suite.py "$@""#;
+pub(crate) const AIRFLOW: &str = "with airflow python clients/python/tests/airflow_faults.py";
 pub(crate) const BROWSER: &str = r#"pytest --quiet crates/doors/dashboard/tests/browser \
     --ignore-glob '*/test_million.py' --ignore-glob '*/test_service_accounts.py' "$@""#;
 pub(crate) const ACCOUNTS: &str =

@@ -21,7 +21,7 @@ impl Programs {
             Some(folder) => {
                 folder.canonicalize().with_context(|| format!("cannot read the folder {}", folder.display()))
             }
-            None => build(&["z4", "z4t"]),
+            None => build(&["z4", "z4t", "z4-conformance"]),
         }
     }
 }

@@ -80,7 +80,10 @@ pub(super) async fn leave_pushes_unfinished(scene: &Scene, user: &Tenant) -> Res
         }
     }
 
-    let verdict = Some(v1::settlement::Verdict::Ack(v1::Ack { result: vec![0; 60_000].into() }));
+    let verdict = Some(v1::settlement::Verdict::Ack(v1::Ack {
+        result: vec![0; 60_000].into(),
+        follow_ups: Vec::new(),
+    }));
     let settlements =
         vec![v1::Settlement { id: task.id.to_string(), token: task.token.0, verdict, ..Default::default() }];
     let ack = scene.victim.request(v1::SettleRequest { settlements });
