@@ -131,6 +131,14 @@ mod tests {
     }
 
     #[test]
+    fn a_new_cluster_takes_the_policies_of_a_backup() {
+        let mut backup = cluster(1, 1);
+        backup.policies.list.insert("mail/*".into(), vec![1]);
+        backup.policies.version = 1;
+        assert_eq!(restored(cluster(2, 2), &backup).policies.list, backup.policies.list);
+    }
+
+    #[test]
     fn the_first_version_gets_no_new_fields() {
         assert_eq!(restored(cluster(2, 1), &cluster(1, 1)).recovery.predecessors, []);
     }

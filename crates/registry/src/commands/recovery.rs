@@ -262,6 +262,11 @@ impl Registry {
         }
         (self.policies.list, self.policies.is_held, self.recovery.is_restoring) =
             (backup.policies.list.clone(), true, true);
+        // Version 1 refuses policies if this cluster has never had one, and must do so again when its log is replayed.
+        if self.has_version(z4_types::ClusterVersion::SECOND) {
+            self.policies.version = self.policies.version.max(1);
+        }
+
         // Whoever is logged in for the restore stays so.
         let mut access = (*backup.access).clone();
         access.users.extend(self.access.users.clone());
