@@ -26,6 +26,7 @@ mod lift;
 mod link;
 mod nack;
 mod no_report;
+mod offer;
 mod pause;
 mod pause_schedule;
 mod purge;

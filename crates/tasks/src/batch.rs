@@ -20,8 +20,8 @@
 //!
 //! Sources: ADR-0058; Mattern, "Algorithms for distributed termination detection" (1987).
 
-mod home;
-mod part;
+pub(crate) mod home;
+pub(crate) mod part;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +29,6 @@ use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId, labels};
 
 use crate::command::{FollowUp, NewTask};
-pub(crate) use home::oldest_unclosed;
-pub use home::{batch, batches, batches_in};
-pub use part::batch_part;
 
 /// A batch, as its home knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

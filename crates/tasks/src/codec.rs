@@ -12,6 +12,7 @@
 //! # Not here
 //! - Checksums: the log has them.
 
+mod fields;
 mod import;
 mod item;
 mod link;
@@ -37,6 +38,7 @@ pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u3
 use crate::Fault;
 use crate::command::{Command, NewTask, Report, Verdict};
 use crate::link::Standings;
+use fields::put_queue;
 
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of
 /// commands.
@@ -247,12 +249,6 @@ fn framed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     body(out);
     let len = u32::try_from(out.len() - at - 4).expect("checked commands are far below 4 GiB");
     out[at..at + 4].copy_from_slice(&len.to_le_bytes());
-}
-
-fn put_queue(out: &mut Vec<u8>, queue: &QueueName) {
-    let name = queue.as_str();
-    out.push(u8::try_from(name.len()).expect("a queue name has at most 255 bytes"));
-    out.extend_from_slice(name.as_bytes());
 }
 
 fn put_create(out: &mut Vec<u8>, queue: &QueueName, request: Option<RequestId>, tasks: &[NewTask]) {

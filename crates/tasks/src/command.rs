@@ -32,7 +32,7 @@ use crate::transfer::MoveStep;
 
 pub use crate::settings::SetGroup;
 pub use crate::task::check::Invalid;
-pub use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
+pub use crate::task::{Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Retry};
 
 /// What became of a leased task. In most cases the consumer reports it; the others come from the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,15 +114,6 @@ pub enum Verdict {
         /// `PROGRESS_BYTES_MAX` bytes.
         progress: String,
     },
-}
-
-/// A task that is created by a hand-over, after an ack or for a batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FollowUp {
-    /// The queue that gets the task.
-    pub queue: QueueName,
-    /// The task.
-    pub task: NewTask,
 }
 
 /// Whether a [`SetQueue`] or [`SetSchedule`] may create something, change something, or both.

@@ -20,23 +20,17 @@
 //! - A row whose task exists is deleted, or is in the current receipt.
 //! - No version is used twice, also after a restore: they are taken from the lease tokens.
 //! # Not here
-//! - The sender: `hand_over/sender.rs`. Buckets as sources: `outgoing.rs`.
+//! - The sender: `hand_over/sender.rs`. The bucket that takes an offer: `apply/offer.rs`. Buckets as sources:
+//!   `outgoing.rs`.
 //!
 //! Sources: ADR-0057.
 
 mod sender;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Duration, QueueName};
+use z4_types::{BucketId, Duration, Millis, QueueName, TaskId};
 
-use crate::bucket::Bucket;
-use crate::codec::{Stored as _, encode_create, read_create};
-use crate::command::{Due, NewTask};
-use crate::link::Standings;
-use crate::outcome::{Made, Outcome, Refusal};
-use crate::rows::key;
-use crate::stored_texts::StoredText;
-use crate::{Fault, Store};
+use crate::task::{Due, NewTask};
 pub use sender::{Cleanup, Sender};
 
 /// Where rows wait that are to become tasks.
@@ -90,15 +84,36 @@ pub struct Receipt {
     pub rows: Vec<RowId>,
 }
 
-/// The answer to an [`Offer`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Taken {
-    /// The current receipt. It may be that of another sender.
-    pub receipt: Receipt,
-    /// Rows of an outbox that were refused, and would be again.
-    pub refused: Vec<(RowId, Refusal)>,
-    /// Why the remaining rows have to wait.
-    pub obstacle: Option<Refusal>,
+/// The value of an outgoing row.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Outgoing {
+    pub(crate) to: QueueName,
+    /// When the row was written, by the wall clock.
+    pub(crate) since: Millis,
+    pub(crate) content: Content,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// A follow-up or a callback.
+    New(Box<NewTask>),
+    /// A dead task that moves to its dead-letter queue.
+    DeadLetter(TaskId),
+    /// A dead letter that moves back.
+    SentBack(TaskId),
+}
+
+impl Content {
+    pub(crate) fn dead_task(&self) -> Option<TaskId> {
+        match self {
+            Self::New(_) => None,
+            Self::DeadLetter(id) | Self::SentBack(id) => Some(*id),
+        }
+    }
+
+    pub(crate) fn batch(&self) -> Option<TaskId> {
+        if let Self::New(task) = self { task.batch() } else { None }
+    }
 }
 
 impl NewTask {
@@ -111,82 +126,5 @@ impl NewTask {
         if let Some(ttl) = &mut self.ttl {
             ttl.0 = ttl.0.saturating_sub(waited.0);
         }
-    }
-}
-
-impl Refusal {
-    /// Returns whether a create was refused only for lack of room.
-    fn will_pass(&self) -> bool {
-        matches!(self, Self::BacklogFull { .. } | Self::TooManyGroups(_) | Self::TooManyQueues(_))
-    }
-}
-
-impl Bucket {
-    pub(crate) fn take_offer(&mut self, store: &mut dyn Store, offer: Offer) -> Result<Taken, Fault> {
-        let receipt_key = key::receipt(self.id, offer.source);
-        let mut taken =
-            Taken { receipt: Receipt::load(store, &receipt_key)?.unwrap_or_default(), ..Taken::default() };
-        if offer.version != taken.receipt.version {
-            return Ok(taken);
-        }
-
-        let mut rows = Vec::new();
-        for (row, task) in offer.rows {
-            let mut made = self.create_single(store, &offer.queue, &task)?;
-
-            // A bad row of an outbox stays in its table. A follow-up has no such place, and must not vanish.
-            if matches!(offer.source, Source::Bucket(_)) && made.as_ref().is_err_and(|why| !why.will_pass()) {
-                made = self.create_dead(store, &offer.queue, task)?;
-            }
-
-            match made {
-                Ok(_) => rows.push(row),
-                // Later rows must not overtake this one.
-                Err(why) if why.will_pass() => {
-                    taken.obstacle = Some(why);
-                    break;
-                }
-                Err(why) => taken.refused.push((row, why)),
-            }
-        }
-
-        if !rows.is_empty() {
-            taken.receipt = Receipt { version: self.next_token().0, rows };
-            taken.receipt.save(store, &receipt_key);
-        }
-        Ok(taken)
-    }
-
-    fn create_single(
-        &mut self,
-        store: &mut dyn Store,
-        queue: &QueueName,
-        task: &NewTask,
-    ) -> Result<Result<Made, Refusal>, Fault> {
-        let command = encode_create(queue, None, std::slice::from_ref(task));
-        match self.create(store, read_create(&command)?, &Standings::new())? {
-            Outcome::Created(mut made) => Ok(made.remove(0)),
-            _ => unreachable!("a create without links has no other outcome"),
-        }
-    }
-
-    /// Creates a task whose key is taken as a dead one, without the key.
-    fn create_dead(
-        &mut self,
-        store: &mut dyn Store,
-        queue: &QueueName,
-        mut task: NewTask,
-    ) -> Result<Result<Made, Refusal>, Fault> {
-        let key = task.key.take().map(|key| key.name).unwrap_or_default();
-        task.after.clear();
-        let made = self.create_single(store, queue, &task)?;
-
-        // In a cancelled batch, it has ended already.
-        if let Ok(Made { id, .. }) = made
-            && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase.is_finished())
-        {
-            self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;
-        }
-        Ok(made)
     }
 }

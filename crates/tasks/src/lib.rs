@@ -164,9 +164,9 @@ mod transfer;
 pub use after::{BLOCKERS_SHOWN_MAX, task_of};
 pub use attempt::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 pub use attempts::attempts;
-pub use batch::{
-    Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts, batch, batch_part, batches, batches_in,
-};
+pub use batch::home::{batch, batches, batches_in};
+pub use batch::part::batch_part;
+pub use batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
 pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,
@@ -177,11 +177,12 @@ pub use config::QueueConfig;
 pub use copy::Chunk;
 pub use dead_letters::DEAD_LETTER_MOVES_MAX;
 pub use event::{Event, EventKind};
-pub use hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow, Taken};
+pub use hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow};
 pub use health::{CommonError, Failing, Outcomes, Share, Skip, Troubles};
 pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use machine::{Machine, move_state};
 pub use news::{News, Revocation, TaskEnd};
+pub use outcome::Taken;
 pub use outgoing::outgoing;
 pub use owner::Owner;
 pub use paused::Paused;

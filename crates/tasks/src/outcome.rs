@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
+use crate::hand_over::{Receipt, RowId};
 use crate::link::LinkAnswer;
 use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
@@ -66,7 +67,7 @@ pub enum Outcome {
     /// Answer to any command about a single bucket that this shard does not serve. Nothing was done.
     BucketMoved(BucketId),
     /// Answer to `Offer`.
-    Taken(Box<crate::Taken>),
+    Taken(Box<Taken>),
     /// Answer to `OpenBatch`: the id of the batch.
     BatchOpened(Result<TaskId, Refusal>),
     /// Answer to `Batch` and `ForgetOutgoing`.
@@ -210,6 +211,17 @@ pub enum Settled {
     Dead,
     /// The lease was extended until this time.
     Extended(Millis),
+}
+
+/// The answer to an [`Offer`](crate::Offer).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taken {
+    /// The current receipt. It may be that of another sender.
+    pub receipt: Receipt,
+    /// Rows of an outbox that were refused, and would be again.
+    pub refused: Vec<(RowId, Refusal)>,
+    /// Why the remaining rows have to wait.
+    pub obstacle: Option<Refusal>,
 }
 
 /// Why the state machine refuses a command. Every replica gives the same answer.
@@ -526,6 +538,16 @@ pub enum Refusal {
          and see `z4t status` if it stays so"
     )]
     QueueHasJobs(QueueName),
+    /// A task of a batch would be merged into one that the batch does not wait for.
+    #[error(
+        "the key {key} is taken by task {id}, which is not in this batch; use the key policy replace, or no key"
+    )]
+    KeyOutsideBatch {
+        /// The key that is taken.
+        key: Box<str>,
+        /// The task that has the key.
+        id: TaskId,
+    },
     /// The batch does not exist.
     #[error("batch {0} does not exist: it was never opened, or it has finished and is no longer kept")]
     BatchNotFound(TaskId),

@@ -19,8 +19,8 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::Stored as _;
-use crate::command::{FollowUp, NewTask};
-use crate::hand_over::{RowId, SourceRow};
+use crate::command::FollowUp;
+use crate::hand_over::{Content, Outgoing, RowId, SourceRow};
 use crate::queue::decrease;
 use crate::rows::key;
 use crate::stored_texts::StoredText;
@@ -30,38 +30,6 @@ use crate::{Fault, Machine, Read, Store, dead_letters};
 const SELECTED_ROWS_MAX: usize = 1_000;
 /// At how many targets of a queue the survey looks.
 const SURVEYED_TARGETS_MAX: usize = 32;
-
-/// The value of an outgoing row.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Outgoing {
-    pub(crate) to: QueueName,
-    /// When the row was written, by the wall clock.
-    pub(crate) since: Millis,
-    pub(crate) content: Content,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
-    /// A follow-up or a callback.
-    New(Box<NewTask>),
-    /// A dead task that moves to its dead-letter queue.
-    DeadLetter(TaskId),
-    /// A dead letter that moves back.
-    SentBack(TaskId),
-}
-
-impl Content {
-    pub(crate) fn dead_task(&self) -> Option<TaskId> {
-        match self {
-            Self::New(_) => None,
-            Self::DeadLetter(id) | Self::SentBack(id) => Some(*id),
-        }
-    }
-
-    pub(crate) fn batch(&self) -> Option<TaskId> {
-        if let Self::New(task) = self { task.batch() } else { None }
-    }
-}
 
 /// Returns the next outgoing rows of a bucket at the wall time `now`, without those for `skipped`. Pass the last row of
 /// the call before as `last`, so that all targets get their turn.

@@ -7,7 +7,7 @@ pub(crate) mod check;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis, Priority, RequestId, TaskId};
+use z4_types::{Duration, Millis, Priority, QueueName, RequestId, TaskId};
 
 /// When a new task should be delivered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +134,15 @@ pub struct NewTask {
     pub after: Vec<TaskId>,
     /// What happens to this task if one of the tasks in `after` fails.
     pub on_failure: OnFailure,
+}
+
+/// A task that is created by a hand-over, after an ack or for a batch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FollowUp {
+    /// The queue that gets the task.
+    pub queue: QueueName,
+    /// The task.
+    pub task: NewTask,
 }
 
 impl NewTask {

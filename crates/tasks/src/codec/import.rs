@@ -5,9 +5,10 @@ use z4_types::{
     put_u128,
 };
 
+use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{Item, put_item};
-use super::raw::{IMPORT, owned_queue, queue_name};
-use super::{link, put_queue};
+use super::link;
+use super::raw::IMPORT;
 use crate::command::{Import, Past};
 
 impl Import {

@@ -1,7 +1,8 @@
 //! The bytes of links between buckets: their steps, answers and notices (`docs/FORMATS.md`, "Links between buckets").
 
-use z4_types::{BucketId, Malformed, Reader, TaskId, put_len, put_u64, put_u128};
+use z4_types::{Malformed, Reader, TaskId, put_len, put_u64, put_u128};
 
+use super::fields::{read_bucket, read_list};
 use crate::Fault;
 use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 
@@ -128,17 +129,6 @@ fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[Notice]) {
     notices.iter().for_each(|notice| notice.write(out));
 }
 
-pub(super) fn read_list<T, List: FromIterator<T>>(
-    reader: &mut Reader<'_>,
-    read: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
-) -> Result<List, Malformed> {
-    (0..reader.u32("list count")?).map(|_| read(reader)).collect()
-}
-
 fn read_task(reader: &mut Reader<'_>) -> Result<TaskId, Malformed> {
     reader.u128("task id").map(TaskId)
-}
-
-pub(super) fn read_bucket(reader: &mut Reader<'_>) -> Result<BucketId, Malformed> {
-    BucketId::new(reader.u16("bucket")?).ok_or(Malformed("unknown bucket"))
 }

@@ -5,8 +5,8 @@ use z4_types::{
     Malformed, QueueName, Reader, TaskId, TaskStates, cut, put_long_text, put_u32, put_u64, put_u128,
 };
 
-use super::put_queue;
-use super::raw::{self, owned_queue, queue_name};
+use super::fields::{owned_queue, put_queue, queue_name, read_flag};
+use super::raw;
 use super::{put_group, read_group};
 use crate::command::{Pause, Purge, PurgeCursor, SetGroup, SetMode, SetQueue};
 use crate::settings::{GroupPatch, Patch, Policies};
@@ -15,14 +15,6 @@ pub(super) fn put_etag(out: &mut Vec<u8>, etag: Option<u64>) {
     out.push(etag.is_some().into());
     if let Some(etag) = etag {
         put_u64(out, etag);
-    }
-}
-
-pub(super) fn read_flag(reader: &mut Reader<'_>, what: &'static str) -> Result<bool, Malformed> {
-    match reader.u8(what)? {
-        0 => Ok(false),
-        1 => Ok(true),
-        _ => Err(Malformed(what)),
     }
 }
 

@@ -5,6 +5,7 @@ use z4_types::{BucketId, Duration, Malformed, QueueName, Reader, RequestId, Task
 use super::item::{ITEM_BYTES_MIN, Item, read_key};
 use bytes::Bytes;
 
+use super::fields::{owned_queue, queue_name, read_flag};
 use super::{Stored, link, queue, schedule, update};
 use crate::Cause;
 use crate::batch::{BatchStep, OpenBatch};
@@ -302,10 +303,9 @@ impl<'a> RawSettlement<'a> {
             OVERDUE => RawVerdict::Overdue,
             RENEW => RawVerdict::Renew { ttl: Duration(reader.u64("ttl")?) },
             SPARE => RawVerdict::Spare { ttl: Duration(reader.u64("ttl")?) },
-            ALONE => RawVerdict::Alone {
-                ttl: Duration(reader.u64("ttl")?),
-                is_alone: queue::read_flag(reader, "alone")?,
-            },
+            ALONE => {
+                RawVerdict::Alone { ttl: Duration(reader.u64("ttl")?), is_alone: read_flag(reader, "alone")? }
+            }
             EXTEND => RawVerdict::Extend { ttl: Duration(reader.u64("ttl")?), progress: None },
             EXTEND_WITH => RawVerdict::Extend {
                 ttl: Duration(reader.u64("ttl")?),
@@ -361,17 +361,6 @@ impl<'a> RawSettlement<'a> {
     }
 }
 
-pub(super) fn queue_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Malformed> {
-    let len = reader.u8("queue name length")?;
-    let name = reader.text(len.into(), "queue name")?;
-    QueueName::validate(name).map_err(|_| Malformed("queue name is not valid"))?;
-    Ok(name)
-}
-
-pub(super) fn owned_queue(name: &str) -> QueueName {
-    QueueName::new(name).expect("validated when read")
-}
-
 impl<'a> Raw<'a> {
     /// Reads one command, without its length prefix.
     pub(super) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
@@ -383,7 +372,7 @@ impl<'a> Raw<'a> {
                     queue: queue_name(&mut reader)?,
                     consumer: reader.long_text("consumer")?,
                     owner: Owner(reader.u64("owner")?),
-                    is_managed: queue::read_flag(&mut reader, "managed")?,
+                    is_managed: read_flag(&mut reader, "managed")?,
                     max: reader.u32("max")?,
                     max_bytes: reader.u64("max_bytes")?,
                     ttl: Duration(reader.u64("ttl")?),

@@ -5,10 +5,10 @@ use z4_types::{
     Duration, Malformed, Millis, QueueName, Reader, RequestId, cut, put_long_text, put_u64, put_u128,
 };
 
+use super::fields::{owned_queue, put_queue, queue_name, read_flag};
 use super::item::{Item, put_item};
-use super::put_queue;
-use super::queue::{put_etag, read_etag, read_flag};
-use super::raw::{self, owned_queue, queue_name};
+use super::queue::{put_etag, read_etag};
+use super::raw;
 use crate::command::{Fire, Firing, PauseSchedule, RunSchedule, SetMode, SetSchedule};
 use crate::schedule::{Overlap, Schedule};
 

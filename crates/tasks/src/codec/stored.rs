@@ -4,13 +4,11 @@
 
 use z4_types::{BucketId, Malformed, Millis, QueueName, Reader, RequestId, TaskId, put_len, put_long_text};
 
-use super::queue::read_flag;
-use super::raw::{owned_queue, queue_name};
-use super::{Item, put_item, put_queue, update};
+use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
+use super::{Item, put_item};
 use crate::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
-use crate::command::{FollowUp, NewTask, Target};
-use crate::hand_over::{Offer, Receipt, RowId, Source};
-use crate::outgoing::{Content, Outgoing};
+use crate::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
+use crate::task::{FollowUp, NewTask};
 use crate::{Fault, Read, Store};
 
 const ROW_VERSION: u8 = 1;
@@ -156,8 +154,7 @@ plain! {
     QueueName: |value, out| put_queue(out, value), |reader| queue_name(reader).map(owned_queue);
     NewTask: |value, out| put_item(out, value), |reader| Item::read(reader).map(Item::to_new_task);
     Box<NewTask>: |value, out| put_item(out, value), |reader| NewTask::read(reader).map(Self::new);
-    Target: |value, out| update::put_target(out, value), |reader| update::read_target(reader);
-    BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| super::link::read_bucket(reader);
+    BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| read_bucket(reader);
 }
 
 impl<T: Stored> Stored for Option<T> {
@@ -180,7 +177,7 @@ impl<T: Stored> Stored for Vec<T> {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        super::link::read_list(reader, T::read)
+        read_list(reader, T::read)
     }
 }
 

@@ -5,9 +5,9 @@ use z4_types::{
     Duration, Malformed, Millis, Priority, Reader, TaskId, put_len, put_long_text, put_u64, put_u128,
 };
 
+use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{put_key, read_key};
-use super::put_queue;
-use super::raw::{self, owned_queue, queue_name};
+use super::raw;
 use crate::command::{Due, Target, UpdateTask, Which};
 
 /// The smallest size of a [`Target`] in bytes: flags, and a queue name and a key of one byte each with their
@@ -23,6 +23,16 @@ const DUE_AFTER: u8 = 8;
 const PRIORITY: u8 = 16;
 const PAYLOAD: u8 = 32;
 const METADATA: u8 = 64;
+
+impl super::Stored for Target {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_target(out, self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        read_target(reader)
+    }
+}
 
 pub(super) fn put_target(out: &mut Vec<u8>, target: &Target) {
     let etag = if target.etag.is_some() { ETAG } else { 0 };

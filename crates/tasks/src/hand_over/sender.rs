@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, Duration, Millis, PlantedBug, QueueName};
 
-use super::{Offer, RowId, Source, SourceRow, Taken};
+use super::{Offer, RowId, Source, SourceRow};
+use crate::outcome::Taken;
 
 /// How long a queue gets no offer after it was full or has not answered.
 const BACK_OFF: Duration = Duration(250);

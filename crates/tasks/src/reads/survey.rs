@@ -7,7 +7,7 @@ use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, TaskState};
 
 use super::leases::oldest_leased;
-use crate::batch::oldest_unclosed;
+use crate::batch::home::oldest_unclosed;
 use crate::health::{Setback, Skip, Troubles};
 use crate::index::state_row;
 use crate::machine::Machine;

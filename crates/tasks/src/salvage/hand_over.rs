@@ -8,7 +8,7 @@ use z4_types::{TaskId, TaskState};
 use super::prefix;
 use crate::bucket::Bucket;
 use crate::codec::Stored as _;
-use crate::outgoing::Outgoing;
+use crate::hand_over::Outgoing;
 use crate::rows::key;
 use crate::{BatchCounts, Fault, Part, QueueStats};
 

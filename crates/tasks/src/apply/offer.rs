@@ -1,0 +1,90 @@
+//! Offer: creates the tasks of a hand-over, and stores their receipt in the same entry (`hand_over.rs`).
+
+use z4_types::QueueName;
+
+use crate::bucket::Bucket;
+use crate::codec::{Stored as _, encode_create, read_create};
+use crate::command::NewTask;
+use crate::hand_over::{Offer, Receipt, Source};
+use crate::link::Standings;
+use crate::outcome::{Made, Outcome, Refusal, Taken};
+use crate::rows::key;
+use crate::stored_texts::StoredText;
+use crate::{Fault, Store};
+
+impl Refusal {
+    /// Returns whether a create was refused only for lack of room.
+    fn will_pass(&self) -> bool {
+        matches!(self, Self::BacklogFull { .. } | Self::TooManyGroups(_) | Self::TooManyQueues(_))
+    }
+}
+
+impl Bucket {
+    pub(crate) fn take_offer(&mut self, store: &mut dyn Store, offer: Offer) -> Result<Taken, Fault> {
+        let receipt_key = key::receipt(self.id, offer.source);
+        let mut taken =
+            Taken { receipt: Receipt::load(store, &receipt_key)?.unwrap_or_default(), ..Taken::default() };
+        if offer.version != taken.receipt.version {
+            return Ok(taken);
+        }
+
+        let mut rows = Vec::new();
+        for (row, task) in offer.rows {
+            let mut made = self.create_single(store, &offer.queue, &task)?;
+
+            // A bad row of an outbox stays in its table. A follow-up has no such place, and must not vanish.
+            if matches!(offer.source, Source::Bucket(_)) && made.as_ref().is_err_and(|why| !why.will_pass()) {
+                made = self.create_dead(store, &offer.queue, task)?;
+            }
+
+            match made {
+                Ok(_) => rows.push(row),
+                // Later rows must not overtake this one.
+                Err(why) if why.will_pass() => {
+                    taken.obstacle = Some(why);
+                    break;
+                }
+                Err(why) => taken.refused.push((row, why)),
+            }
+        }
+
+        if !rows.is_empty() {
+            taken.receipt = Receipt { version: self.next_token().0, rows };
+            taken.receipt.save(store, &receipt_key);
+        }
+        Ok(taken)
+    }
+
+    fn create_single(
+        &mut self,
+        store: &mut dyn Store,
+        queue: &QueueName,
+        task: &NewTask,
+    ) -> Result<Result<Made, Refusal>, Fault> {
+        let command = encode_create(queue, None, std::slice::from_ref(task));
+        match self.create(store, read_create(&command)?, &Standings::new())? {
+            Outcome::Created(mut made) => Ok(made.remove(0)),
+            _ => unreachable!("a create without links has no other outcome"),
+        }
+    }
+
+    /// Creates a task whose key is taken as a dead one, without the key.
+    fn create_dead(
+        &mut self,
+        store: &mut dyn Store,
+        queue: &QueueName,
+        mut task: NewTask,
+    ) -> Result<Result<Made, Refusal>, Fault> {
+        let key = task.key.take().map(|key| key.name).unwrap_or_default();
+        task.after.clear();
+        let made = self.create_single(store, queue, &task)?;
+
+        // In a cancelled batch, it has ended already.
+        if let Ok(Made { id, .. }) = made
+            && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase.is_finished())
+        {
+            self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;
+        }
+        Ok(made)
+    }
+}
