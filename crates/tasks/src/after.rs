@@ -17,8 +17,8 @@
 //! The ending also has a bound: the next unused task id. A dead task can be redriven and end again. Only successors
 //! that were created before the bound belong to this ending.
 //!
-//! A successor with the policy `Wait` does not care about deaths. Its edge comes from the *final end* of the task, which
-//! has an id of its own ([`final_end`]), and gets its ending only when the task finishes (ADR-0058).
+//! A successor with the policy `Wait` does not care about deaths. Its edge comes from the *final end* of the task,
+//! which has an id of its own ([`final_end`]), and gets its ending only when the task finishes (ADR-0058).
 //!
 //! # Invariants
 //! - A blocked task has at least one edge that leads to it, and counts them. Other tasks have none.
@@ -197,8 +197,8 @@ impl Bucket {
         Ok(Ok(open))
     }
 
-    /// Returns the state of a task, also if it has ended and is no longer stored. For its final end, a dead task is still
-    /// waiting.
+    /// Returns the state of a task, also if it has ended and is no longer stored. For its final end, a dead task is
+    /// still waiting.
     pub(crate) fn phase(&self, store: &dyn Store, id: TaskId) -> Result<Option<TaskState>, Fault> {
         let task = task_of(id);
         if task != id && self.version >= ClusterVersion::SECOND {

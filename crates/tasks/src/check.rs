@@ -202,13 +202,8 @@ impl Bucket {
                 "task {id} has revision {}, which does not fit its rows",
                 state.revision
             );
-            ensure!(
-                // A task whose lease did not reach a consumer has a token, but no deliveries.
-                state.token.0 > 0 || state.deliveries == 0,
-                "task {id} was delivered {} times, but its token is {}",
-                state.deliveries,
-                state.token
-            );
+            // Deliveries prove nothing here: an imported task keeps them, but not its token.
+            ensure!(state.token.0 > 0 || state.phase != TaskState::Leased, "leased task {id} has no token");
             ensure!(state.token.0 < self.meta.next_token, "the token of task {id} was not used yet");
             ensure!(state.token.0 == 0 || tokens.insert(state.token), "token {} is used twice", state.token);
             ensure!(state.failures <= state.deliveries, "task {id} failed more often than it was delivered");

@@ -12,14 +12,14 @@
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{QueueName, Reader, TaskId, TaskState, cut, labels};
 
-use crate::after::{final_end, is_awaited};
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::command::{Due, Key, NewTask, Target};
+use crate::hand_over::Content;
 use crate::index::state_row;
 use crate::keys::holder;
 use crate::outcome::Refusal;
-use crate::outgoing::{Content, moving_to};
+use crate::outgoing::moving_to;
 use crate::rows::{QueueRecord, State, key, read_body};
 use crate::stored_texts::StoredText;
 use crate::{Fault, Read, Store};
@@ -35,7 +35,7 @@ impl Bucket {
             return Ok(());
         };
 
-        let is_needed_here = self.batch_of(store, id)?.is_some() || is_awaited(store, final_end(id))?;
+        let is_needed_here = self.is_needed(store, id)?;
         let task = content(store, id)?;
         let is_loop = labels::get(&task.metadata, labels::DEAD_QUEUE) == Some(to.as_str());
         if is_needed_here || is_loop || moves(&task) >= DEAD_LETTER_MOVES_MAX {

@@ -17,6 +17,9 @@
 //! If *a* fails, is released or loses its lease, it is not tried again, because *b* has newer data. *b* is then due
 //! when *a* would have been, so the back-off still applies. *Debounce* does the same, and also postpones *b*.
 //!
+//! But if a batch or a follower needs the success of *a*, cancelling it would fail them. Then *a* only passes its key
+//! on to *b*. It is tried again, and *b* goes on waiting for it.
+//!
 //! # Invariants
 //! - The row of a key names the open task that has it. If this task is leased, the row can also name one task that
 //!   waits behind it. Dead tasks are open.
@@ -27,6 +30,7 @@
 
 use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
+use crate::after::{final_end, is_awaited};
 use crate::apply::Debounced;
 use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, RawKey, Reader};
@@ -200,6 +204,54 @@ impl Bucket {
         let next = holder.and_then(|holder| holder.next);
         debug_assert!(may_have_next || next.is_none(), "the next task with a key waits for this one");
         Ok(next)
+    }
+
+    /// Returns whether a batch or a follower waits until this task succeeds, also if that takes a redrive.
+    pub(crate) fn is_needed(&self, store: &dyn Store, id: TaskId) -> Result<bool, Fault> {
+        let may_have_followers = self.queue(id.queue())?.stats.awaited > 0;
+        Ok(self.batch_of(store, id)?.is_some() || (may_have_followers && is_awaited(store, final_end(id))?))
+    }
+
+    /// Called before [`Bucket::yield_to_next`]. A task that is needed gives its key to the one behind it, so that it
+    /// can stay. Returns its new state, which the caller must write.
+    pub(crate) fn pass_key_on_if_needed(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        leased: &State,
+    ) -> Result<State, Fault> {
+        if self.next_with_key(store, id, leased)?.is_none() || !self.is_needed(store, id)? {
+            return Ok(*leased);
+        }
+        self.without_key(store, id, *leased)
+    }
+
+    /// Takes the key from a task that has run and is now waiting or dead.
+    pub(crate) fn take_key_from(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: &State,
+    ) -> Result<(), Fault> {
+        let texts = self.texts(store, id)?;
+        let is_waiting = before.phase == TaskState::Waiting;
+        if is_waiting {
+            // Its row in the queue also says whether it has a key.
+            self.unschedule(store, id, before)?;
+        }
+
+        let state = self.without_key(store, id, *before)?;
+        self.write_state(store, id, Some(before), &state, texts.as_texts());
+        if is_waiting {
+            self.schedule(store, id, &FoundTask { state, has_state: true })?;
+        }
+        Ok(())
+    }
+
+    fn without_key(&mut self, store: &mut dyn Store, id: TaskId, mut state: State) -> Result<State, Fault> {
+        self.free_key(store, id, &state, false)?;
+        self.edit_body(store, id, &mut state, |task| task.key = None)?;
+        Ok(state)
     }
 
     /// Called when a lease ends without an ack. If a newer task is waiting for the key of the leased task, the

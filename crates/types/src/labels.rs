@@ -43,20 +43,21 @@ pub fn set(labels: &mut Vec<(String, String)>, name: &str, value: String) {
 
 /// Returns the labels that a task has after an update has replaced `old` by `new`.
 ///
-/// Its type and its origin stay unless `new` names others. Its batch always stays, because it is counted there.
+/// Its type stays unless `new` names another. Its batch and its origin cannot be changed.
 #[must_use]
 pub fn updated(old: &[(String, String)], new: &[(String, String)]) -> Vec<(String, String)> {
-    let names_type = get(new, TYPE_LABEL).is_some();
-    let names_origin = new.iter().any(|(name, _)| name.starts_with(DEAD_PREFIX));
-    let stays = |name: &str| match name {
-        BATCH => true,
-        TYPE_LABEL => !names_type,
-        _ => name.starts_with(DEAD_PREFIX) && !names_origin,
-    };
+    let is_fixed = |name: &str| name == BATCH || name.starts_with(DEAD_PREFIX);
+    let keeps_type = get(new, TYPE_LABEL).is_none();
 
-    let mut labels: Vec<_> = new.iter().filter(|(name, _)| name != BATCH).cloned().collect();
-    for (name, value) in old.iter().filter(|(name, _)| stays(name)) {
+    let mut labels: Vec<_> = new.iter().filter(|(name, _)| !is_fixed(name)).cloned().collect();
+    for (name, value) in old.iter().filter(|(name, _)| is_fixed(name) || (keeps_type && name == TYPE_LABEL)) {
         set(&mut labels, name, value.clone());
     }
     labels
+}
+
+/// Returns the queue that a task has moved to. Only its copy has labels for that, so this reads its last error.
+#[must_use]
+pub fn moved_to(last_error: &str) -> Option<&str> {
+    last_error.strip_prefix("moved to queue ")?.split_once(": ").map(|(queue, _)| queue)
 }

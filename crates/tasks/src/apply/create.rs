@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{Duration, Priority, TaskId, TaskState};
+use z4_types::{ClusterVersion, Duration, Priority, TaskId, TaskState};
 
 use crate::after::{Blocker, final_end};
 use crate::bucket::Bucket;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
-use crate::command::{OnFailure, Retry};
+use crate::command::{OnConflict, OnFailure, Retry};
 use crate::dedup::EarlierRequest;
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
@@ -140,6 +140,11 @@ impl Bucket {
             match self.claim(store, number, key)? {
                 Claim::Free => {}
                 Claim::From(id) => replaced = self.find(store, id)?.map(|found| (id, found)),
+                Claim::Kept(id) | Claim::Debounced(id) | Claim::Coalesced(id)
+                    if self.is_outside(store, id, item.batch())? =>
+                {
+                    return Ok(Err(Refusal::KeyOutsideBatch { key: key.name.into(), id }));
+                }
                 Claim::Kept(id) => return Ok(Ok(Made { id, existed: true })),
                 claim @ (Claim::Debounced(id) | Claim::Coalesced(id)) => {
                     let mut item = item;
@@ -170,14 +175,44 @@ impl Bucket {
         if let Some((id, found)) = replaced {
             known_open.remove(&id);
             known_open.remove(&final_end(id));
-            self.end(store, id, &found, TaskState::Cancelled, None)?;
-            self.queue_mut(number)?.stats.cancelled += 1;
+            self.give_way(store, id, &found, &item)?;
         }
         if let Some(key) = &item.key {
             let id = self.next_id(number);
             self.take_key(store, number, key.name, id)?;
         }
         Ok(Ok(self.create_one(store, number, effective, item, &blockers)?.into()))
+    }
+
+    /// Returns whether a task is open, and `batch` would not wait for it.
+    fn is_outside(&self, store: &dyn Store, id: TaskId, batch: Option<TaskId>) -> Result<bool, Fault> {
+        if batch.is_none() || self.version < ClusterVersion::SECOND || self.batch_of(store, id)? == batch {
+            return Ok(false);
+        }
+        Ok(self.find(store, id)?.is_some_and(|found| !found.state.phase.is_finished()))
+    }
+
+    /// Frees the key of a waiting or dead task for the `new` one.
+    fn give_way(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        new: &Item<'_>,
+    ) -> Result<(), Fault> {
+        // The other policies get here only for a dead task, and do not mean to give it up.
+        let replaces = new.key.is_some_and(|key| key.on_conflict == OnConflict::Replace);
+        if !replaces && self.is_needed(store, id)? {
+            return self.take_key_from(store, id, &found.state);
+        }
+
+        let common_batch = self.batch_of(store, id)?.filter(|batch| new.batch() == Some(*batch));
+        self.cancel_one(store, id, found)?;
+        if let Some(batch) = common_batch {
+            // The new task takes its place there, so the batch can still succeed.
+            self.count_in_part(store, batch, |counts| counts.cancelled -= 1)?;
+        }
+        Ok(())
     }
 
     /// Creates a task that waits until `holder`, the leased task with the same key, has ended.

@@ -39,6 +39,7 @@ impl Bucket {
         next_try: NextTry,
         texts: Texts<'_>,
     ) -> Result<Settled, Fault> {
+        let leased = &self.pass_key_on_if_needed(store, id, leased)?;
         let mut state = State { failures: leased.failures.saturating_add(1), ..*leased };
         let (max_attempts, policy) = leased.policy.map_or_else(|| policy(store, id), Ok)?;
         let wait = match next_try {

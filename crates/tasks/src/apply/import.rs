@@ -4,17 +4,19 @@
 //! that have stored the id find the task. A leased task waits again. A finished one is kept only if its queue keeps
 //! such tasks, and its end counts from now.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{Millis, Reader, Renewal, TaskId, TaskState};
+use z4_types::{ClusterVersion, Millis, Reader, Renewal, TaskId, TaskState, labels};
 
+use crate::batch::part::batch_part;
 use crate::bucket::Bucket;
 use crate::codec::{Item, put_item};
-use crate::command::{Import, NewTask, Past};
+use crate::command::{Import, NewTask, OnFailure, Past};
 use crate::event::Facts;
 use crate::index::FoundTask;
-use crate::keys::Claim;
+use crate::keys::{Claim, Holder, holder};
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::{EventKind, Fault, Standings, Store};
@@ -46,7 +48,15 @@ impl Bucket {
         known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
-        put_item(&mut bytes, task);
+
+        // A cancel that is undone must not spoil the batch. Other tasks leave it, or their follow-ups would be refused.
+        let batch = self.batch_to_rejoin(store, id, task)?;
+        let mut task = Cow::Borrowed(task);
+        if batch != task.batch() && self.version >= ClusterVersion::SECOND {
+            task.to_mut().metadata.retain(|(name, _)| name != labels::BATCH);
+        }
+
+        put_item(&mut bytes, &task);
         let item = Item::read(&mut Reader::new(&bytes))?;
         let found = self.find(store, id)?;
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
@@ -56,7 +66,10 @@ impl Bucket {
         if found.is_some_and(|found| !gives_way(found.state) || past.state.is_finished()) {
             return Ok(Ok(Made { id, existed: true }));
         }
+
+        let ahead = self.ahead_with_key(store, queue, &task)?;
         if let Some(key) = &item.key
+            && ahead.is_none()
             && let Claim::Refused(refusal) = self.claim(store, queue, key)?
             && !matches!(refusal, Refusal::KeyUsed { id: user, .. } if user == id)
         {
@@ -71,11 +84,21 @@ impl Bucket {
         {
             return Ok(Err(refusal));
         }
-        let was_cancelled = item.batch().is_some() && self.phase(store, id)? == Some(TaskState::Cancelled);
         let history =
             found.map(|found| self.remove_for_import(store, id, found)).transpose()?.unwrap_or_default();
         self.forget_ending(store, id)?;
-        item.key.iter().try_for_each(|key| self.take_key(store, queue, key.name, id))?;
+
+        match (item.key, ahead) {
+            (None, _) => {}
+            (Some(key), Some((holder, state))) if state.phase == TaskState::Leased => {
+                self.take_key_next(store, queue, key.name, holder, id);
+            }
+            (Some(key), ahead) => {
+                ahead.iter().try_for_each(|(holder, state)| self.take_key_from(store, *holder, state))?;
+                self.take_key(store, queue, key.name, id)?;
+            }
+        }
+
         self.meta.next_counter = self.meta.next_counter.max(id.counter() + 1);
         self.meta.latest = self.meta.latest.max(id.created_at());
         self.buffer.clear();
@@ -102,11 +125,46 @@ impl Bucket {
             self.block(store, id, &state, &blockers, task.on_failure)?;
         }
 
-        // A cancel that is undone must not spoil the batch. Other imports only look like its tasks.
-        if let Some(batch) = item.batch().filter(|_| was_cancelled) {
+        if let Some(batch) = batch {
             self.join_batch(store, id, batch, true)?;
         }
         Ok(Ok(id.into()))
+    }
+
+    /// Returns the unfinished batch that counts this task as cancelled.
+    fn batch_to_rejoin(
+        &self,
+        store: &dyn Store,
+        id: TaskId,
+        task: &NewTask,
+    ) -> Result<Option<TaskId>, Fault> {
+        let Some(batch) = task.batch() else { return Ok(None) };
+        let was_cancelled = self.phase(store, id)? == Some(TaskState::Cancelled);
+        Ok(batch_part(store, self.id, batch)?.filter(|_| was_cancelled).map(|_| batch))
+    }
+
+    /// For a debounced or coalesced task, returns the one that it has waited behind, if that still has their key.
+    fn ahead_with_key(
+        &self,
+        store: &dyn Store,
+        queue: u32,
+        task: &NewTask,
+    ) -> Result<Option<(TaskId, State)>, Fault> {
+        let (Some(key), &[ahead], OnFailure::Run) = (&task.key, &task.after[..], task.on_failure) else {
+            return Ok(None);
+        };
+        if self.version < ClusterVersion::SECOND
+            || holder(store, queue, &key.name)? != Some(Holder::open(ahead))
+        {
+            return Ok(None);
+        }
+
+        // One that has failed since and holds up its serial group would lose that place.
+        let holds_group = |state: &State| state.phase == TaskState::Waiting && state.at > Millis(0);
+        Ok(self
+            .find(store, ahead)?
+            .filter(|found| found.has_state && !holds_group(&found.state))
+            .map(|found| (ahead, found.state)))
     }
 
     /// Removes a finished task that comes back, and returns its new history. A cancelled one keeps its attempts.

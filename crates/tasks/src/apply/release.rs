@@ -66,6 +66,8 @@ impl Bucket {
             _ => now + delay,
         };
         let due = due.min(Millis::MAX_NAMEABLE);
+
+        let state = &self.pass_key_on_if_needed(store, id, state)?;
         if let Some(due) = self.yield_to_next(store, id, state, due, "")? {
             return Ok(Settled::Released(due));
         }

@@ -11,7 +11,7 @@ use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, 
 use crate::after::first_blockers;
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, put_item};
-use crate::command::{Due, Retry, Target, UpdateTask, Which};
+use crate::command::{Due, NewTask, Retry, Target, UpdateTask, Which};
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
 use crate::outcome::{Refusal, Updated};
@@ -244,6 +244,31 @@ impl Bucket {
         is_debounced: bool,
         state: &mut State,
     ) -> Result<(), Fault> {
+        let has_own_labels = self.version >= ClusterVersion::SECOND;
+        self.edit_body(store, id, state, |task| {
+            task.priority = update.priority.or(task.priority);
+            if let Some(payload) = &update.payload {
+                task.payload = payload.clone();
+            }
+            if let Some(metadata) = &update.metadata {
+                if is_debounced {
+                    // A new task with the same key brings its own type, or none.
+                    task.metadata.retain(|(name, _)| name == labels::BATCH);
+                }
+                task.metadata =
+                    if has_own_labels { labels::updated(&task.metadata, metadata) } else { metadata.clone() };
+            }
+        })
+    }
+
+    /// Changes the task in a body row, and updates `state` to match.
+    pub(crate) fn edit_body(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &mut State,
+        edit: impl FnOnce(&mut NewTask),
+    ) -> Result<(), Fault> {
         let value = store
             .get(&key::body(id))?
             .ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
@@ -255,19 +280,7 @@ impl Bucket {
         task.ttl = task.ttl.filter(|_| defaults.ttl.is_none());
         task.max_attempts = task.max_attempts.filter(|_| defaults.max_attempts.is_none());
         task.retry = task.retry.filter(|_| defaults.retry.is_none());
-        task.priority = update.priority.or(task.priority);
-        if let Some(payload) = &update.payload {
-            task.payload = payload.clone();
-        }
-        if let Some(metadata) = &update.metadata {
-            if is_debounced {
-                // A new task with the same key brings its own type, or none.
-                task.metadata.retain(|(name, _)| name == labels::BATCH);
-            }
-            let has_own_labels = self.version >= ClusterVersion::SECOND;
-            task.metadata =
-                if has_own_labels { labels::updated(&task.metadata, metadata) } else { metadata.clone() };
-        }
+        edit(&mut task);
         drop(value);
         let mut raw = Vec::new();
         put_item(&mut raw, &task);
@@ -277,6 +290,7 @@ impl Bucket {
         stats.forget_payload(state.payload_bytes);
         stats.bytes += u64::from(item.payload_bytes());
         (state.priority, state.payload_bytes) = (item.priority.unwrap_or_default().0, item.payload_bytes());
+        state.has_key = item.key.is_some();
         self.buffer.clear();
         write_body(&defaults, &item, &mut self.buffer);
         store.put(&key::body(id), &self.buffer);

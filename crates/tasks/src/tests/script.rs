@@ -103,6 +103,8 @@ struct Runner {
     news: Vec<News>,
     /// The entries that were built so far.
     entries: Vec<Vec<u8>>,
+    /// The last export.
+    exported: Vec<crate::TaskLine>,
     out: String,
 }
 
@@ -135,6 +137,7 @@ impl Runner {
             watched: Vec::new(),
             news: Vec::new(),
             entries: Vec::new(),
+            exported: Vec::new(),
             out,
         };
         for line in script.lines() {

@@ -7,11 +7,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use crate::{Fault, MemoryStore, Read, Store, Visit};
 
 /// A store in memory that panics if a key is inserted that was used before. In real storage, an old row with this
-/// key could then reappear later.
+/// key could reappear later, unless it was deleted.
 #[derive(Clone, Default)]
 pub(super) struct StrictStore {
     rows: MemoryStore,
     used: BTreeSet<Vec<u8>>,
+    /// An import uses the ids of ended tasks again. From then on, an inserted key only has to be absent.
+    pub(super) has_imports: bool,
     /// A hash of all writes in their order.
     writes: u64,
 }
@@ -51,7 +53,8 @@ impl Read for StrictStore {
 
 impl Store for StrictStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
-        assert!(self.used.insert(key.to_vec()), "inserted a key that was used before: {key:?}");
+        let may_reuse = self.has_imports && matches!(self.rows.get(key), Ok(None));
+        assert!(self.used.insert(key.to_vec()) || may_reuse, "inserted a key that was used before: {key:?}");
         self.wrote(key, Some(value));
         self.rows.insert(key, value);
     }

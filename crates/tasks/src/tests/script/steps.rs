@@ -4,7 +4,7 @@
 //! ack ID then=QUEUE,… [options of push]     set QUEUE dlq=QUEUE     sendback ID to=QUEUE
 //! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
-//! close|retryall|cancelall BATCH
+//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE
 //! look BATCH                                takes the leader's steps, and prints the counts
 //! ```
 
@@ -14,7 +14,7 @@ use z4_types::{BucketId, ClusterVersion, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
-use crate::command::{Command, FollowUp, Target};
+use crate::command::{Command, FollowUp, Import, Target};
 use crate::outcome::Outcome;
 use crate::{
     BatchCounts, BatchStep, EntryBuilder, OpenBatch, Sender, Source, batch, batch_part, decode_entry,
@@ -59,9 +59,20 @@ impl Runner {
             "send" => self.send(BucketId::of(&line.queue()), line.number("rounds").unwrap_or(9)),
             "join" => self.join(self.id(line.about[0]), &queue(line.about[1])),
             "look" => self.look(self.id(line.about[0])),
+            "export" => self.exported = crate::export(&self.store, &line.queue(), None).expect("reads"),
+            "import" => self.import(line.queue()),
             _ => return false,
         }
         true
+    }
+
+    fn import(&mut self, queue: QueueName) {
+        self.store.has_imports = true;
+        let tasks =
+            self.exported.iter().map(|line| line.clone().into_task(Millis(self.clock)).expect("is valid"));
+        let import = Import { queue, tasks: tasks.collect(), standings: crate::Standings::new() };
+        let outcome = self.propose(Command::Import(Box::new(import)));
+        assert!(matches!(&outcome, Outcome::Created(made) if made.iter().all(Result::is_ok)), "{outcome:?}");
     }
 
     fn send(&mut self, bucket: BucketId, rounds: u64) {
