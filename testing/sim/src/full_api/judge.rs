@@ -354,6 +354,8 @@ impl Judge {
         let key = task.key.clone().filter(|key| key.1.0 > 0);
         let keeps = task.state != State::Ended(PURGE);
         let until = (self.now + key.as_ref().map_or(Duration(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
+        // Of two tasks with a key, the one that ends last reserves it.
+        let until = Some(until).filter(|_| is_open || self.other_holder(id).is_none());
         // There is no queue if it was deleted after the task had ended.
         if let Some(queue) = self.queues.get_mut(&name) {
             if is_open {
@@ -361,7 +363,7 @@ impl Judge {
             } else if queue.open.remove(&id)
                 && let Some((name, _)) = key.filter(|_| keeps)
             {
-                queue.used.insert(name, (id, Some(until)));
+                queue.used.insert(name, (id, until));
             }
         }
         self.touched_queues.insert(name);

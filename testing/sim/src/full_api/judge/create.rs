@@ -98,7 +98,7 @@ impl Judge {
         if let Some(key) = &task.key {
             self.takes_key(name, id, key, reached)?;
         }
-        let (waits, sure) = self.waits_of(id, task)?;
+        let (waits, sure) = self.waits_of(id, &self.behind_holder(name, task))?;
         let queue = self.used(name);
         let effective = &queue.effective;
         let of_queue = effective.ttl.map(|ttl| now + Duration(due.since(now).0.saturating_add(ttl.0)));

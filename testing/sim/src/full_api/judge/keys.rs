@@ -1,8 +1,8 @@
 //! Keys: at most one open task of a queue has a given key. After its end the key stays reserved for as long as the task
-//! asked.
+//! asked. The exception is a debounced task, which can wait behind a leased one with its key.
 
 use z4_tasks::EventKind;
-use z4_tasks::command::{Due, Key, NewTask, OnConflict, Target, Which};
+use z4_tasks::command::{Due, Key, NewTask, OnConflict, OnFailure, Target, Which};
 use z4_tasks::outcome::Refusal;
 use z4_types::{Millis, QueueName, TaskId};
 
@@ -22,11 +22,42 @@ pub(super) enum Named {
 }
 
 impl Judge {
-    /// Returns the open tasks that have a key. There is at most one, unless the state of some tasks is uncertain.
+    /// Returns the open tasks that have a key.
     pub(super) fn holders(&self, name: &QueueName, key: &str) -> Vec<TaskId> {
         let Some(queue) = self.queues.get(name) else { return Vec::new() };
         let has = |id: &&TaskId| self.tasks[*id].key.as_ref().is_some_and(|known| known.0 == key);
         queue.open.iter().filter(has).copied().collect()
+    }
+
+    /// Returns another open task with the key of this one.
+    pub(super) fn other_holder(&self, id: TaskId) -> Option<TaskId> {
+        let task = &self.tasks[&id];
+        self.holders(&task.queue, &task.key.as_ref()?.0).into_iter().find(|other| *other != id)
+    }
+
+    /// Returns a new task as it is stored: a debounced one waits for the task with its key, if that may be leased.
+    pub(super) fn behind_holder(&self, name: &QueueName, task: &NewTask) -> NewTask {
+        let key =
+            task.key.as_ref().filter(|key| key.on_conflict == OnConflict::Debounce && task.after.is_empty());
+        let mut after = key.map_or(Vec::new(), |key| self.holders(name, &key.name));
+        after.retain(|id| self.sure(*id).is_none_or(|holder| matches!(holder.state, State::Leased { .. })));
+
+        if after.is_empty() {
+            task.clone()
+        } else {
+            NewTask { after, on_failure: OnFailure::Run, ..task.clone() }
+        }
+    }
+
+    /// Notes that the lease of a task has ended without an ack, so that `next` runs in its place.
+    pub(super) fn yields(&mut self, id: TaskId, next: TaskId) {
+        if self.doubted.contains(&next) {
+            return self.doubt(id);
+        }
+        self.change(id, |task| task.state = State::Ended("a newer one with its key"));
+        self.expect_event(id, EventKind::Cancelled);
+        // It inherits a back-off that only the rows tell.
+        self.doubt(next);
     }
 
     /// Returns the task that a command names.
@@ -75,6 +106,10 @@ impl Judge {
                 continue;
             }
             let state = self.tasks[&other].state;
+            if key.on_conflict == OnConflict::Debounce && matches!(state, State::Leased { .. }) {
+                continue;
+            }
+
             let replaces = match key.on_conflict {
                 OnConflict::Replace => matches!(state, State::Waiting | State::Blocked | State::Dead),
                 OnConflict::Keep | OnConflict::Debounce | OnConflict::Coalesce => state == State::Dead,
@@ -119,7 +154,7 @@ impl Judge {
         };
         let holders = self.holders(name, &key.name);
         let used = self.queues.get(name).and_then(|queue| queue.used.get(&key.name)).copied();
-        let in_window = used.is_some_and(|used| used.0 == id && used.1.is_none_or(|until| until > self.now));
+        let in_window = used.is_some_and(|used| used.1.is_none_or(|until| used.0 == id && until > self.now));
         ensure!(
             holders.contains(&id) || in_window && key.on_conflict == OnConflict::Keep,
             "KEY",
@@ -200,7 +235,7 @@ impl Judge {
             Refusal::KeyUsed { id, until, .. } => {
                 let used = self.queues.get(name).and_then(|queue| queue.used.get(key));
                 let keeps =
-                    used.is_some_and(|used| used.0 == *id && used.1.is_none_or(|known| known == *until));
+                    used.is_some_and(|used| used.1.is_none_or(|known| used.0 == *id && known == *until));
                 // The task may also have ended in this entry, which only the rows tell.
                 let holds = keeps || self.doubted.contains(id) && holders.contains(id);
                 ensure!(

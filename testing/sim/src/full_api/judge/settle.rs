@@ -80,6 +80,19 @@ impl Judge {
         // When the task is due if it is given back. It was due when it was leased, even if the clock was set back since
         // then.
         let returned = if task.is_dated { due } else { due.min(now) };
+
+        if matches!(settled, Settled::Retried(_) | Settled::Released(_))
+            && let Some(next) = self.other_holder(id)
+        {
+            self.slow(one, reached);
+            if one.verdict == Verdict::Unsent {
+                self.give_rate_back(id);
+            }
+            self.yields(id, next);
+            self.breaker_may_open(id);
+            return Ok(());
+        }
+
         match (&one.verdict, settled) {
             (Verdict::Ack | Verdict::AckWith { .. }, Settled::Acked) => {
                 self.change(id, |task| task.state = State::Ended("its ack"));
@@ -145,12 +158,7 @@ impl Judge {
                     "task {id} was not sent; it must be due at {returned} again, not at {at}"
                 );
                 self.change(id, |task| task.deliveries -= 1);
-                let group = self.tasks[&id].group.clone();
-                let queue = self.queue_of(id);
-                queue.meter.give_back();
-                if let Some(group) = group {
-                    queue.meter_of(&group, now).give_back();
-                }
+                self.give_rate_back(id);
                 if self.tasks[&id].failures > 0 {
                     self.put_back(id, at, false, reached);
                 } else {
@@ -213,6 +221,16 @@ impl Judge {
             self.breaker_may_open(id);
         }
         Ok(())
+    }
+
+    fn give_rate_back(&mut self, id: TaskId) {
+        let now = self.now;
+        let group = self.tasks[&id].group.clone();
+        let queue = self.queue_of(id);
+        queue.meter.give_back();
+        if let Some(group) = group {
+            queue.meter_of(&group, now).give_back();
+        }
     }
 
     /// Checks that a consumer was given enough time to reconnect before its leases were ended.
@@ -339,8 +357,10 @@ impl Judge {
             if !lapses && !expires {
                 continue;
             }
-            if more {
+            // Of two tasks with a key, we do not know which one the command has found first.
+            if more || self.other_holder(id).is_some() {
                 self.doubt(id);
+                self.breaker_may_open(id);
                 continue;
             }
             if expires {
