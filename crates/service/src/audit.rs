@@ -101,7 +101,8 @@ impl Call<'_> {
 
         let text =
             || format!("{verb} {} by id or key, beginning with {}", things(count, "task"), name(first));
-        let least = if count == 1 { SINGLE_CHANGES_MIN } else { 1 };
+        // A dead letter goes into a queue that the caller has not named.
+        let least = if count == 1 && kind != "tasks-sent-back" { SINGLE_CHANGES_MIN } else { 1 };
         self.add_to_series((kind, ""), count, least, text).await;
     }
 

@@ -49,7 +49,8 @@ pub enum NextRound {
     Idle,
 }
 
-/// Hands the rows of one source to their queues, with the rights and quotas of a session. It can be dropped at any time.
+/// Hands the rows of one source to their queues, with the rights and quotas of a session. It can be dropped at any
+/// time.
 pub struct HandOver {
     session: Session,
     sender: Sender,

@@ -1,6 +1,6 @@
 //! What the leader of a task shard does in the background: it copies policies to its shard, sends notices to other
-//! shards (`links.rs`), sends follow-ups and watches batches (`jobs.rs`), moves buckets away (`moves.rs`), and loads tasks before they come due (`read_ahead.rs`).
-//! None of these jobs keeps anything that the next leader needs.
+//! shards (`links.rs`), sends follow-ups and watches batches (`jobs.rs`), moves buckets away (`moves.rs`), and loads
+//! tasks before they come due (`read_ahead.rs`). None of these jobs keeps anything that the next leader needs.
 
 mod batches;
 mod jobs;

@@ -28,7 +28,7 @@ use crate::accounts::{Account, Table};
 use crate::service::Service;
 use crate::session::Session;
 use crate::step::{Here, Step};
-use crate::usage::{Amount, CountedConnection, QUOTA_WAIT};
+use crate::usage::{Admitted, Amount, CountedConnection, Pushes, QUOTA_WAIT};
 
 /// How often hosts ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);
@@ -61,11 +61,19 @@ impl Session {
     }
 
     pub(crate) fn count_push(&self, push: Amount) -> Result<(), Failure> {
+        self.count_by(|pushes, quota| pushes.admit(quota, push, Instant::now()))
+    }
+
+    pub(crate) fn count_follow_ups(&self, push: Amount) -> Result<(), Failure> {
+        self.count_by(|pushes, quota| pushes.admit_follow_ups(quota, push, Instant::now()))
+    }
+
+    fn count_by(&self, admit: impl FnOnce(&mut Pushes, &Quota) -> Admitted) -> Result<(), Failure> {
         let account = self.account()?;
         if !limits_pushes(&account) {
             return Ok(());
         }
-        let admitted = account.usage.pushes().admit(&account.user.quota, push, Instant::now());
+        let admitted = admit(&mut account.usage.pushes(), &account.user.quota);
         admitted.map_err(|(what, wait)| self.exceeded(&what, wait))
     }
 

@@ -60,7 +60,10 @@ pub fn refused(why: &Refusal) -> Failure {
         }
 
         // The failure names the task that has the key, so that the caller can use that one.
-        Refusal::KeyTaken { id, .. } | Refusal::KeyLeased { id, .. } | Refusal::KeyUsed { id, .. } => {
+        Refusal::KeyTaken { id, .. }
+        | Refusal::KeyLeased { id, .. }
+        | Refusal::KeyUsed { id, .. }
+        | Refusal::KeyOutsideBatch { id, .. } => {
             Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
         Refusal::KeyNotFound { .. } | Refusal::KeyFree { .. } => {

@@ -27,13 +27,11 @@ use crate::ledger::{Area, Ledger, Statement};
 use crate::service::Service;
 use crate::session::Session;
 use crate::step::Step;
-use crate::usage::QUOTA_WAIT;
+use crate::usage::{HARD_LIMIT_FACTOR, QUOTA_WAIT};
 pub(crate) use census::measure;
 
 /// How often hosts measure and ask each other, and how long they wait for an answer.
 const ROUND: Duration = Duration::from_millis(500);
-/// Results of tasks and schedules are stopped only at this multiple of a quota. Unlike a push, they cannot just wait.
-const HARD_LIMIT_FACTOR: u64 = 2;
 
 /// Returns this host's statements for each user with a quota of bytes.
 pub(crate) static REPORT: Step<(), BTreeMap<String, [Statement; 2]>> =

@@ -16,6 +16,11 @@ use z4_types::HostId;
 
 /// After how long a user should try again who has too many tasks or connections.
 pub(crate) const QUOTA_WAIT: Duration = Duration::from_secs(1);
+/// Results, follow-ups and schedules are stopped only at this multiple of a quota. Unlike a push, they cannot just
+/// wait.
+pub(crate) const HARD_LIMIT_FACTOR: u64 = 2;
+/// For the same reason, follow-ups can use this much of the rate in advance.
+const FOLLOW_UP_BURST: Duration = Duration::from_secs(60);
 
 /// What a user has used. It outlives changes of the user.
 #[derive(Default)]
@@ -65,19 +70,33 @@ impl Amount {
     }
 }
 
+/// The error says which quota is exceeded, and how long to wait.
+pub(crate) type Admitted = Result<(), (String, Duration)>;
+
 impl Pushes {
-    /// Counts a push. If it is above the quota, returns what is exceeded and how long to wait.
-    pub(crate) fn admit(
+    /// Counts a push, unless it is above the quota.
+    pub(crate) fn admit(&mut self, quota: &Quota, push: Amount, now: Instant) -> Admitted {
+        self.admit_within(1, Duration::from_secs(1), quota, push, now)
+    }
+
+    /// Does the same for the follow-ups of an ack.
+    pub(crate) fn admit_follow_ups(&mut self, quota: &Quota, push: Amount, now: Instant) -> Admitted {
+        self.admit_within(HARD_LIMIT_FACTOR, FOLLOW_UP_BURST, quota, push, now)
+    }
+
+    fn admit_within(
         &mut self,
+        factor: u64,
+        burst: Duration,
         quota: &Quota,
         push: Amount,
         now: Instant,
-    ) -> Result<(), (String, Duration)> {
+    ) -> Admitted {
         let stored = self.stored.0.plus(self.here.minus(self.stored.1)).plus(push);
         for (limit, stored, unit) in
             [(quota.tasks, stored.tasks, "tasks"), (quota.bytes, stored.bytes, "bytes")]
         {
-            if limit > 0 && stored > limit {
+            if limit > 0 && stored > limit.saturating_mul(factor) {
                 return Err((
                     format!("{limit} stored {unit}, and its queues would have {stored}"),
                     QUOTA_WAIT,
@@ -85,7 +104,7 @@ impl Pushes {
             }
         }
         let debt = self.debt(quota, now);
-        if let Some(wait) = debt.checked_sub(Duration::from_secs(1)) {
+        if let Some(wait) = debt.checked_sub(burst) {
             return Err((
                 format!("{} pushes a second", quota.pushes_per_second),
                 wait.max(Duration::from_millis(10)),

@@ -301,10 +301,7 @@ impl Worker {
             }
             Event::Answered(answers) => {
                 if let Ok(Answers { refused_follow_ups: Some(why), .. }) = &answers {
-                    self.warn(
-                        reason::FOLLOW_UPS_REFUSED,
-                        format!("an attempt counts as failed, because {why}"),
-                    );
+                    self.warn(reason::FOLLOW_UPS_REFUSED, format!("an ack does not count, because {why}"));
                 }
                 let answers = answers.map_err(|failure| self.setback("cannot store outcomes", &failure));
                 self.dispatcher.answered(key, answers.map(|answers| answers.each), now);

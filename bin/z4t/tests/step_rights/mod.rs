@@ -7,9 +7,9 @@ use z4_client::{
     Client, Error, FollowUp, Grant, Kind, Lease, NewBatch, NewTask, QueuePatch, Target, Task, Verdict, target,
 };
 use z4_testkit::until;
-use z4_types::reason;
+use z4_types::{labels, reason};
 
-use crate::Cluster;
+use crate::{ADMIN, Cluster};
 
 impl Cluster {
     /// Returns the client of a new user with just these rights, each of which is written as `VERB:QUEUE`.
@@ -88,6 +88,26 @@ async fn a_dead_letter_queue_is_no_way_to_read_or_fill_another_queue() {
     let letter = work(&admin, "dead", Verdict::Unstarted).await.expect("it has moved");
     let send_back = async |user: Client| user.send_back(&[letter.id]).await?.remove(0);
     assert_eq!(z4.needs(&["change:dead", "read-payloads:dead", "push:mail"], send_back).await, "mail");
+    assert!(z4.run(&format!("{ADMIN} audit"), 0).contains("send back 1 task"));
+
+    let forged = NewTask::new("").metadata(labels::DEAD_QUEUE, "mail");
+    z4.needs(&["push:dead", "push:mail"], async |user| user.create("dead", forged.clone()).await).await;
+}
+
+#[tokio::test]
+async fn follow_ups_can_overdraw_a_quota_and_their_task_does_not_die_of_it() {
+    let z4 = Cluster::start().await;
+    let admin = z4.0[0].admin();
+    let login = z4.user("worker --role producer --role consumer --pushes-per-second 1");
+    let worker = Client::from_url(login.trim_start_matches("--url ")).expect("a URL");
+
+    for (count, is_accepted) in [(30, true), (500, true), (1, false)] {
+        let id = admin.create("charge", NewTask::new("").max_attempts(1)).await.expect("a task");
+        let follow_ups = vec![FollowUp::new("mail", NewTask::new("")); count];
+        let acked = work(&worker, "charge", Verdict::AckThen { result: "".into(), follow_ups }).await;
+        assert_eq!(acked.is_ok(), is_accepted, "{count}: {acked:?}");
+        assert_eq!(admin.get(id).await.expect("it is kept").failures, 0);
+    }
 }
 
 #[tokio::test]

@@ -26,6 +26,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (2, "Refusal::FollowUpsRefused"),
     (2, "Refusal::TaskMoving"),
     (2, "Refusal::QueueHasJobs"),
+    (2, "Refusal::KeyOutsideBatch"),
     (2, "Refusal::BatchNotFound"),
     (2, "Refusal::BatchFinished"),
     (2, "Refusal::BatchTooWide"),

@@ -98,6 +98,7 @@ impl<'a> Tasks<'a> {
         let (mut bytes, mut due_now, now) = (0, 0, self.0.handle().wall());
         for task in tasks {
             valid(task.check())?;
+            self.authorize_origin(task)?;
             bytes += task.weight() + ITEM_OVERHEAD + AFTER_OVERHEAD * task.after.len();
             due_now += u32::from(task.after.is_empty() && is_due(task.due, now));
         }

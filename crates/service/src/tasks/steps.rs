@@ -7,11 +7,12 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_tasks::command::{Command, FollowUp, Settlement, Target, Verdict, Which};
+use z4_tasks::command::{Command, FollowUp, NewTask, Settlement, Target, Verdict, Which};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Read, TaskInfo};
 use z4_types::{
-    BucketId, ClusterVersion, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels, reason,
+    BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels,
+    reason,
 };
 
 use super::split::each;
@@ -25,6 +26,8 @@ use crate::usage::Amount;
 const PAGE: usize = 50;
 /// How many tasks one call can send back.
 const SENT_BACK_MAX: usize = 1_000;
+/// How long a task waits whose follow-ups were beyond a quota. Each new try runs its handler again.
+const OVER_QUOTA_DELAY: Duration = Duration::from_secs(60);
 
 /// How a task stands, without its payload.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -127,7 +130,7 @@ impl Tasks<'_> {
         Ok(answers)
     }
 
-    /// Turns the acks whose follow-ups cannot be accepted into nacks. Returns their positions and refusals.
+    /// Turns the acks whose follow-ups cannot be accepted into nacks or releases. Returns their positions and refusals.
     pub(super) async fn admit_follow_ups(
         self,
         settlements: &mut [Settlement],
@@ -143,20 +146,32 @@ impl Tasks<'_> {
             }
             let reason = format!("the follow-ups were refused: {}", failure.message);
             refusals.push((at, Refusal::FollowUpsRefused(reason.clone())));
-            *verdict = Verdict::Nack { delay: None, slow_group: None, reason };
+
+            // A quota that is used up is not the task's fault, so it must not die of that.
+            *verdict = match failure.kind {
+                Kind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
+                _ => Verdict::Nack { delay: None, slow_group: None, reason },
+            };
         }
         Ok(refusals)
     }
 
     async fn may_follow_up(self, follow_ups: &[FollowUp]) -> Result<(), Failure> {
-        for FollowUp { queue, .. } in follow_ups {
+        for FollowUp { queue, task } in follow_ups {
+            self.authorize_origin(task)?;
             self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         }
         self.0.require_version(ClusterVersion::SECOND, "a follow-up").await?;
 
         let tasks = || follow_ups.iter().map(|follow_up| &follow_up.task);
-        self.0.session.count_push(Amount::of(tasks()))?;
+        self.0.session.count_follow_ups(Amount::of(tasks()))?;
         self.0.session.count_results(tasks().map(|task| task.weight() + ROW_OVERHEAD).sum())
+    }
+
+    /// A new task with the labels of a dead letter may be sent "back" by an operator. So it counts as a push there.
+    pub(crate) fn authorize_origin(self, task: &NewTask) -> Result<(), Failure> {
+        let origin = labels::get(&task.metadata, labels::DEAD_QUEUE);
+        origin.map_or(Ok(()), |queue| self.0.authorize(Verb::Push, Resource::Queue(queue)))
     }
 
     /// Returns where a dead letter goes back to, if the caller may send it there.
@@ -167,7 +182,7 @@ impl Tasks<'_> {
             Failure::new(Kind::Conflict, reason::TASK_STATE, what)
         })?;
 
-        // Whoever may change a task can write any origin into its labels, and then read it there.
+        // Whoever sends a task to a queue of their own can read it there.
         self.0.authorize(Verb::ReadPayloads, Resource::Queue(task.queue.as_str()))?;
         self.0.authorize(Verb::Push, Resource::Queue(origin.as_str()))?;
         Ok(origin)

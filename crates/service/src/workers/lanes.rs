@@ -53,7 +53,7 @@ pub(super) enum Event {
 /// What a call has answered to some settlements.
 pub(super) struct Answers {
     pub(super) each: Vec<Answer>,
-    /// Why an ack counts as a failure. The handler has returned by then, so only the worker's log can say it.
+    /// Why an ack does not count. The handler has returned by then, so only the worker's log can say it.
     pub(super) refused_follow_ups: Option<String>,
 }
 
