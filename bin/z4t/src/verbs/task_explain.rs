@@ -53,7 +53,7 @@ pub(super) async fn warn_of_impaired_hosts(z4: &Session) {
 /// Returns what to do so that the task can run, with the command for it.
 pub(super) fn fix(said: &Explanation) -> String {
     let command = match said.obstacle() {
-        Obstacle::Dead => format!("z4t task redrive {}", said.task),
+        Obstacle::Dead if said.remedy.contains("redrive") => format!("z4t task redrive {}", said.task),
         Obstacle::NotDue if !said.task.is_empty() => format!("z4t task run {}", said.task),
         Obstacle::NoConsumer if said.consumers == 0 => format!("z4t consume {}", said.queue),
         Obstacle::QueuePaused | Obstacle::QueueProbing if said.remedy.contains("resume") => {

@@ -27,11 +27,11 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
     };
     let mut said = match why {
         Why::Finished { state, at } => {
-            let said = say(
-                Obstacle::Finished,
-                format!("it has ended: {state} at {}", time(at)),
-                "nothing; push a new task if it should run again".to_owned(),
-            );
+            let remedy = match task.last_error.as_deref().and_then(z4_types::labels::moved_to) {
+                Some(to) => format!("look in queue {to}: it has moved there, and has a new id"),
+                None => "nothing; push a new task if it should run again".to_owned(),
+            };
+            let said = say(Obstacle::Finished, format!("it has ended: {state} at {}", time(at)), remedy);
             let state = v1::TaskState::of(state, None, now).into();
             Explanation { state, since: Some(timestamp(at)), ..said }
         }
@@ -208,7 +208,7 @@ fn one(queue: &str, hold: Hold) -> Explanation {
         Hold::Paused(paused) => self::paused(queue, paused),
         Hold::Probing => probing(queue),
         Hold::Empty => {
-            let remedy = "push a task; if one is leased but does not begin, explain that task";
+            let remedy = "push a task; if one is blocked, or is leased but does not begin, explain that task";
             say(Obstacle::Empty, format!("queue {queue} has no waiting tasks"), remedy.to_owned())
         }
         Hold::NotDue { until } => {
