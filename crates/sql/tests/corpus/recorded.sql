@@ -90,4 +90,4 @@ SHOW WARNINGS -- columns: 3
 SHOW FULL COLUMNS FROM `tasks` FROM `z4` LIKE '%' -- columns: 9
 SHOW KEYS FROM `tasks` FROM `z4` -- columns: 15
 SELECT * FROM tasks WHERE queue = 'mail' AND deliver_at BETWEEN '2022-04-01' AND '2022-05-01' LIMIT 0, 200 -- columns: 27
-SELECT q.* FROM z4.queues AS q LIMIT 0, 200 -- columns: 35
+SELECT q.* FROM z4.queues AS q LIMIT 0, 200 -- columns: 36

@@ -4,9 +4,9 @@
 //! release, and its target before the adoption. A task waits for ever if it is read before its notice, and the sender
 //! after that.
 //!
-//! So the backup first *holds* every shard: its leader refuses steps of moves, links, hand-overs and batches, whose senders try again. Then
-//! it takes the views, and then it asks whether all holds have lasted. Other calls go on meanwhile. A hold is only in
-//! the leader's memory.
+//! So the backup first *holds* every shard: its leader refuses steps of moves, links, hand-overs and batches, whose
+//! senders try again. Then it takes the views, and then it asks whether all holds have lasted. Other calls go on
+//! meanwhile. A hold is only in the leader's memory.
 
 use z4_types::{Duration, Millis, PlantedBug};
 
