@@ -130,6 +130,10 @@ impl Work {
 impl Run {
     async fn start(programs: &Path) -> Result<Self> {
         let mut servers = Servers::new(&std::env::temp_dir(), 3, || Command::new(programs.join("z4")))?;
+        for server in servers.iter_mut() {
+            // The default cache would still be filling at the end, which looks like a leak.
+            server.set("Z4_CACHE_BYTES", "16MiB");
+        }
         servers.start().await?;
         let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
         for queue in QUEUES.into_iter().chain(["ended", "succeeded"]) {
