@@ -25,9 +25,10 @@ use Allowed::{AnythingBut, Only};
 /// `z4-sim`, the simulator.
 const ARROWS: &[(&str, Allowed)] = &[
     ("z4db-types", Only(&[])),
+    ("z4-compress", Only(&[])),
     ("z4-env", Only(&["z4db-types"])),
     ("z4-consensus", Only(&["z4db-types"])),
-    ("z4-tasks", Only(&["z4db-types", "z4-machine"])),
+    ("z4-tasks", Only(&["z4db-types", "z4-compress", "z4-machine"])),
     ("z4-kv", Only(&["z4db-types", "z4-machine"])),
     ("z4-filter", Only(&["z4db-types"])),
     ("z4-sql", Only(&["z4db-types"])),
@@ -38,7 +39,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-net", Only(&["z4db-types"])),
     ("z4-proto", Only(&["z4db-types", "z4-net"])),
     ("z4-wal", Only(&["z4db-types", "z4-env"])),
-    ("z4-store", Only(&["z4db-types", "z4-env"])),
+    ("z4-store", Only(&["z4db-types", "z4-compress", "z4-env"])),
     ("z4-transport", Only(&["z4db-types", "z4-env", "z4-net"])),
     ("z4-multiraft", Only(&["z4db-types", "z4-env", "z4-consensus", "z4-machine", "z4-wal", "z4-store"])),
     (
