@@ -12,9 +12,11 @@ use std::sync::Arc;
 mod memory;
 mod real;
 mod urgency;
+mod waits;
 pub use memory::{Counters, Faults, Injected, MemoryDisk, Op, Rot};
 pub use real::RealDisk;
 pub use urgency::{DiskTurn, Urgency};
+pub use waits::DiskWaits;
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +50,13 @@ pub trait File: Send + Sync {
     /// # Errors
     /// `UnexpectedEof` if the file ends before the buffer is full; any error of the system.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
+    /// Reads like [`File::read_exact_at`]. Returns whether it had to wait for the device, or cannot tell.
+    ///
+    /// # Errors
+    /// As [`File::read_exact_at`].
+    fn read_noting_wait(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        self.read_exact_at(buffer, offset).map(|()| true)
+    }
     /// Writes all of `data` at `offset`, and extends the file if needed. Durable only after a sync.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ mod thread_state;
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
 pub use cpu_clock::CpuClock;
-pub use disk::{DirLock, Disk, DiskTurn, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
+pub use disk::{DirLock, Disk, DiskTurn, DiskWaits, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};
 pub use rng::{Rng, SeededRng, entropy};

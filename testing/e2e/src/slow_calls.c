@@ -1,12 +1,14 @@
 // For LD_PRELOAD: a call waits as many milliseconds as the file $SLOW_CALLS.KIND has bytes, or until that is removed.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
 #include <sys/syscall.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 static void delay(const char *kind) {
@@ -26,6 +28,12 @@ int fsync(int file) {
 int fdatasync(int file) {
     delay("fsync");
     return syscall(SYS_fdatasync, file);
+}
+
+// The server first asks whether the bytes are cached. They never are.
+ssize_t preadv2(int file, const struct iovec *parts, int count, off_t offset, int flags) {
+    errno = EAGAIN;
+    return -1;
 }
 
 ssize_t pread64(int file, void *buffer, size_t length, off64_t offset) {

@@ -1,5 +1,8 @@
 //! The files of the operating system.
-#![allow(unsafe_code, reason = "flock, statvfs, posix_fadvise and sync_file_range have no safe form in std")]
+#![allow(
+    unsafe_code,
+    reason = "flock, statvfs, preadv2, posix_fadvise and sync_file_range have no safe form in std"
+)]
 
 use std::ffi::CString;
 use std::fs::{self, OpenOptions};
@@ -11,10 +14,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{DirLock, Disk, DiskTurn, File, OpenMode, Space};
+use super::{DirLock, Disk, DiskTurn, DiskWaits, File, OpenMode, Space};
 
 /// Longest pause in [`File::give_way`]. If the disk is slow for other reasons, waiting longer does not help.
 const REST_MAX: Duration = Duration::from_millis(100);
+/// A read that the system has cached takes less than this.
+const CACHED_READ_MAX: Duration = Duration::from_micros(40);
 /// How much [`File::free_slowly`] frees at once, bytes.
 const FREED_BYTES: u64 = 8 << 20;
 
@@ -37,9 +42,40 @@ struct RealLock {
 
 impl DirLock for RealLock {}
 
+impl RealFile {
+    /// Fills `buffer` if the system has all of it cached. Some file systems never do this.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    fn read_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
+        let part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+        let Ok(offset) = offset.try_into() else { return false };
+        // SAFETY: the descriptor stays open during the call, and `part` describes memory that we may write.
+        let read = unsafe { libc::preadv2(self.0.as_raw_fd(), &raw const part, 1, offset, libc::RWF_NOWAIT) };
+        usize::try_from(read) == Ok(buffer.len())
+    }
+
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    fn read_cached(&self, _: &mut [u8], _: u64) -> bool {
+        false
+    }
+}
+
 impl File for RealFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it only decides what is read ahead, and on which thread")]
+    fn read_noting_wait(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+        // The time alone would also count a wait for a core.
+        if self.read_cached(buffer, offset) {
+            return Ok(false);
+        }
+
+        let began = Instant::now();
+        self.0.read_exact_at(buffer, offset)?;
+        let waited = began.elapsed().saturating_sub(CACHED_READ_MAX);
+        DiskWaits::add(waited);
+        Ok(!waited.is_zero())
     }
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
