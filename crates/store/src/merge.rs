@@ -29,6 +29,12 @@ impl<'l> Iterator for MergedChanges<'l> {
     type Item = BaseChange<'l>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        // Without views there is one layer, and nothing to compare.
+        if let [only] = &mut self.sources[..] {
+            let (key, slot) = only.next()?;
+            return Some(BaseChange { key: key.as_slice(), value: slot.value(), is_fresh: slot.is_fresh() });
+        }
+
         loop {
             let key = self.sources.iter_mut().filter_map(|rows| rows.peek().map(|(key, _)| *key)).min()?;
             let mut newest: Option<(&'l Slot, bool)> = None;

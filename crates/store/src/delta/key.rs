@@ -41,6 +41,17 @@ impl Key {
         }
     }
 
+    /// Returns the four bytes from `at` on as a number, with zeros behind the end of the key.
+    #[inline]
+    pub(crate) fn head(&self, at: usize) -> u32 {
+        let rest = match self {
+            Self::Inline { bytes, .. } => &bytes[at..],
+            Self::Heap(bytes) => &bytes[at..],
+        };
+        let padded = || std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
+        u32::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(padded))
+    }
+
     /// Returns how many bytes a key of this length takes outside of its tree node.
     pub(crate) fn heap_bytes(len: usize) -> usize {
         if len <= INLINE_MAX { 0 } else { len }
@@ -48,34 +59,37 @@ impl Key {
 }
 
 impl PartialEq for Key {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.as_slice() == other.as_slice()
+        self.cmp(other).is_eq()
     }
 }
 
 impl Eq for Key {}
 
 impl PartialOrd for Key {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Key {
-    #[inline]
+    #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Inline { len: a_len, bytes: a }, Self::Inline { len: b_len, bytes: b }) => {
-                let (a_words, a_rest) = a.as_chunks::<8>();
-                let (b_words, b_rest) = b.as_chunks::<8>();
-                for (a, b) in a_words.iter().zip(b_words) {
-                    let (a, b) = (u64::from_be_bytes(*a), u64::from_be_bytes(*b));
+                // The last word overlaps the one before it.
+                for at in [0, 8, 16, 24, 32, INLINE_MAX - 8] {
+                    let word =
+                        |bytes: &[u8]| u64::from_be_bytes(*bytes[at..].first_chunk().expect("is within"));
+                    let (a, b) = (word(a), word(b));
                     if a != b {
                         return a.cmp(&b);
                     }
                 }
                 // Both are equal up to the zeros that fill the shorter one, so that one is a prefix of the other.
-                a_rest.cmp(b_rest).then(a_len.cmp(b_len))
+                a_len.cmp(b_len)
             }
             _ => self.as_slice().cmp(other.as_slice()),
         }

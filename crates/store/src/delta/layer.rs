@@ -46,8 +46,8 @@ impl Layer {
     }
 
     #[inline]
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Slot> {
-        self.rows.find(&Key::new(key)).ok().map(|place| self.rows.slot(place))
+    pub(crate) fn get(&self, key: &Key) -> Option<&Slot> {
+        self.rows.find(key).ok().map(|place| self.rows.slot(place))
     }
 
     /// Returns all rows in key order.
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     fn slot(layer: &Layer, key: &[u8]) -> Option<(Option<Vec<u8>>, bool)> {
-        layer.get(key).map(|slot| (slot.value().map(<[u8]>::to_vec), slot.is_fresh()))
+        layer.get(&Key::new(key)).map(|slot| (slot.value().map(<[u8]>::to_vec), slot.is_fresh()))
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod key;
 mod layer;
+mod leaf;
 pub(crate) mod rotated;
 mod rows;
 mod slot;

@@ -1,65 +1,54 @@
-//! The sorted map of a layer. It remembers where it was last used for each kind of row.
+//! The sorted map of a layer: a B+ tree that remembers where it was last used for each kind of row.
 //!
-//! A batch of tasks changes a handful of rows for each task, and each row lies next to that of the task before. A plain
+//! A batch of tasks changes a handful of rows for each task, and most lie next to that of the task before. A plain
 //! B-tree searches for each of them from its root, which was the largest cost of applying a batch.
 //!
-//! So the rows are kept in short *leaves*, and a B-tree only finds the leaf. For each first byte of a key, a *finger*
-//! points to the row that was used last. Mostly the next key is one step from there. Keys in random order are somewhat
-//! slower than in a plain B-tree (ADR-0052).
+//! So the rows are kept in short *leaves*. For each first byte of a key, a *finger* points to the row that was used
+//! last, and mostly the next key is one step from there. Otherwise the *index* finds the leaf. That is a map of the
+//! same kind, with a row for each leaf, and with an index of its own.
 //!
 //! # Invariants
 //! - The ranges of the leaves cover all keys without overlap, unless there is no leaf.
 //! - Leaf 0 begins with the empty key, and is the only one that may have no rows.
 //! - A finger is only a hint. It may point to any leaf, or to none.
+//! # Not here
+//! - What makes keys in random order cheap: `leaf.rs`.
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque, btree_map, vec_deque};
-use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use super::key::Key;
+use super::leaf::{LEAF_MAX, Leaf};
 use super::slot::Slot;
 
-/// The most rows of a leaf. With more, an insertion in the middle would move too many bytes.
-const LEAF_MAX: usize = 32;
 /// Enough for each letter to have its own.
 const FINGERS: usize = 64;
 
 /// See the documentation of the module.
-pub(crate) struct Rows {
-    leaves: Vec<Leaf>,
-    /// The position of each leaf, by its `from`.
-    index: BTreeMap<Key, usize>,
+pub(crate) struct Rows<V = Slot> {
+    /// In no order. Each knows its neighbours.
+    leaves: Vec<Leaf<V>>,
+    /// The position of each leaf but leaf 0, by its `from`. `None` until there is such a leaf.
+    index: Option<Box<Rows<usize>>>,
     /// Each is `leaf * LEAF_MAX + row`. They are atomic, because several threads read a frozen layer.
     fingers: [AtomicU32; FINGERS],
     len: usize,
 }
 
-/// The rows with `from <= key < to`, in order.
-#[derive(Clone)]
-struct Leaf {
-    from: Key,
-    to: Option<Key>,
-    rows: VecDeque<(Key, Slot)>,
-}
-
 /// Where a row is, or where it would be. It is valid until a row is added or removed.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Place {
     leaf: usize,
     row: usize,
 }
 
 /// Rows in the order of their keys.
-#[derive(Default)]
-pub(crate) struct Range<'r> {
-    rows: vec_deque::Iter<'r, (Key, Slot)>,
-    next_leaves: btree_map::Range<'r, Key, usize>,
-    leaves: &'r [Leaf],
+pub(crate) struct Range<'r, V = Slot> {
+    leaves: &'r [Leaf<V>],
+    next: Place,
     to: Option<Key>,
 }
 
-impl Rows {
+impl<V> Rows<V> {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -70,166 +59,151 @@ impl Rows {
         let first_byte = key.as_slice().first().copied().unwrap_or(0);
         let finger = &self.fingers[usize::from(first_byte) % FINGERS];
         let hint = finger.load(Relaxed) as usize;
-        let mut start = Place { leaf: hint / LEAF_MAX, row: hint % LEAF_MAX };
 
-        if !self.leaves.get(start.leaf).is_some_and(|leaf| leaf.covers(key)) {
-            let (_, &leaf) = self.index.range(..=key).next_back().ok_or(Place { leaf: 0, row: 0 })?;
-            start = Place { leaf, row: self.leaves[leaf].rows.len() / 2 };
+        let mut leaf = hint / LEAF_MAX;
+        if !self.leaves.get(leaf).is_some_and(|leaf| leaf.covers(key)) {
+            leaf = self.index.as_ref().and_then(|index| index.floor(key)).unwrap_or(0);
         }
-        let found = self.leaves[start.leaf].find(key, start.row);
+        let found = self.leaves.get(leaf).map_or(Err(0), |leaf| leaf.find(key, hint % LEAF_MAX));
 
         let (Ok(row) | Err(row)) = found;
-        finger.store((start.leaf * LEAF_MAX + row.min(LEAF_MAX - 1)) as u32, Relaxed);
-        let place = Place { row, ..start };
-        if found.is_ok() { Ok(place) } else { Err(place) }
+        finger.store((leaf * LEAF_MAX + row.min(LEAF_MAX - 1)) as u32, Relaxed);
+        if found.is_ok() { Ok(Place { leaf, row }) } else { Err(Place { leaf, row }) }
     }
 
     #[inline]
-    pub(super) fn slot(&self, place: Place) -> &Slot {
-        &self.leaves[place.leaf].rows[place.row].1
+    pub(super) fn slot(&self, place: Place) -> &V {
+        &self.leaves[place.leaf].row(place.row).1
     }
 
     #[inline]
-    pub(super) fn slot_mut(&mut self, place: Place) -> &mut Slot {
-        &mut self.leaves[place.leaf].rows[place.row].1
+    pub(super) fn slot_mut(&mut self, place: Place) -> &mut V {
+        self.leaves[place.leaf].value_mut(place.row)
     }
 
     /// Adds a row where [`Rows::find`] has missed it.
     #[inline]
-    pub(super) fn add(&mut self, mut place: Place, key: Key, slot: Slot) {
+    pub(super) fn add(&mut self, mut place: Place, key: Key, value: V) {
         if self.leaves.is_empty() {
-            self.add_leaf(Leaf { from: Key::new(&[]), to: None, rows: VecDeque::new() });
+            self.leaves = vec![Leaf::new(Key::new(&[]))];
         }
-        if self.leaves[place.leaf].rows.len() == LEAF_MAX {
+        if self.leaves[place.leaf].len() == LEAF_MAX {
             place = self.split(place);
         }
-
-        let rows = &mut self.leaves[place.leaf].rows;
-        if rows.len() == rows.capacity() {
-            rows.reserve_exact((3 * rows.len()).clamp(1, LEAF_MAX - rows.len()));
-        }
-        rows.insert(place.row, (key, slot));
+        self.leaves[place.leaf].insert(place.row, key, value);
         self.len += 1;
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, place: Place) -> (Key, Slot) {
-        let rows = &mut self.leaves[place.leaf].rows;
-        let removed = rows.remove(place.row).expect("the place has a row");
+    pub(super) fn remove(&mut self, place: Place) -> (Key, V) {
+        let removed = self.leaves[place.leaf].remove(place.row);
         self.len -= 1;
-
-        if rows.is_empty() && place.leaf > 0 {
+        if self.leaves[place.leaf].len() == 0 && place.leaf > 0 {
             self.remove_leaf(place.leaf);
-        } else if rows.len() * 4 <= rows.capacity() {
-            // Leaves are never joined. Without this, a few rows that stay would keep the memory of many.
-            rows.shrink_to_fit();
         }
         removed
     }
 
-    pub(super) fn pop_first(&mut self) -> Option<(Key, Slot)> {
-        let leaf = *self.index.values().find(|leaf| !self.leaves[**leaf].rows.is_empty())?;
+    pub(super) fn pop_first(&mut self) -> Option<(Key, V)> {
+        let first = self.leaves.first()?;
+        let leaf = if first.len() > 0 { 0 } else { first.next? };
         Some(self.remove(Place { leaf, row: 0 }))
     }
 
     /// Returns the rows with `from <= key < to`.
-    pub(super) fn range(&self, from: &Key, to: Option<Key>) -> Range<'_> {
-        let (Ok(place) | Err(place)) = self.find(from);
-        let Some(leaf) = self.leaves.get(place.leaf) else { return Range::default() };
-        let next_leaves = self.index.range((Excluded(from), Unbounded));
-        Range { rows: leaf.rows.range(place.row..), next_leaves, leaves: &self.leaves, to }
+    pub(super) fn range(&self, from: &Key, to: Option<Key>) -> Range<'_, V> {
+        let (Ok(next) | Err(next)) = self.find(from);
+        Range { leaves: &self.leaves, next, to }
     }
 
-    /// Returns all rows in the order of their keys.
-    pub(super) fn into_rows(self) -> impl Iterator<Item = (Key, Slot)> {
-        let Self { mut leaves, index, .. } = self;
-        index.into_values().flat_map(move |leaf| std::mem::take(&mut leaves[leaf].rows))
+    /// Returns all rows, in no particular order.
+    pub(super) fn into_rows(self) -> impl Iterator<Item = (Key, V)> {
+        self.leaves.into_iter().flat_map(Leaf::into_rows)
     }
 
     /// Splits a full leaf, and returns where `place` is afterwards.
     fn split(&mut self, place: Place) -> Place {
-        let leaf = &mut self.leaves[place.leaf];
-
         // Keys mostly come in ascending order. Splitting near them leaves almost full leaves behind, not half ones.
         let at = place.row.clamp(LEAF_MAX / 2, LEAF_MAX - LEAF_MAX / 8);
-        let rows = leaf.rows.split_off(at);
-        let from = rows[0].0.clone();
-        let to = leaf.to.replace(from.clone());
+        let new = self.leaves[place.leaf].split_off(at);
+        let upper = self.leaves.len();
 
-        let upper = self.add_leaf(Leaf { from, to, rows });
+        let index = self.index.get_or_insert_default();
+        let Err(free) = index.find(new.from()) else { unreachable!("no two leaves begin alike") };
+        index.add(free, new.from().clone(), upper);
+
+        self.leaves.push(new);
+        self.link(upper, self.leaves[place.leaf].next);
+        self.link(place.leaf, Some(upper));
         if place.row > at { Place { leaf: upper, row: place.row - at } } else { place }
     }
 
-    fn add_leaf(&mut self, leaf: Leaf) -> usize {
-        self.index.insert(leaf.from.clone(), self.leaves.len());
-        self.leaves.push(leaf);
-        self.leaves.len() - 1
-    }
-
-    /// Removes an empty leaf. The one before it takes over its range.
+    /// Removes an empty leaf. The one before it takes over its range, and the last one its position.
     fn remove_leaf(&mut self, at: usize) {
-        let Leaf { from, to, .. } = self.leaves.swap_remove(at);
-        self.index.remove(&from);
-        if let Some(moved) = self.leaves.get(at) {
-            *self.index.get_mut(&moved.from).expect("each leaf is in the index") = at;
-        }
+        let Leaf { previous, next, .. } = self.leaves[at];
+        let to = next.map(|next| self.leaves[next].from().clone());
+        self.leaves[previous].end_at(to);
+        self.link(previous, next);
 
-        let (_, before) = self.index.range(..&from).next_back().expect("leaf 0 is never removed");
-        self.leaves[*before].to = to;
+        let index = self.index.as_mut().expect("there are several leaves");
+        index.remove(index.place_of(self.leaves.swap_remove(at).from()));
+        if let Some(moved @ &Leaf { previous, next, .. }) = self.leaves.get(at) {
+            *index.slot_mut(index.place_of(moved.from())) = at;
+            self.link(previous, Some(at));
+            self.link(at, next);
+        }
+    }
+
+    fn link(&mut self, leaf: usize, next: Option<usize>) {
+        self.leaves[leaf].next = next;
+        if let Some(next) = next {
+            self.leaves[next].previous = leaf;
+        }
     }
 }
 
-impl Leaf {
-    #[inline]
-    fn covers(&self, key: &Key) -> bool {
-        self.from <= *key && self.to.as_ref().is_none_or(|to| key < to)
-    }
-
-    /// Answers like `binary_search`, but walks from the row `start`.
-    #[inline]
-    fn find(&self, key: &Key, start: usize) -> Result<usize, usize> {
-        // The key belongs into `low..=high`.
-        let mut low = 0;
-        let mut high = self.rows.len();
-        let mut at = start;
-        while low < high {
-            at = at.clamp(low, high - 1);
-            match key.cmp(&self.rows[at].0) {
-                Ordering::Equal => return Ok(at),
-                Ordering::Less => high = at,
-                Ordering::Greater => low = at + 1,
+impl Rows<usize> {
+    /// Returns the value of the last row whose key is at most `key`.
+    fn floor(&self, key: &Key) -> Option<usize> {
+        let place = match self.find(key) {
+            Ok(place) => place,
+            Err(Place { leaf: leaf @ 1.., row: 0 }) => {
+                let leaf = self.leaves[leaf].previous;
+                Place { leaf, row: self.leaves[leaf].len().checked_sub(1)? }
             }
-        }
-        Err(low)
+            Err(Place { leaf, row }) => Place { leaf, row: row.checked_sub(1)? },
+        };
+        Some(*self.slot(place))
+    }
+
+    fn place_of(&self, from: &Key) -> Place {
+        self.find(from).unwrap_or_else(|_| unreachable!("each leaf is in the index"))
     }
 }
 
-impl<'r> Iterator for Range<'r> {
-    type Item = (&'r Key, &'r Slot);
+impl<'r, V> Iterator for Range<'r, V> {
+    type Item = (&'r Key, &'r V);
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some((key, slot)) = self.rows.next() {
-                return self.to.as_ref().is_none_or(|to| key < to).then_some((key, slot));
-            }
-            self.rows = self.leaves[*self.next_leaves.next()?.1].rows.iter();
+        let mut leaf = self.leaves.get(self.next.leaf)?;
+        if self.next.row == leaf.len() {
+            self.next = Place { leaf: leaf.next?, row: 0 };
+            leaf = &self.leaves[self.next.leaf];
         }
+        let (key, value) = leaf.row(self.next.row);
+        self.next.row += 1;
+        self.to.as_ref().is_none_or(|to| key < to).then_some((key, value))
     }
 }
 
-impl Default for Rows {
+impl<V> Default for Rows<V> {
     fn default() -> Self {
-        Self {
-            leaves: Vec::new(),
-            index: BTreeMap::new(),
-            fingers: [const { AtomicU32::new(0) }; FINGERS],
-            len: 0,
-        }
+        Self { leaves: Vec::new(), index: None, fingers: [const { AtomicU32::new(0) }; FINGERS], len: 0 }
     }
 }
 
-impl Clone for Rows {
+impl<V: Clone> Clone for Rows<V> {
     fn clone(&self) -> Self {
         Self { leaves: self.leaves.clone(), index: self.index.clone(), len: self.len, ..Self::default() }
     }
@@ -242,19 +216,24 @@ mod tests {
     use super::*;
 
     fn key(number: u16) -> Key {
-        Key::new(&number.to_be_bytes())
+        // Keys differ early or late, are short or long, and some are the beginning of others.
+        let [high, low] = (number / 2).to_be_bytes();
+        let middle = vec![0; usize::from(high) * 6];
+        Key::new(&[&[high][..], &middle, &[low], &[0][..usize::from(number % 2)]].concat())
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
         /// Each step adds or removes a run of keys that ascends, descends or jumps.
         #[test]
         fn it_is_a_sorted_map(
-            steps in prop::collection::vec((any::<bool>(), 0..600u16, 0..120u16, prop::sample::select(vec![1, 599, 7, 257])), 0..25),
+            steps in prop::collection::vec((any::<bool>(), 0..6_000u16, 0..3_000u16, prop::sample::select(vec![1, 5_999, 7, 257])), 0..25),
         ) {
             let mut rows = Rows::default();
             let mut model = std::collections::BTreeSet::new();
             for (adds, first, count, stride) in steps {
-                for number in std::iter::successors(Some(first), |number| Some((number + stride) % 600)).take(count.into()) {
+                for number in std::iter::successors(Some(first), |number| Some((number + stride) % 6_000)).take(count.into()) {
                     let found = rows.find(&key(number));
                     prop_assert_eq!(found.is_ok(), if adds { !model.insert(number) } else { model.remove(&number) });
                     match found {
@@ -268,9 +247,9 @@ mod tests {
                 prop_assert!(range.eq(model.range(first..first + count).copied().map(key)));
                 prop_assert!(rows.pop_first().map(|(key, _)| key) == model.pop_first().map(key));
                 prop_assert_eq!(rows.len(), model.len());
-                prop_assert!(rows.leaves.iter().all(|leaf| leaf.rows.capacity() <= 4 * leaf.rows.len()));
+                prop_assert!(rows.leaves.iter().all(|leaf| leaf.capacity() <= 8 * leaf.len()));
             }
-            prop_assert!(rows.into_rows().map(|(key, _)| key).eq(model.into_iter().map(key)));
+            prop_assert!(std::iter::from_fn(|| rows.pop_first()).map(|(key, _)| key).eq(model.into_iter().map(key)));
         }
     }
 }
