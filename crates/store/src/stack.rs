@@ -40,7 +40,8 @@ pub(crate) fn get<'l>(
 }
 
 pub(crate) fn find<'l>(mut layers: impl Iterator<Item = &'l Layer>, key: &[u8]) -> Option<&'l Slot> {
-    layers.find_map(|layer| layer.get(key))
+    let key = Key::new(key);
+    layers.find_map(|layer| layer.get(&key))
 }
 
 /// Reads the rows with the given keys, which must be sorted.
@@ -51,6 +52,10 @@ pub(crate) fn get_many<'l, L: Iterator<Item = &'l Layer>>(
     found: &mut dyn FnMut(usize, &[u8]),
 ) -> Result<(), Error> {
     let stored = access.stored();
+    if keys.len() > 1 && stored.is_cold() {
+        stored.load_rows(keys.iter().copied().filter(|key| find(layers(), key).is_none()));
+    }
+
     let mut base = Lookup::new(&stored);
     for (at, key) in keys.iter().enumerate() {
         debug_assert!(at == 0 || keys[at - 1] <= *key, "get_many takes sorted keys");

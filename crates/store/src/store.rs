@@ -80,6 +80,18 @@ impl Store {
         Ok(Self(Arc::new(Inner { dir: config.dir, base, next_id: AtomicU64::new(1) })))
     }
 
+    /// Compresses new runs and snapshots whenever `may` returns true, which it must not while a host could still run
+    /// release 0.1.0. Only the first call counts. Without any, nothing is compressed.
+    pub fn compress_if(&self, may: impl Fn() -> bool + Send + Sync + 'static) {
+        self.base().compress_if(Box::new(may));
+    }
+
+    /// Returns whether compressed bytes may be written now.
+    #[must_use]
+    pub fn compresses(&self) -> bool {
+        self.base().compresses()
+    }
+
     /// Ends all writing, also for the clones of this store. Call this before you unlock the directory.
     pub fn close(&self) {
         self.base().close();

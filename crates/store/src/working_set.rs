@@ -228,6 +228,17 @@ impl ShardStore {
         stack::get_many(|| self.layers(), self, keys, found)
     }
 
+    /// Returns whether lookups have had to wait for the disk lately. [`ShardStore::get_many`] then reads in parallel.
+    #[must_use]
+    pub fn is_cold(&self) -> bool {
+        self.stored().is_cold()
+    }
+
+    /// Loads in parallel what scans from these keys will read first.
+    pub fn prepare_scans(&self, starts: &[&[u8]]) {
+        self.stored().load_starts(starts);
+    }
+
     /// Adds a row. The caller guarantees that its key does not exist yet. If the row is deleted before the next
     /// checkpoint, it never reaches the disk.
     pub fn insert(&mut self, key: &[u8], value: &[u8]) {

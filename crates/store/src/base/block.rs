@@ -2,10 +2,13 @@
 //!
 //! The bytes that all keys of a block begin with are stored once. A table at the end says where each key and value
 //! ends, so a key is found by binary search. `docs/FORMATS.md`, "Block", draws the bytes.
+//!
+//! On disk, a block can be wrapped in a compressed one. That has a checksum of its own, and claims to have no rows.
 
 use std::cmp::Ordering;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+use z4_compress::{Compressor, decompress};
 use z4_types::{put_len, put_u64};
 
 /// Length of the last three fields: the length of the prefix, the number of rows, and the checksum.
@@ -33,11 +36,15 @@ impl Block {
             return None;
         }
         let (rest, rows) = checked.split_last_chunk::<4>()?;
+        if *rows == [0; 4] {
+            return Self::parse(decompress(rest, u32::MAX as usize)?, seed);
+        }
+
         let (rest, prefix) = rest.split_last_chunk::<4>()?;
         let (prefix, rows) = (u32::from_le_bytes(*prefix) as usize, u32::from_le_bytes(*rows) as usize);
         let narrow = rest.len().checked_sub(rows * 4)?;
         let table = if narrow <= NARROW_BYTES_MAX { narrow } else { narrow.checked_sub(rows * 4)? };
-        (rows > 0 && prefix <= table).then(|| Self { bytes: bytes.into(), prefix, rows, table })
+        (prefix <= table).then(|| Self { bytes: bytes.into(), prefix, rows, table })
     }
 
     /// Returns the length of a block with a single row, whose key is empty.
@@ -174,6 +181,16 @@ impl BlockBuilder {
     }
 }
 
+/// Compresses the block that `out` has from `begin` on, if that pays.
+pub(super) fn compress(compressor: &mut Compressor, seed: u64, out: &mut Vec<u8>, begin: usize) {
+    let Some(frame) = compressor.compress(&out[begin..]) else { return };
+    out.truncate(begin);
+    out.extend_from_slice(&frame);
+    put_len(out, 0);
+    let check = xxh3_64_with_seed(&out[begin..], seed);
+    put_u64(out, check);
+}
+
 /// Returns the length of the longest prefix that two keys have in common.
 #[inline]
 pub(super) fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
@@ -201,6 +218,20 @@ mod tests {
         let found = [&b"a"[..], b"ke", b"key", b"key1", b"key10", b"key2", b"z"].map(|key| block.search(key));
         assert_eq!(found, [Err(0), Err(0), Err(0), Ok(0), Err(1), Ok(1), Err(2)]);
         assert_eq!([block.value(0), block.value(1)], [Some(&b"one"[..]), None]);
+    }
+
+    #[test]
+    fn every_byte_of_a_compressed_block_is_checked() {
+        let mut bytes = block(&[(b"key", Some(&[b'x'; 900]))]);
+        compress(&mut Compressor::default(), 7, &mut bytes, 0);
+        assert!(bytes.len() < 100);
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert!(Block::parse(damaged, 7).is_none());
+        }
+        assert!(Block::parse(bytes.clone(), 8).is_none());
+        assert_eq!(Block::parse(bytes, 7).expect("is valid").value(0), Some(&[b'x'; 900][..]));
     }
 
     #[test]

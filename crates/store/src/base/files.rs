@@ -6,8 +6,8 @@
 
 use std::hash::{BuildHasher, Hash, Hasher};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
@@ -26,6 +26,8 @@ const WRITE_BYTES: usize = 256 << 10;
 const CACHED_OVERHEAD_BYTES: u64 = 160;
 /// The cache has this many locks. It is not taken from the number of cores, so that simulations repeat everywhere.
 const CACHE_LOCKS: usize = 8;
+/// The part of a cache for what was used again. What was read ahead must survive in the rest until it is used.
+const HOT_SHARE: f64 = 0.5;
 /// The filter cache is this many times as large as the block cache.
 const FILTERS_PER_BLOCKS: usize = 2;
 
@@ -48,6 +50,7 @@ pub(super) struct Directory {
     pub(super) section_bytes: u64,
     /// The next number for a file or a run.
     pub(super) next: AtomicU64,
+    pub(super) may_compress: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     pub(super) caches: Arc<Caches>,
 }
 
@@ -72,6 +75,7 @@ impl Directory {
             path,
             section_bytes,
             next: AtomicU64::new(1),
+            may_compress: OnceLock::new(),
             caches: Arc::new(Caches {
                 blocks,
                 filters,
@@ -79,6 +83,10 @@ impl Directory {
                 pending_reads: PendingReads::default(),
             }),
         }
+    }
+
+    pub(super) fn compresses(&self) -> bool {
+        self.may_compress.get().is_some_and(|may| may())
     }
 
     pub(super) fn next_number(&self) -> u64 {
@@ -140,10 +148,14 @@ impl RunFile {
         self.bytes.load(Relaxed)
     }
 
-    pub(super) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+    /// If the read `is_for_lookup` and has to wait for the disk, the base counts as cold. Merges and scrubs always
+    /// wait.
+    pub(super) fn read(&self, offset: u64, length: usize, is_for_lookup: bool) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length];
-        let read = self.caches.pending_reads.during(|| self.file.read_exact_at(&mut bytes, offset));
-        read.map_err(|error| Error::io(&self.path, &error))?;
+        let read = self.caches.pending_reads.during(|| self.file.read_noting_wait(&mut bytes, offset));
+        if read.map_err(|error| Error::io(&self.path, &error))? && is_for_lookup {
+            self.caches.pending_reads.note_wait();
+        }
         Ok(bytes)
     }
 }
@@ -229,6 +241,7 @@ where
         .shards(locks)
         .estimated_items_capacity(bytes / item_bytes + 1)
         .weight_capacity(bytes as u64)
+        .hot_allocation(HOT_SHARE)
         .build()
         .expect("both capacities are set");
     Cache::with_options(options, Memory, Mixer(0), DefaultLifecycle::default())
@@ -265,6 +278,12 @@ impl BuildHasher for Mixer {
 impl Hasher for Mixer {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = xxhash_rust::xxh3::xxh3_64_with_seed(bytes, self.0);
+    }
+
+    #[inline]
+    fn write_u64(&mut self, number: u64) {
+        let product = u128::from(self.0 ^ number) * 0x9E37_79B9_7F4A_7C15;
+        self.0 = product as u64 ^ (product >> 64) as u64;
     }
 
     fn finish(&self) -> u64 {

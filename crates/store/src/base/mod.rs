@@ -45,6 +45,7 @@ mod manifest;
 mod pending_reads;
 mod pinned;
 mod plan;
+mod read_ahead;
 mod run;
 mod salvage;
 mod section;
@@ -176,6 +177,14 @@ impl Base {
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
         &self.directory.disk
+    }
+
+    pub(crate) fn compress_if(&self, may: Box<dyn Fn() -> bool + Send + Sync>) {
+        self.directory.may_compress.get_or_init(|| may);
+    }
+
+    pub(crate) fn compresses(&self) -> bool {
+        self.directory.compresses()
     }
 
     pub(crate) fn metas(&self) -> BTreeMap<ShardId, Meta> {

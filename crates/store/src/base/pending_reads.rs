@@ -3,8 +3,15 @@
 //! Each read counts itself in the current *round*. The driver begins the next round as soon as all reads of the
 //! round before the current one have ended. So one read that hangs stops the rounds, however many others succeed, and
 //! reads that merely overlap do not. Sleepable RCU waits for its readers in the same way.
+//!
+//! The rounds also tell whether lookups have often had to wait for the disk lately.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// The base is cold if lookups wait this often in one round. Reading ahead would cost more than fewer waits do.
+const COLD_WAITS: usize = 8;
+/// It stays cold for so many rounds. With one for each tick, that is half a minute.
+const COLD_ROUNDS: usize = 300;
 
 /// See the documentation of the module.
 #[derive(Default)]
@@ -12,6 +19,8 @@ pub(super) struct PendingReads {
     round: AtomicUsize,
     /// The unfinished reads of the even round and of the odd one.
     counts: [AtomicUsize; 2],
+    waits_in_round: AtomicUsize,
+    cold_until_round: AtomicUsize,
 }
 
 impl PendingReads {
@@ -24,12 +33,23 @@ impl PendingReads {
         result
     }
 
+    pub(super) fn note_wait(&self) {
+        if self.waits_in_round.fetch_add(1, Relaxed) + 1 >= COLD_WAITS {
+            self.cold_until_round.store(self.round.load(Relaxed) + COLD_ROUNDS, Relaxed);
+        }
+    }
+
+    pub(super) fn is_cold(&self) -> bool {
+        self.round.load(Relaxed) < self.cold_until_round.load(Relaxed)
+    }
+
     /// Begins the next round, unless a read of the previous one is still pending. Returns false in that case.
     pub(super) fn advance(&self) -> bool {
         let next = self.round.load(Relaxed).wrapping_add(1);
         let has_drained = self.counts[next % 2].load(Relaxed) == 0;
         if has_drained {
             self.round.store(next, Relaxed);
+            self.waits_in_round.store(0, Relaxed);
         }
         has_drained
     }

@@ -7,12 +7,11 @@
 use std::sync::{Arc, Weak};
 
 use super::filter;
+use super::read_ahead::DEPTH;
 use super::run::Run;
 use super::section::Stored;
 use crate::Error;
 
-/// How many blocks the disk is asked for at a time. A sync of the log may have to wait behind them.
-const DEPTH: usize = 16;
 /// The memory that a pinned row needs besides its block.
 const ROW_OVERHEAD_BYTES: usize = 96;
 

@@ -40,6 +40,12 @@ pub(super) struct Place {
     pub(super) length: u32,
 }
 
+/// What a filter says without reading a page.
+pub(super) enum Filtered {
+    MayHave(bool),
+    See(Place),
+}
+
 /// What the manifest says about a run, apart from where it is.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Summary {
@@ -107,9 +113,10 @@ impl Run {
         (&self.summary.first[..]..=&self.summary.last[..]).contains(&bound(key))
     }
 
-    /// Returns whether lookups have mostly found nothing lately. Otherwise the filter is only one more read.
-    pub(super) fn is_mostly_missed(&self) -> bool {
-        self.misses.load(Relaxed) > 0
+    /// Returns whether lookups should ask the filter of the run at this position. In the oldest run that is only one
+    /// more read, unless they have mostly found nothing lately.
+    pub(super) fn is_filtered(&self, position: usize) -> bool {
+        position > 0 || self.misses.load(Relaxed) > 0
     }
 
     pub(super) fn note_lookup(&self, is_found: bool) {
@@ -119,29 +126,42 @@ impl Run {
 
     /// Asks the filter. Returns false if the run certainly does not have the key with this hash.
     pub(super) fn may_have(&self, hash: u64) -> Result<bool, Error> {
+        match self.ask_filter(hash)? {
+            Filtered::MayHave(answer) => Ok(answer),
+            Filtered::See(page) => {
+                Ok(filter::may_have(self.block(page, true)?.value(0).unwrap_or_default(), hash))
+            }
+        }
+    }
+
+    /// Answers like [`Run::may_have`] if the whole filter is in memory. Otherwise names the page with the answer.
+    pub(super) fn ask_filter(&self, hash: u64) -> Result<Filtered, Error> {
         let Summary { number, root, bytes, .. } = self.summary;
         let (begin, length) = (root.offset + u64::from(root.length), u64::from(FILTER_BLOCK_BYTES));
         let pages = (bytes - begin) / length;
         if pages == 0 {
-            return Ok(true);
+            return Ok(Filtered::MayHave(true));
         }
         let page = filter::page_of(hash, pages);
         if let Some(whole) = self.file.caches.filters.get(&number) {
-            return Ok(filter::may_have(&whole[page as usize * filter::PAGE_BYTES..], hash));
+            return Ok(Filtered::MayHave(filter::may_have(
+                &whole[page as usize * filter::PAGE_BYTES..],
+                hash,
+            )));
         }
+
         // Waiting for as many lookups as there are pages limits the extra reading if the cache keeps evicting the
         // filter.
         if self.pages_asked.fetch_add(1, Relaxed) >= pages {
             self.pages_asked.store(0, Relaxed);
             self.file.caches.filters.insert(number, self.read_filter(begin)?);
         }
-        let page = self.block(Place { offset: begin + page * length, length: FILTER_BLOCK_BYTES }, true)?;
-        Ok(filter::may_have(page.value(0).unwrap_or_default(), hash))
+        Ok(Filtered::See(Place { offset: begin + page * length, length: FILTER_BLOCK_BYTES }))
     }
 
     /// Reads the whole filter from the disk. `begin` is its offset in the run.
     pub(super) fn read_filter(&self, begin: u64) -> Result<Arc<[u8]>, Error> {
-        let blocks = self.read(begin, (self.summary.bytes - begin) as usize)?;
+        let blocks = self.read(begin, (self.summary.bytes - begin) as usize, false)?;
         let (mut pages, length) = (Vec::with_capacity(blocks.len()), FILTER_BLOCK_BYTES as usize);
         for (block, offset) in blocks.chunks(length).zip((begin..).step_by(length)) {
             pages.extend_from_slice(self.parse(block.to_vec(), offset)?.value(0).unwrap_or_default());
@@ -163,13 +183,17 @@ impl Run {
         Ok(Some(place))
     }
 
+    pub(super) fn cached(&self, place: Place) -> Option<Arc<Block>> {
+        self.file.caches.blocks.get(&(self.summary.number, place.offset))
+    }
+
     /// Returns a block from the cache or the disk. If `keep` is set, it is in the cache afterwards.
     pub(super) fn block(&self, place: Place, keep: bool) -> Result<Arc<Block>, Error> {
         let name = (self.summary.number, place.offset);
-        if let Some(block) = if keep { self.file.caches.blocks.get(&name) } else { None } {
+        if let Some(block) = if keep { self.cached(place) } else { None } {
             return Ok(block);
         }
-        let bytes = self.read(place.offset, place.length as usize)?;
+        let bytes = self.read(place.offset, place.length as usize, keep)?;
         let block = Arc::new(self.parse(bytes, place.offset)?);
         if keep {
             self.file.caches.blocks.insert(name, Arc::clone(&block));
@@ -178,8 +202,8 @@ impl Run {
     }
 
     /// Reads bytes of the run. A sector that the disk cannot read is damage too.
-    fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
-        self.file.read(self.offset + offset, length).map_err(|error| match error {
+    fn read(&self, offset: u64, length: usize, is_for_lookup: bool) -> Result<Vec<u8>, Error> {
+        self.file.read(self.offset + offset, length, is_for_lookup).map_err(|error| match error {
             Error::Io { file, detail } | Error::Corrupt { file, detail } => {
                 self.mark(Error::Corrupt { file, detail })
             }
@@ -217,7 +241,7 @@ impl Run {
         let (file, offset) = output.begin_run()?;
         for at in (0..self.summary.bytes).step_by(COPY_BYTES as usize) {
             let length = COPY_BYTES.min(self.summary.bytes - at) as usize;
-            output.buffer.extend_from_slice(&self.read(at, length)?);
+            output.buffer.extend_from_slice(&self.read(at, length, false)?);
             output.spill()?;
             z4_env::share_cpu();
         }

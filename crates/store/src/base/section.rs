@@ -28,9 +28,9 @@ impl Stored {
         self.sections.is_empty()
     }
 
-    /// Estimates the length of all keys and values, bytes.
+    /// Estimates the length of all keys and values, bytes. Compressed ones count as that.
     pub(crate) fn bytes_about(&self) -> u64 {
-        self.sections.iter().map(|section| section.size() - section.garbage()).sum()
+        self.sections.iter().map(Section::live_bytes).sum()
     }
 
     pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
@@ -79,6 +79,12 @@ impl Section {
         self.runs.iter().map(|run| run.summary.garbage).sum::<u64>().min(self.size())
     }
 
+    fn live_bytes(&self) -> u64 {
+        let size = self.size();
+        let on_disk = self.runs.iter().map(|run| run.summary.bytes).sum::<u64>().min(size);
+        (u128::from(size - self.garbage()) * u128::from(on_disk) / u128::from(size.max(1))) as u64
+    }
+
     /// Returns whether `key` is certainly greater than all keys of the section.
     pub(super) fn is_before(&self, key: &[u8]) -> bool {
         self.runs.iter().rev().all(|run| &run.summary.last[..] < bound(key))
@@ -102,7 +108,7 @@ impl<'s> Lookup<'s> {
         let hash = filter::hash(key);
         for (age, run) in self.stored.runs_for(key).iter().enumerate().rev() {
             if run.covers(key)
-                && let Some(row) = self.find(run, key, hash, age > 0 || run.is_mostly_missed())?
+                && let Some(row) = self.find(run, key, hash, run.is_filtered(age))?
             {
                 return Ok(self.leaf.as_ref().and_then(|(_, leaf)| leaf.value(row)));
             }

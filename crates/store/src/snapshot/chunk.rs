@@ -4,6 +4,7 @@
 //! Whether it fits to the chunks before it is checked in `stream`.
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use z4_compress::{Compressor, decompress};
 use z4_types::limits::FRAME_BYTES_MAX;
 use z4_types::{Malformed, Reader, ShardId, put_len, put_u32, put_u64};
 
@@ -24,6 +25,8 @@ pub(super) const PREFIX: usize = 8;
 const HEAD: usize = 48;
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
+/// The head is followed by a whole chunk with the same head, compressed.
+const COMPRESSED: u8 = 4;
 
 /// Identifies a chunk of a snapshot: to which stream of chunks it belongs, and its place there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,11 +197,8 @@ impl Builder {
             put_u64(&mut self.bytes, after.hash);
         }
         assert!(self.bytes.len() <= CHUNK_BYTES_MAX, "a row is far shorter than a frame");
-        let length = self.bytes.len() as u32;
-        self.bytes[..4].copy_from_slice(&length.to_le_bytes());
         self.bytes[28..32].copy_from_slice(&self.count.to_le_bytes());
-        let crc = checksum(&self.bytes);
-        self.bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+        seal(&mut self.bytes);
         (self.bytes, after)
     }
 }
@@ -212,6 +212,32 @@ impl Progress {
             hash: xxh3_64_with_seed(rows, self.hash),
         }
     }
+}
+
+/// Returns the chunk in a compressed one, or as it is if that does not pay.
+pub(super) fn compressed(compressor: &mut Compressor, chunk: Vec<u8>) -> Vec<u8> {
+    let Some(frame) = compressor.compress(&chunk) else { return chunk };
+    let mut outer = [&chunk[..HEAD], &frame].concat();
+    outer[PREFIX + 1] |= COMPRESSED;
+    seal(&mut outer);
+    outer
+}
+
+/// Returns the chunk inside a compressed one. If that is damaged, this returns `None`, and decoding refuses it.
+pub(super) fn decompressed(bytes: &[u8]) -> Option<Vec<u8>> {
+    let is_compressed = ChunkHead::peek(bytes).is_some() && bytes[PREFIX + 1] & COMPRESSED != 0;
+    if !is_compressed || prefix(bytes) != Some((bytes.len(), checksum(bytes))) {
+        return None;
+    }
+    decompress(&bytes[HEAD..], CHUNK_BYTES_MAX)
+}
+
+/// Fills in the length and the checksum.
+fn seal(chunk: &mut [u8]) {
+    let length = chunk.len() as u32;
+    chunk[..4].copy_from_slice(&length.to_le_bytes());
+    let crc = checksum(chunk);
+    chunk[4..PREFIX].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Returns the two fields at the beginning of a chunk: its length and its checksum.

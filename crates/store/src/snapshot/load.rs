@@ -3,9 +3,10 @@
 //! In a backup, rows are plain pairs of a key and a value, each with its length as u32. So a backup does not depend on
 //! how hosts cut their chunks, and a restore can give the rows another shard and another index.
 
+use z4_compress::Compressor;
 use z4_types::{Reader, ShardId, put_long_bytes};
 
-use super::chunk::{Builder, CHUNK_BYTES_MAX, Chunk, StreamInfo, stream_of};
+use super::chunk::{Builder, CHUNK_BYTES_MAX, Chunk, StreamInfo, compressed, stream_of};
 use super::stream::Progress;
 use super::{SnapshotReader, Staged, Staging};
 use crate::{Error, Meta, Store};
@@ -14,6 +15,8 @@ use crate::{Error, Meta, Store};
 pub struct Loader {
     staging: Staging,
     builder: Option<Builder>,
+    /// Without it, a restore could need several times the disk that the rows had before.
+    compressor: Option<Compressor>,
 }
 
 impl SnapshotReader {
@@ -41,7 +44,11 @@ impl Store {
         self.stage(shard, stream)?.discard()?;
         let builder =
             Builder::new(shard, stream, Progress::default(), Some(&StreamInfo { meta, bytes_about: 0 }));
-        Ok(Loader { staging: self.stage(shard, stream)?, builder: Some(builder) })
+        Ok(Loader {
+            staging: self.stage(shard, stream)?,
+            builder: Some(builder),
+            compressor: self.compresses().then(Compressor::default),
+        })
     }
 }
 
@@ -64,7 +71,10 @@ impl Loader {
                 });
             };
             while !builder.push(key, value) {
-                let (chunk, before) = builder.finish(false);
+                let (mut chunk, before) = builder.finish(false);
+                if let Some(compressor) = &mut self.compressor {
+                    chunk = compressed(compressor, chunk);
+                }
                 self.staging.append(&chunk)?;
                 builder = Builder::new(self.staging.shard(), self.staging.stream(), before, None);
             }

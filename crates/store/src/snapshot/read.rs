@@ -1,7 +1,9 @@
 //! The sender's side: reads a view and cuts it into chunks.
 
+use z4_compress::Compressor;
+
 use super::attachment::Attachment;
-use super::chunk::{Builder, StreamInfo, stream_of};
+use super::chunk::{Builder, StreamInfo, compressed, stream_of};
 use super::install::DIR;
 use super::stream::Progress;
 
@@ -21,6 +23,7 @@ pub struct SnapshotReader {
     next: usize,
     /// Number of chunks in the whole snapshot, once it is known.
     chunks: Option<usize>,
+    compressor: Compressor,
 }
 
 /// Where a chunk begins.
@@ -37,7 +40,16 @@ impl SnapshotReader {
         let first = StreamInfo { meta: view.meta().clone(), bytes_about: view.bytes_about() };
         let stream = stream_of(view.shard(), &first.meta);
         let starts = vec![ChunkStart { before: Progress::default(), from: Vec::new() }];
-        Self { view, attachment: None, first, stream, starts, next: 0, chunks: None }
+        Self {
+            view,
+            attachment: None,
+            first,
+            stream,
+            starts,
+            next: 0,
+            chunks: None,
+            compressor: Compressor::default(),
+        }
     }
 
     /// Adds a file that is sent after the rows. Call this before the first chunk is read.
@@ -105,6 +117,11 @@ impl SnapshotReader {
             None => self.chunks = Some(self.next),
         }
         Ok(Some(chunk))
+    }
+
+    /// Compresses a chunk of this reader, if that pays. Ask [`Store::compresses`](crate::Store::compresses) first.
+    pub fn compress(&mut self, chunk: Vec<u8>) -> Vec<u8> {
+        compressed(&mut self.compressor, chunk)
     }
 
     /// Goes to chunk `number`, which the receiver has asked for after a lost connection. Going back is fast; going

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use z4_env::{Disk, File, OpenMode};
 use z4_types::ShardId;
 
-use super::chunk::{CHUNK_BYTES_MAX, Chunk, PREFIX, Refusal, VERSION, prefix};
+use super::chunk::{CHUNK_BYTES_MAX, Chunk, PREFIX, Refusal, VERSION, decompressed, prefix};
 use super::stream::Stream;
 
 use crate::{Error, Meta};
@@ -144,7 +144,9 @@ impl Staging {
     /// - `Internal` if the file cannot be written.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let location = &self.location;
-        let chunk = Chunk::decode(bytes).map_err(|why| unreadable(location, &self.stream, why))?;
+        let plain = decompressed(bytes);
+        let chunk = Chunk::decode(plain.as_deref().unwrap_or(bytes))
+            .map_err(|why| unreadable(location, &self.stream, why))?;
         if self.stream.already_has(&chunk).map_err(|why| location.refused(&self.stream, why))? {
             return Ok(());
         }
@@ -325,6 +327,9 @@ impl<'f> Chunks<'f> {
         }
         self.buffer.resize(length, 0);
         self.file.read_exact_at(&mut self.buffer, self.at).map_err(|error| location.io(&error))?;
+        if let Some(plain) = decompressed(&self.buffer) {
+            self.buffer = plain;
+        }
         let chunk = Chunk::decode(&self.buffer).map_err(|why| unreadable(location, &self.stream, why))?;
         self.stream = self.stream.accept(&chunk).map_err(|why| refused(&self.stream, why))?;
         self.at += length as u64;

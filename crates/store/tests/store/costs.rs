@@ -193,3 +193,26 @@ fn new_keys_rarely_need_the_disk_even_if_the_filters_are_larger_than_the_cache_o
     let from_disk = (50_000..60_000).filter(|number| get(*number, 1).is_err()).count();
     assert!(from_disk < 200, "{from_disk}");
 }
+
+#[test]
+fn large_rows_are_compressed_only_if_that_is_allowed_and_pays() {
+    let bytes = |may_compress: bool, letters: u64| {
+        let mut host = Host::new();
+        host.store.compress_if(move || may_compress);
+        let mut rng = SeededRng::new(1);
+        for number in 0..500_u32 {
+            host.shard
+                .insert(&number.to_be_bytes(), &Vec::from_iter((0..2_000).map(|_| rng.below(letters) as u8)));
+        }
+        host.settle();
+        host.store.base_bytes()
+    };
+
+    let (plain, compressed) = (bytes(false, 4), bytes(true, 4));
+    assert!(plain.allocated > 1_000_000 && compressed.allocated < 500_000, "{plain:?} {compressed:?}");
+    assert!(
+        compressed.live <= compressed.allocated,
+        "the receiver of a snapshot asks for twice that much room"
+    );
+    assert!(bytes(true, 256).allocated <= plain.allocated);
+}

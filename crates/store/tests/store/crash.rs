@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::support::{lose_power, rows};
 use z4_env::disk::Op;
@@ -21,7 +22,11 @@ fn config() -> Config {
 }
 
 fn open(disk: &MemoryDisk) -> Result<Store, Error> {
-    Store::open(Arc::new(disk.clone()), config())
+    // Every second run is compressed, so that each fault meets both kinds.
+    let store = Store::open(Arc::new(disk.clone()), config())?;
+    let compresses = AtomicBool::new(false);
+    store.compress_if(move || compresses.fetch_not(Relaxed));
+    Ok(store)
 }
 
 fn state(store: &Store) -> Result<State, Error> {

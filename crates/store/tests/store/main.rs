@@ -1,5 +1,6 @@
 //! Tests the store through its public interface, on a disk in memory.
 
+mod cold;
 mod costs;
 mod crash;
 mod install;

@@ -178,7 +178,9 @@ fn history(seed: u64) -> Vec<u64> {
     let open = || {
         let config =
             Config { cache_bytes: 16 << 10, section_bytes: 128 << (seed % 10), ..Config::new("/data") };
-        Store::open(Arc::new(disk.clone()), config).unwrap()
+        let store = Store::open(Arc::new(disk.clone()), config).unwrap();
+        store.compress_if(move || !seed.is_multiple_of(3));
+        store
     };
     let mut store = open();
     let shadows = Store::open(Arc::new(MemoryDisk::default()), Config::new("/shadow")).unwrap();

@@ -116,7 +116,11 @@ fn journey(seed: u64) -> (u64, u64) {
     let store = open(&disk);
     assert!(state(&store) == expected, "seed {seed}");
     let live: usize = expected.values().flat_map(|(_, rows)| rows).map(|(k, v)| 4 + k.len() + v.len()).sum();
-    assert_eq!(store.base_bytes().live, live as u64, "the sizes are those of the new rows");
+    // What keys have in common is stored once, so a section can be a little shorter than its rows.
+    assert!(
+        (live - live / 100..=live).contains(&(store.base_bytes().live as usize)),
+        "the sizes are those of the new rows"
+    );
     // The shard works on over the new rows.
     let mut follower = Replica::new(&store, SHARD);
     follower.change(&mut rng, 50);
@@ -207,4 +211,31 @@ fn streams_cross_threads() {
     send::<SnapshotReader>();
     send::<Staging>();
     send::<Staged>();
+}
+
+#[test]
+fn compressed_chunks_are_checked_stay_small_on_disk_and_survive_a_restart() {
+    let (_leader, mut shard) = leader(1, LONG);
+    let mut reader = SnapshotReader::new(shard.store.view().unwrap());
+    let disk = MemoryDisk::default();
+    let mut plain_bytes = 0;
+    for chunk in chunks(&mut reader) {
+        plain_bytes += chunk.len() as u64;
+        let head = ChunkHead::peek(&chunk);
+        let chunk = reader.compress(chunk);
+        assert_eq!(ChunkHead::peek(&chunk), head);
+
+        let mut staging = open(&disk).stage(SHARD, reader.stream()).unwrap();
+        for at in 0..chunk.len() {
+            let mut damaged = chunk.clone();
+            damaged[at] ^= 4;
+            assert_eq!(staging.append(&damaged).unwrap_err().kind(), Kind::Invalid);
+        }
+        staging.append(&chunk).unwrap();
+    }
+    assert!(disk.files().into_iter().map(|(_, bytes)| bytes).sum::<u64>() < plain_bytes / 10);
+
+    let store = open(&disk);
+    store.install(&store.stage(SHARD, reader.stream()).unwrap().finish().unwrap()).unwrap();
+    assert!(content(&store.shard(SHARD).unwrap()) == shard.model);
 }

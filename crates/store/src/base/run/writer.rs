@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use z4_compress::Compressor;
+
 use super::{Place, Run, Summary, bound, seed, size};
 use crate::Error;
-use crate::base::block::{BlockBuilder, Value};
+use crate::base::block::{self, BlockBuilder, Value};
 use crate::base::files::{Output, RunFile};
 use crate::base::filter;
 
@@ -13,6 +15,11 @@ use crate::base::filter;
 const BLOCK_BYTES: u64 = 4096;
 /// Small sections get smaller blocks, so that they have at least this many. So tests have runs with several levels.
 const BLOCKS_PER_SECTION_MIN: u64 = 32;
+/// A leaf is compressed if no more than so many of its rows would fit into a block. Smaller rows are mostly indexes,
+/// which are read at random and merged often.
+const LARGE_ROWS_MAX: usize = 8;
+/// Such a leaf gets this many times the usual size, because rows have more in common with others than in themselves.
+const COMPRESSED_BLOCKS: usize = 4;
 
 /// A run that is being written. Only one at a time may use an [`Output`].
 #[derive(Default)]
@@ -25,6 +32,8 @@ pub(in crate::base) struct RunWriter {
     /// The last key and the place of each block of the level that is being written.
     level: Vec<(Vec<u8>, Place)>,
     hashes: Vec<u64>,
+    /// `None` if the base may not be compressed.
+    compressor: Option<Compressor>,
 }
 
 impl RunWriter {
@@ -40,11 +49,12 @@ impl RunWriter {
             self.start = Some(output.begin_run()?);
             self.summary.number = output.directory.next_number();
             self.summary.first = bound(key).to_vec();
+            self.compressor = output.directory.compresses().then(Compressor::default);
             self.block_bytes =
                 BLOCK_BYTES.min(output.directory.section_bytes / BLOCKS_PER_SECTION_MIN) as usize;
         } else {
             debug_assert!(self.block.last_key() < key, "the keys of a run ascend");
-            if self.block.bytes() + size as usize > self.block_bytes {
+            if self.block.bytes() + size as usize > self.leaf_bytes_max() {
                 self.end_block(output)?;
             }
         }
@@ -74,6 +84,9 @@ impl RunWriter {
         let Some((file, offset)) = self.start.clone() else { return Ok(None) };
         self.summary.last = bound(self.block.last_key()).to_vec();
         self.end_block(output)?;
+
+        // Readers rely on the length of a filter's pages.
+        self.compressor = None;
         while self.level.len() > 1 {
             for (key, place) in std::mem::take(&mut self.level) {
                 // With at least two rows in a block, each level is smaller than the one below.
@@ -97,9 +110,25 @@ impl RunWriter {
         Ok(Some(Run::new(summary, file, offset)))
     }
 
+    fn has_large_rows(&self) -> bool {
+        self.block.bytes() * LARGE_ROWS_MAX >= self.block.rows() * self.block_bytes
+    }
+
+    fn leaf_bytes_max(&self) -> usize {
+        let will_compress =
+            self.has_large_rows() && self.compressor.as_ref().is_some_and(Compressor::will_try);
+        self.block_bytes * if will_compress { COMPRESSED_BLOCKS } else { 1 }
+    }
+
     fn end_block(&mut self, output: &mut Output<'_>) -> Result<(), Error> {
         let (key, offset, before) = (self.block.last_key().to_vec(), self.summary.bytes, output.buffer.len());
-        self.block.finish(seed(self.summary.number, offset), &mut output.buffer);
+        let seed = seed(self.summary.number, offset);
+        let has_large_rows = self.has_large_rows();
+        self.block.finish(seed, &mut output.buffer);
+        if let Some(compressor) = self.compressor.as_mut().filter(|_| has_large_rows) {
+            block::compress(compressor, seed, &mut output.buffer, before);
+        }
+
         let length = u32::try_from(output.buffer.len() - before).expect("a row is far shorter than 4 GiB");
         self.summary.bytes += u64::from(length);
         self.level.push((key, Place { offset, length }));
