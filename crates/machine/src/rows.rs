@@ -28,6 +28,17 @@ pub trait Read {
     /// # Errors
     /// If storage fails.
     fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault>;
+
+    /// Returns whether reads have had to wait for the disk lately. Then it pays to read rows early with
+    /// [`Read::get_many`], which waits for all of them at once. Replicas differ in this, so no result may depend on it.
+    #[doc(hidden)]
+    fn is_cold(&self) -> bool {
+        false
+    }
+
+    /// Loads at once what scans from these keys will read first. It is only a hint.
+    #[doc(hidden)]
+    fn prepare_scans(&self, _starts: &[&[u8]]) {}
 }
 
 /// Reads and changes rows. Reads see all earlier changes.

@@ -47,7 +47,7 @@ use std::sync::Arc;
 use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
-use crate::codec::{EntryReader, List, Malformed, Raw};
+use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
 use crate::command::{Target, Which};
 use crate::copy::Tracked;
 use crate::link::Standings;
@@ -82,7 +82,12 @@ impl Machine {
     }
 
     fn apply_entry(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
-        let mut commands = EntryReader::read(entry)?;
+        let entry = plain_entry(entry)?;
+        let mut commands = EntryReader::read(&entry)?;
+        if store.is_cold() {
+            self.prefetch_entry(store, commands.clone());
+        }
+
         self.version = self.version.max(commands.version);
         self.start(store, commands.time)?;
         let mut outcomes = Vec::with_capacity(commands.len());

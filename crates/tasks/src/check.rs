@@ -188,7 +188,10 @@ impl Bucket {
                             "another task waits for the key of task {id}, which is not leased"
                         );
                     }
-                    Some(next) => ensure!(next == id, "two other tasks have the key of task {id}"),
+                    Some(next) => {
+                        ensure!(next == id, "two other tasks have the key of task {id}");
+                        ensure!(state.phase == TaskState::Blocked, "task {id} does not wait for its key");
+                    }
                 }
                 *holders.entry(name).or_insert(0) += 1;
             }

@@ -28,6 +28,8 @@
 //! # Not here
 //! - Which task is the first of its line: the groups know that (`fair`).
 
+mod fronts;
+
 use z4_types::{Millis, TaskId};
 
 use crate::cached_map::CachedMap;
@@ -36,6 +38,7 @@ use crate::fair::Number;
 use crate::head::Point;
 use crate::rows::{Scheduled, key};
 use crate::{Fault, Read, Store};
+use fronts::Fronts;
 
 /// Task ids are divided into chunks of this many consecutive ids, a power of two. Waiting tasks whose ids are in
 /// the same chunk can be stored together in one row.
@@ -104,6 +107,7 @@ pub(crate) struct Chunks {
     unused_from: (Millis, u64),
     /// Empty buffers that can be used again.
     spare: Vec<Vec<u8>>,
+    pub(crate) fronts: Fronts,
 }
 
 /// Splits an id into the first id of its chunk and its position in the chunk.
@@ -188,7 +192,7 @@ pub(crate) fn scan(
     visit: &mut dyn FnMut(Point, Scheduled) -> bool,
 ) -> Result<(), Fault> {
     let GroupLine { queue, group: Number(group), priority } = line;
-    let start = key::in_group(queue, group, priority, Millis(from.0), TaskId(split(from.1).0));
+    let start = line.row(from);
     let mut malformed = None;
     store.scan(&start, Some(&key::in_group_end(queue, group, priority)), &mut |key, value| {
         let more = read_row(key, value, &mut |_, point, row| point < from || visit(point, row));
@@ -203,6 +207,13 @@ pub(crate) fn scan(
 /// Returns whether two tasks of the same group and priority are stored in the same row.
 pub(crate) fn is_same(one: Point, other: Point) -> bool {
     (one.0, split(one.1).0) == (other.0, split(other.1).0)
+}
+
+impl GroupLine {
+    /// Returns the key of the row with the task at `point`.
+    pub(crate) fn row(self, point: Point) -> [u8; 34] {
+        ChunkKey::of(self, point).key()
+    }
 }
 
 impl ChunkKey {
@@ -238,7 +249,12 @@ impl Chunk {
 impl Chunks {
     /// Creates the value without any changed rows.
     pub(crate) fn new() -> Self {
-        Self { open: CachedMap::new(), unused_from: (Millis::NEVER, 0), spare: Vec::new() }
+        Self {
+            open: CachedMap::new(),
+            unused_from: (Millis::NEVER, 0),
+            spare: Vec::new(),
+            fronts: Fronts::default(),
+        }
     }
 
     /// Called at the start of a log entry. Task ids contain a creation time and a counter. `unused_from` says that
@@ -276,6 +292,7 @@ impl Chunks {
         point: Point,
         row: &Scheduled,
     ) -> Result<(), Fault> {
+        self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
         let (_, place) = split(point.1);
         let Err(at) = chunk.find(place) else {
@@ -313,6 +330,7 @@ impl Chunks {
     /// # Errors
     /// `Corrupt`, if the task is not waiting there. If storage fails.
     pub(crate) fn remove(&mut self, store: &dyn Read, line: GroupLine, point: Point) -> Result<(), Fault> {
+        self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
         match chunk.find(split(point.1).1) {
             Ok(0) => chunk.gone += MEMBER,

@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //! - Damaged bytes never cause a panic. They cannot make a reader allocate much more memory than they take
-//!   themselves.
+//!   themselves, or than a frame has if they are compressed.
 //! - Decoding an entry returns the commands that were encoded, except that texts over their limits are cut.
 //!
 //! # Not here
@@ -23,8 +23,11 @@ mod stored;
 mod transfer;
 mod update;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX};
+use z4_compress::{Compressor, decompress};
+use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, FRAME_BYTES_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX};
 use z4_types::{ClusterVersion, Millis, QueueName, RequestId, Time};
 
 pub(crate) use item::{
@@ -43,6 +46,8 @@ use fields::put_queue;
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of
 /// commands.
 const HEADER_BYTES: usize = 21;
+/// If this stands for the number of commands, the header is followed by the whole entry, compressed.
+const COMPRESSED: [u8; 4] = [u8::MAX; 4];
 
 /// Encodes one command, so that [`EntryBuilder::push_encoded`] can add it to a log entry.
 ///
@@ -75,9 +80,14 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
     out.into()
 }
 
+/// Reads the result of [`encode`].
+pub(crate) fn read_command(encoded: &[u8]) -> Result<Raw<'_>, Malformed> {
+    Raw::read(encoded.get(size_of::<u32>()..).unwrap_or_default())
+}
+
 /// Reads the result of [`encode_create`].
 pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, Malformed> {
-    match Raw::read(&encoded[size_of::<u32>()..])? {
+    match read_command(encoded)? {
         Raw::Create(create) => Ok(create),
         _ => Err(Malformed("not a create")),
     }
@@ -94,7 +104,12 @@ pub fn involves_other_shard(encoded: &[u8]) -> bool {
 
 /// Decodes a command if it is one with which an operator changes existing tasks.
 pub(crate) fn change_of_tasks(encoded: &[u8]) -> Option<Command> {
-    let bytes = encoded.get(size_of::<u32>()..)?;
+    changes_tasks(encoded).then(|| read_command(encoded).and_then(Raw::into_command).ok())?
+}
+
+/// Returns whether an encoded command is one whose tasks [`Machine::probe`](crate::Machine::probe) reads.
+#[must_use]
+pub fn changes_tasks(encoded: &[u8]) -> bool {
     let kinds = [
         raw::PURGE,
         raw::PURGE_IF,
@@ -105,8 +120,7 @@ pub(crate) fn change_of_tasks(encoded: &[u8]) -> Option<Command> {
         raw::UPDATE,
         raw::IMPORT,
     ];
-    bytes.first().filter(|kind| kinds.contains(kind))?;
-    Raw::read(bytes).and_then(Raw::into_command).ok()
+    encoded.get(size_of::<u32>()).is_some_and(|kind| kinds.contains(kind))
 }
 
 /// Turns the result of [`encode_create`] into a `CreateLinked` command.
@@ -127,7 +141,8 @@ pub fn with_standings(create: &[u8], standings: &Standings) -> Bytes {
 /// # Errors
 /// If the bytes are not an entry, or if a newer version wrote them.
 pub fn decode_entry(entry: &[u8]) -> Result<(Time, Vec<Command>), Fault> {
-    let mut reader = EntryReader::read(entry)?;
+    let entry = plain_entry(entry)?;
+    let mut reader = EntryReader::read(&entry)?;
     let mut commands = Vec::new();
     while let Some(raw) = reader.next()? {
         commands.push(raw.into_command()?);
@@ -202,7 +217,34 @@ impl EntryBuilder {
     }
 }
 
+/// Compresses the log entries of one shard.
+#[derive(Debug, Default)]
+pub struct EntryCompressor(Compressor);
+
+impl EntryCompressor {
+    /// Takes the result of [`EntryBuilder::finish`]. Returns it unchanged if compression does not pay, or if its
+    /// cluster version does not know it.
+    pub fn compress(&mut self, entry: Bytes) -> Bytes {
+        if entry[0] < ClusterVersion::SECOND.number() {
+            return entry;
+        }
+        let Some(frame) = self.0.compress(&entry) else { return entry };
+        [&entry[..HEADER_BYTES - COMPRESSED.len()], &COMPRESSED, &frame].concat().into()
+    }
+}
+
+/// Returns an entry as it was before it was compressed, if it was.
+pub(crate) fn plain_entry(entry: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
+    match entry.split_at_checked(HEADER_BYTES) {
+        Some((header, frame)) if header.ends_with(&COMPRESSED) => {
+            decompress(frame, FRAME_BYTES_MAX).map(Cow::Owned).ok_or(Malformed("compressed entry"))
+        }
+        _ => Ok(Cow::Borrowed(entry)),
+    }
+}
+
 /// Reads the commands of a log entry one after the other.
+#[derive(Clone)]
 pub(crate) struct EntryReader<'a> {
     /// The time of the log entry. Invariant: neither clock shows more than `Millis::MAX_NAMEABLE`.
     pub(crate) time: Time,

@@ -180,6 +180,14 @@ impl Read for Tracked<'_> {
     fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
         self.store.get_many(keys, found)
     }
+
+    fn is_cold(&self) -> bool {
+        self.store.is_cold()
+    }
+
+    fn prepare_scans(&self, starts: &[&[u8]]) {
+        self.store.prepare_scans(starts);
+    }
 }
 
 impl Store for Tracked<'_> {

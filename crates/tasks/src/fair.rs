@@ -402,6 +402,15 @@ impl Groups {
         Some(Choice { group: Number(key.number), priority: key.priority, class: key.class, head })
     }
 
+    /// Returns the lines that will probably be served next: group, priority and first task.
+    pub(crate) fn upcoming(&mut self, now: Millis) -> impl Iterator<Item = (Number, u8, Point)> {
+        self.recheck(now, usize::MAX);
+        self.ready.unserved().filter_map(|key| {
+            let group = Number(key.number);
+            Some((group, key.priority, self.get(group)?.head(key.priority)?))
+        })
+    }
+
     /// Counts the chosen task as leased, and moves its group back in the order of turns. `next` is the task that
     /// follows the chosen one in the same group and priority.
     ///

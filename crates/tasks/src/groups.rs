@@ -225,6 +225,7 @@ impl Bucket {
         self.chunks.write(store);
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
+        self.chunks.fronts.fit(self.groups_open, self.groups_open + self.elsewhere.groups);
     }
 
     /// Task ids contain a creation time and a counter. Returns a time and a counter such that no task with these or

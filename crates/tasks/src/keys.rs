@@ -86,7 +86,9 @@ impl Holder {
 
 /// What happens to a new task that has a key, depending on whether the key is free.
 pub(crate) enum Claim {
-    /// The key is free: the task is created.
+    /// The key has no row: the task is created.
+    Unused,
+    /// The window of the key is over: the task is created.
     Free,
     /// Another task has the key. It is cancelled, and the new task is created.
     From(TaskId),
@@ -109,6 +111,12 @@ pub(crate) fn holder(store: &dyn Read, queue: u32, name: &str) -> Result<Option<
     Ok(value.map(|value| Holder::read(&value)).transpose()?)
 }
 
+/// Gives a key that has no row to a new task.
+pub(crate) fn take_unused_key(store: &mut dyn Store, queue: u32, name: &str, id: TaskId) {
+    // Put, because keys can be used again.
+    store.put(&key::task_key(queue, name), &Holder::open(id).write());
+}
+
 /// Reads a row of the index of reserved keys. The value of the row is the key.
 pub(crate) fn read_end(value: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(value).map_err(|_| Malformed("key end"))
@@ -117,7 +125,7 @@ pub(crate) fn read_end(value: &[u8]) -> Result<&str, Malformed> {
 impl Bucket {
     /// Returns what would happen to a new task with this key. Does not change anything.
     pub(crate) fn claim(&self, store: &dyn Store, queue: u32, asked: &RawKey<'_>) -> Result<Claim, Fault> {
-        let Some(holder) = holder(store, queue, asked.name)? else { return Ok(Claim::Free) };
+        let Some(holder) = holder(store, queue, asked.name)? else { return Ok(Claim::Unused) };
         let Holder { id, until, next } = holder;
         let key = || Box::from(asked.name);
         if !holder.is_open() {
@@ -168,8 +176,7 @@ impl Bucket {
             // replaced, and has no such row.
             self.forget_key_end(store, before);
         }
-        // Put, because keys can be used again.
-        store.put(&key::task_key(queue, name), &Holder::open(id).write());
+        take_unused_key(store, queue, name, id);
         Ok(())
     }
 
@@ -335,7 +342,11 @@ impl Bucket {
             Fault::corrupt(format!("the state of task {id} has a key, but its body has none"))
         })?;
         let row = key::task_key(queue, asked.name);
-        if let Some(Holder { id: holder, next: Some(next), .. }) = holder(store, queue, asked.name)? {
+
+        // Of two tasks with one key, the second waits for the first. Without any such task, we save a random read.
+        let may_be_shared = self.version < ClusterVersion::SECOND || self.queue(queue)?.stats.awaited > 0;
+        let found = if may_be_shared { holder(store, queue, asked.name)? } else { None };
+        if let Some(Holder { id: holder, next: Some(next), .. }) = found {
             // Two tasks share this key, and the other one still needs it. So there is no window.
             let other = if next == id { holder } else { next };
             drop(value);

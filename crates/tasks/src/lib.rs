@@ -137,6 +137,7 @@ mod outgoing;
 mod owner;
 mod paused;
 mod pending;
+mod prefetch;
 mod prompt;
 mod queue;
 mod queues;
@@ -169,8 +170,8 @@ pub use batch::part::batch_part;
 pub use batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
 pub use cause::{Cause, Location};
 pub use codec::{
-    EntryBuilder, decode_entry, encode, encode_create, entry_time, involves_other_shard, is_settle,
-    with_standings,
+    EntryBuilder, EntryCompressor, changes_tasks, decode_entry, encode, encode_create, entry_time,
+    involves_other_shard, is_settle, with_standings,
 };
 pub use command::Invalid;
 pub use config::QueueConfig;

@@ -11,6 +11,7 @@ use crate::codec::change_of_tasks;
 use crate::command::{Command, Target, Which};
 use crate::index::state_row;
 use crate::keys::holder;
+use crate::prefetch::load_tasks;
 use crate::rows::key;
 use crate::{Fault, Machine, Read};
 
@@ -51,11 +52,18 @@ impl Machine {
             _ => Vec::new(),
         };
 
+        // If the disk was known to be cold, `prefetch` has read the tasks that the command names.
+        let mut is_loaded = store.is_cold() && !matches!(command, Command::Purge(_) | Command::Import(_));
         let mut tasks = 0;
-        for id in ids {
+        for (at, &id) in ids.iter().enumerate() {
             if tasks >= tasks_max {
                 break;
             }
+            if !is_loaded && store.is_cold() {
+                load_tasks(store, &ids[at..ids.len().min(tasks_max)], |id| self.bucket(id));
+                is_loaded = true;
+            }
+
             state_row(store, id)?;
             tasks += 1 + store.get(&key::body(id))?.map_or(0, |body| body.len() / TASK_BYTES);
         }

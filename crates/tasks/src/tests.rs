@@ -1,6 +1,7 @@
 //! Tests of the whole state machine: golden scripts, a comparison with a simple model, and damaged input.
 
 mod bytes;
+mod cold;
 mod limits;
 mod links;
 mod model;

@@ -23,6 +23,7 @@ use crate::codec::Malformed;
 use crate::head::{First, Head, Point};
 use crate::keys::read_end;
 use crate::outcome::Settled;
+use crate::prefetch::{load, load_tasks};
 use crate::rows::{LeaseRow, State, key};
 use crate::{Fault, Read, Store};
 
@@ -47,6 +48,9 @@ impl Bucket {
             collect(store, &self.ttls, from, &key::span(b'X', self.id)[1], wall, left, |key, _| {
                 key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id))
             })?;
+        if store.is_cold() {
+            load_tasks(store, &expired, |_| Some(&*self));
+        }
         for &id in &expired {
             self.expire(store, id, None)?;
         }
@@ -58,6 +62,9 @@ impl Bucket {
                 let (until, token) = key::read_lease(key)?;
                 Ok(((until.0, token.0.into()), (LeaseRow::read(key, value)?.id, token)))
             })?;
+        if store.is_cold() {
+            load_tasks(store, &Vec::from_iter(expired_leases.iter().map(|(id, _)| *id)), |_| Some(&*self));
+        }
         let mut dead = 0;
         for &(id, token) in &expired_leases {
             dead += u32::from(self.expire_lease(store, id, token)? == Settled::Dead);
@@ -95,6 +102,9 @@ impl Bucket {
                 let (until, id) = key::read_key_end(key)?;
                 Ok(((until.0, id.0), (id.queue(), read_end(value)?.to_owned())))
             })?;
+        if store.is_cold() {
+            load(store, ends.iter().map(|(queue, name)| key::task_key(*queue, name)), |_, _| None);
+        }
         for (queue, name) in &ends {
             self.forget_key(store, *queue, name)?;
         }

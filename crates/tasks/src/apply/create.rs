@@ -17,7 +17,7 @@ use crate::command::{OnConflict, OnFailure, Retry};
 use crate::dedup::EarlierRequest;
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
-use crate::keys::Claim;
+use crate::keys::{Claim, take_unused_key};
 use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::key::{self, Scope};
@@ -136,8 +136,10 @@ impl Bucket {
         known_open: &mut BTreeSet<TaskId>,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let mut replaced = None;
+        let mut is_unused = false;
         if let Some(key) = &item.key {
             match self.claim(store, number, key)? {
+                Claim::Unused => is_unused = true,
                 Claim::Free => {}
                 Claim::From(id) => replaced = self.find(store, id)?.map(|found| (id, found)),
                 Claim::Kept(id) | Claim::Debounced(id) | Claim::Coalesced(id)
@@ -179,7 +181,11 @@ impl Bucket {
         }
         if let Some(key) = &item.key {
             let id = self.next_id(number);
-            self.take_key(store, number, key.name, id)?;
+            if is_unused {
+                take_unused_key(store, number, key.name, id);
+            } else {
+                self.take_key(store, number, key.name, id)?;
+            }
         }
         Ok(Ok(self.create_one(store, number, effective, item, &blockers)?.into()))
     }

@@ -19,15 +19,17 @@ use z4_types::limits::{
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
-use crate::chunks::{self, GroupLine};
+use crate::chunks::GroupLine;
 use crate::codec::{Malformed, RawLease, cut};
 use crate::event::{EventKind, Facts};
-use crate::fair::{Choice, Groups, Number, ReadAhead};
+use crate::fair::{Groups, Number, ReadAhead};
 use crate::groups::heads;
 use crate::head::{First, Head, Point};
 use crate::health::Setback;
 use crate::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
+use crate::prefetch::{load, load_lines, load_tasks};
+use crate::prompt::block_of;
 use crate::queue::Line;
 use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
 use crate::{Fault, Read, Store};
@@ -122,6 +124,10 @@ impl Bucket {
                 }
             }
         }
+        if store.is_cold() {
+            self.prefetch_chosen(store, &candidates);
+        }
+
         let consumer = cut(command.consumer, CONSUMER_NAME_BYTES_MAX);
         let mut picks = Vec::with_capacity(candidates.len());
         for candidate in candidates {
@@ -156,7 +162,9 @@ impl Bucket {
         self.write_lines(store);
         let (Time { wall, elapsed: now }, ahead_ms) = (self.time(), self.time().ahead_ms());
         let heads = heads(store, number, self.queue(number)?)?;
-        let queue = self.queue_mut(number)?;
+        self.queue_mut(number)?;
+        let queue = self.queues.get_mut(number).expect("it was just marked as changed");
+        let fronts = &mut self.chunks.fronts;
         let mut ungrouped_only;
         let groups = match &mut queue.groups {
             Some(groups) => &mut **groups,
@@ -167,12 +175,25 @@ impl Bucket {
             }
         };
         groups.set_ungrouped(heads.into_iter(), now);
+
+        let line = |group, priority| GroupLine { queue: number, group, priority };
+        if store.is_cold() {
+            // A lease needs the first task of a line, and the one behind it.
+            let upcoming = groups.upcoming(now).take(budget.tasks as usize);
+            let lines = upcoming.map(|(group, priority, head)| (line(group, priority), head));
+            let unread =
+                lines.filter(|(line, head)| line.group != Number::UNGROUPED && !fronts.has(*line, *head, 2));
+            load_lines(store, &Vec::from_iter(unread.map(|(line, head)| line.row(head))));
+        }
+
         let mut ahead = ReadAhead::new();
         while let Some(choice) = groups.next(now) {
             let left = budget.tasks as usize;
-            let (row, next) = ahead.take(groups, &choice, left, |choice, from, count, rows| {
-                fetch(store, number, choice, from, count, rows)
-            })?;
+            let (row, next) =
+                ahead.take(groups, &choice, left, |choice, from, count, rows| match choice.group {
+                    Number::UNGROUPED => fetch(store, number, choice.priority, from, count, rows),
+                    group => fronts.read(store, line(group, choice.priority), from, count, rows),
+                })?;
             if !budget.take(&row) {
                 break;
             }
@@ -195,6 +216,18 @@ impl Bucket {
         // Remove the ungrouped tasks again: between two leases, the scheduler contains only groups.
         groups.set_ungrouped(std::iter::empty(), now);
         Ok(())
+    }
+
+    /// Reads together what delivering these tasks needs. Only the leader needs their bodies, and reads them later.
+    fn prefetch_chosen(&self, store: &dyn Read, candidates: &[Candidate]) {
+        let states = candidates.iter().filter(|task| task.row.has_state).map(|task| key::state(task.id));
+        load(store, states, |_, _| None);
+
+        let grouped = candidates.iter().filter(|task| task.group.is_some());
+        load(store, grouped.map(|task| key::prompt(task.id.queue(), block_of(task.id))), |_, _| None);
+
+        let expired = candidates.iter().filter(|task| task.row.ttl_at <= self.time().wall);
+        load_tasks(store, &Vec::from_iter(expired.map(|task| task.id)), |_| Some(self));
     }
 
     /// Turns a waiting task into a leased one.
@@ -326,23 +359,16 @@ impl Bucket {
     }
 }
 
-/// Reads up to `count` waiting tasks, starting at `from`. `choice` says of which group and priority.
+/// Reads up to `count` waiting tasks without a group, starting at `from`.
 fn fetch(
     store: &dyn Read,
     queue: u32,
-    choice: &Choice,
+    priority: u8,
     from: Point,
     count: usize,
     rows: &mut Vec<(Point, Scheduled)>,
 ) -> Result<(), Fault> {
-    let (priority, end) = (choice.priority, rows.len() + count);
-    if choice.group != Number::UNGROUPED {
-        let line = GroupLine { queue, group: choice.group, priority };
-        return chunks::scan(store, line, from, &mut |point, row| {
-            rows.push((point, row));
-            rows.len() < end
-        });
-    }
+    let end = rows.len() + count;
     let mut malformed = None;
     let from = key::schedule(queue, priority, Millis(from.0), TaskId(from.1));
     store.scan(&from, Some(&key::schedule_end(queue, priority)), &mut |key, value| {

@@ -13,7 +13,7 @@ use std::hash::Hasher;
 use super::small_vec::SmallVec;
 
 /// The largest number of entries in the small table that is tried first when a group is looked up by name.
-const GUESSES_MAX: usize = 1 << 12;
+const GUESSES_MAX: usize = 1 << 17;
 
 /// The numbers of groups, by the hashes of their names.
 #[derive(Debug, Default)]

@@ -35,6 +35,11 @@ impl ReadyGroups {
         }
     }
 
+    /// Returns the groups that the current lease has not served yet, in the order of their turns.
+    pub(super) fn unserved(&self) -> impl Iterator<Item = &Key> {
+        self.set.iter()
+    }
+
     /// Changes the place of a group in the order of turns. `old` is `None` if the group had no place so far,
     /// because none of its tasks could be delivered. `new` is `None` if that is the case from now on.
     pub(super) fn move_group(&mut self, old: Option<&Key>, new: Option<Key>) {

@@ -49,6 +49,11 @@ impl Read for StrictStore {
         assert!(keys.is_sorted(), "get_many promises sorted keys");
         self.rows.get_many(keys, found)
     }
+
+    /// So all scripts and models also read ahead, at some of their steps.
+    fn is_cold(&self) -> bool {
+        self.writes.is_multiple_of(2)
+    }
 }
 
 impl Store for StrictStore {
