@@ -205,6 +205,7 @@ pub struct Driver<M: StateMachine> {
     others_admission: BTreeMap<ShardId, Admission>,
     /// The size of the largest snapshot that the disk has room for, bytes.
     snapshot_bytes_max: u64,
+    compress_from: Option<usize>,
     stopping: bool,
     watch: Option<DigestWatch>,
     post: Post,
@@ -254,6 +255,7 @@ impl<M: StateMachine> Driver<M> {
             admission: Admission::All,
             others_admission: BTreeMap::new(),
             snapshot_bytes_max: u64::MAX,
+            compress_from: None,
             stopping: false,
             watch: None,
             post: Post::default(),
@@ -389,7 +391,7 @@ impl<M: StateMachine> Driver<M> {
                 if local.is_leading() && self.stalls.has_stalled(shard, self.unmoved_ns) {
                     local.machine.stalled();
                 }
-                local.propose(now)?;
+                local.propose(now, self.compress_from)?;
             }
             local.confirm_reads();
             self.collect(shard)?;
@@ -568,6 +570,11 @@ impl<M: StateMachine> Driver<M> {
 
         self.dirty = still_dirty;
         Ok(progress)
+    }
+
+    /// Lets leaders compress new entries of at least so many bytes, or none.
+    pub fn compress_entries(&mut self, from_bytes: Option<usize>) {
+        self.compress_from = from_bytes;
     }
 
     /// Calls `watch` with the digest after each entry from now on. At the same index the digest must be the same, on

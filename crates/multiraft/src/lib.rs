@@ -29,6 +29,7 @@ mod host_health;
 mod idle;
 mod inbox;
 mod leaders;
+mod log_speed;
 mod machine;
 mod metrics;
 mod part;

@@ -91,6 +91,20 @@ pub trait StateMachine: Send + 'static {
     /// If storage fails.
     fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault>;
 
+    /// Returns whether [`StateMachine::entry`] would wait for the disk. It runs on the thread of all shards, so the
+    /// machine then gets a turn for [`StateMachine::read_ahead`] first, after which this must be false.
+    fn must_read_ahead(&self, _store: &ShardStore) -> bool {
+        false
+    }
+
+    /// Reads the rows that the next call of [`StateMachine::entry`] needs.
+    fn read_ahead(&mut self, _store: &ShardStore) {}
+
+    /// Returns a shorter entry with the same meaning, if it can. Called for large entries while the log is slow.
+    fn compress(&mut self, entry: Bytes) -> Bytes {
+        entry
+    }
+
     /// Tells the machine the index and term of the log entry that it has returned last.
     fn proposed(&mut self, index: Index, term: Term);
 

@@ -1,4 +1,4 @@
-//! Counters of the threads, for monitoring. Nothing depends on them.
+//! Counters of the threads, for monitoring, and for what the threads need to know of each other.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -64,6 +64,13 @@ pub struct Metrics {
     pub long_turns: Histogram,
     /// Duration of checkpoints.
     pub checkpoint: Histogram,
+    /// Nanoseconds in which the driver was not asleep.
+    pub driver_busy_ns: AtomicU64,
+    /// Nanoseconds in which the log was written or synced.
+    pub log_busy_ns: AtomicU64,
+    /// Nanoseconds of checkpoints and merges, with the pauses in which they let others go first.
+    pub compaction_busy_ns: AtomicU64,
+    pub(crate) log_speed: parking_lot::Mutex<crate::log_speed::LogSpeed>,
     /// Bytes written to the log.
     pub log_bytes: AtomicU64,
     /// Snapshots that were read completely for other hosts.

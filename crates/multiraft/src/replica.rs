@@ -228,17 +228,23 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Proposes an entry with everything that is waiting, unless too many are in flight.
-    pub(crate) fn propose(&mut self, now: Time) -> Result<(), Fault> {
+    pub(crate) fn propose(&mut self, now: Time, compress_from: Option<usize>) -> Result<(), Fault> {
         if !self.has_taken_over() || self.inflight >= PROPOSALS_INFLIGHT_MAX || !self.consensus.may_propose()
         {
             return Ok(());
         }
+        if self.takes_turns() && self.machine.must_read_ahead(&self.store) {
+            return Ok(());
+        }
+
         let data = match self.machine.entry(&self.store, now) {
             Ok(data) => data,
             Err(fault) => return self.survive(fault, None),
         };
         if let Some(data) = data {
             assert!(!data.is_empty(), "an empty entry is the engine's own");
+            let is_large = compress_from.is_some_and(|bytes| data.len() >= bytes);
+            let data = if is_large { self.machine.compress(data) } else { data };
             let (index, term) = self.consensus.propose(data)?;
             self.machine.proposed(index, term);
             self.inflight += 1;

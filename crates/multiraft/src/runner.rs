@@ -39,12 +39,16 @@ use crate::metrics::Metrics;
 use crate::replica::ReplicaStatus;
 use crate::scrub::Hurry;
 use crate::snapshot::{SnapshotDone, SnapshotWork};
-use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, Shared, Turn};
+use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, LogThread, Shared, Turn};
 use crate::worker::{MachineDone, MachineJob, Pool};
 use watchdog::{Progress, Watchdog};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
 const SEAL_AFTER_NS: u64 = 50_000_000;
+/// If applying takes longer than this, it is better done while the log's thread syncs.
+const LIGHT_PASS_NS: u64 = 100_000;
+/// After a read, more are expected for this long. They need no sync, and should not wait for one.
+const READS_EXPECTED_NS: u64 = 5_000_000;
 /// How long a host that stops waits for users' state machines: once for their answers, and once for their `drop`.
 const MACHINE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -53,7 +57,8 @@ const MACHINE_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum LogMode {
     /// The thread of the driver. This is best with a single core, because no thread has to be woken.
     Inline,
-    /// A thread of its own. Entries can be applied while the next batch is synced.
+    /// A thread of its own. Entries can be applied while the next batch is synced. A driver with nothing else to do
+    /// still writes a small batch itself.
     Thread,
 }
 
@@ -188,6 +193,9 @@ impl<M: StateMachine + 'static> Runner<M> {
             let shell = Shell {
                 cpu,
                 held_since_ns: cpu.used_ns(),
+                counted_ns: shared.clock.unmoved_ns(),
+                read_ns: 0,
+                applied_in_ns: 0,
                 progress,
                 driver: &mut driver,
                 shared: &shared,
@@ -321,7 +329,7 @@ impl<M: StateMachine + 'static> Drop for Runner<M> {
 /// The log, depending on which thread writes it.
 enum Log {
     Inline(Box<Wal>),
-    Thread(Sender<LogJob>),
+    Thread(LogThread),
 }
 
 /// The thread of the driver, and everything that it uses.
@@ -332,6 +340,12 @@ struct Shell<'a, M: StateMachine> {
     /// The clock of the thread that runs the loop, and its time at the last look at the inbox.
     cpu: CpuClock,
     held_since_ns: u64,
+    /// Until when the time of the loop is counted as busy or idle.
+    counted_ns: u64,
+    /// About when the last read came.
+    read_ns: u64,
+    /// How long passes have lately taken to apply their entries.
+    applied_in_ns: u64,
     log: Log,
     spares: Sender<()>,
     scrub: Sender<Hurry>,
@@ -361,7 +375,8 @@ struct Shell<'a, M: StateMachine> {
     fullness_seen: Fullness,
     /// When the last warning about the disks was given, for each level.
     fullness_said_ns: [Option<u64>; 4],
-    /// A batch that found the disk full, and when to try again. Only used if the thread of the driver writes the log.
+    /// A batch that this thread is to write, and from when on. It has found the disk full, or waits for the end of a
+    /// pass.
     held: Option<(Batch, u64)>,
     stopping: bool,
     checkpointing: bool,
@@ -389,6 +404,9 @@ impl<M: StateMachine> Shell<'_, M> {
     }
 
     fn read(&mut self, message: DriverMessage<M>) -> Result<(), Fault> {
+        if matches!(message, DriverMessage::Input(Input::Read(..)) | DriverMessage::Look(_)) {
+            self.read_ns = self.counted_ns;
+        }
         match message {
             DriverMessage::Input(input) => self.driver.input(input),
             DriverMessage::Persisted => self.persisted()?,
@@ -410,8 +428,8 @@ impl<M: StateMachine> Shell<'_, M> {
         Ok(())
     }
 
-    /// Begins a pass. Returns whether it has a batch for the log.
-    fn prepare(&mut self) -> Result<bool, Fault> {
+    /// Begins a pass. Returns its batch, which must be written before anything else is given to the log.
+    fn prepare(&mut self) -> Result<Option<Batch>, Fault> {
         self.progress.note();
         self.driver.advance();
         let batch = self.driver.prepare()?;
@@ -419,8 +437,26 @@ impl<M: StateMachine> Shell<'_, M> {
         // Messages are sent before the batch is written, so that followers write at the same time.
         self.send();
         self.order();
-        let Some(batch) = batch else { return Ok(false) };
-        self.write(batch).map(|()| true)
+        Ok(batch)
+    }
+
+    /// Returns whether it holds nobody up if this thread writes `batch` at the end of the pass. That saves waking two
+    /// threads.
+    fn may_write_here(&self, batch: &Batch) -> bool {
+        let entries = batch.records.iter().flat_map(|record| &record.entries);
+        let bytes = entries.map(|entry| entry.data.len()).sum();
+        let expects_reads = self.counted_ns < self.read_ns + READS_EXPECTED_NS;
+        let is_quick = self.shared.metrics.log_speed.lock().is_quick(bytes);
+        is_quick && self.applied_in_ns < LIGHT_PASS_NS && !expects_reads && self.idle_log().is_some()
+    }
+
+    fn idle_log(&self) -> Option<Arc<Mutex<Wal>>> {
+        match &self.log {
+            Log::Thread(thread) if !self.driver.awaits_turns() && !self.driver.awaits_machines() => {
+                thread.if_idle()
+            }
+            _ => None,
+        }
     }
 
     /// Ends a pass: sends its frames, and gives its jobs to other threads.
@@ -451,7 +487,7 @@ impl<M: StateMachine> Shell<'_, M> {
         let orders = self.driver.log_orders();
         match &mut self.log {
             Log::Inline(wal) => orders.into_iter().for_each(|order| threads::obey(wal, order)),
-            Log::Thread(jobs) if !orders.is_empty() => drop(jobs.send(LogJob::Orders(orders))),
+            Log::Thread(jobs) if !orders.is_empty() => jobs.send(LogJob::Orders(orders)),
             Log::Thread(_) => {}
         }
     }
@@ -459,8 +495,7 @@ impl<M: StateMachine> Shell<'_, M> {
     fn write(&mut self, batch: Batch) -> Result<(), Fault> {
         match &mut self.log {
             Log::Thread(jobs) => {
-                // If the log thread has failed, it has sent a message before.
-                let _ = jobs.send(LogJob::Write(batch));
+                jobs.send(LogJob::Write(batch));
                 Ok(())
             }
             Log::Inline(wal) => {
@@ -492,6 +527,7 @@ impl<M: StateMachine> Shell<'_, M> {
     fn persisted(&mut self) -> Result<(), Fault> {
         self.written_ns = Some(self.shared.clock.monotonic_ns());
         self.log_is_full = false;
+        self.driver.compress_entries(self.shared.metrics.log_speed.lock().compress_from());
         self.driver.persisted()
     }
 
@@ -526,7 +562,7 @@ impl<M: StateMachine> Shell<'_, M> {
                 let _ = self.checkpoints.send(CheckpointJob::Free(frozen, done));
                 match &mut self.log {
                     Log::Inline(wal) => threads::release_and_recycle(wal, &release, &self.shared.metrics)?,
-                    Log::Thread(jobs) => drop(jobs.send(LogJob::Release(release))),
+                    Log::Thread(jobs) => jobs.send(LogJob::Release(release)),
                 }
                 self.want_spares();
             }
@@ -546,7 +582,7 @@ impl<M: StateMachine> Shell<'_, M> {
         match &mut self.log {
             Log::Inline(wal) => threads::seal(wal),
             Log::Thread(jobs) => {
-                let _ = jobs.send(LogJob::Seal);
+                jobs.send(LogJob::Seal);
                 Ok(())
             }
         }
@@ -567,11 +603,16 @@ impl<M: StateMachine> Shell<'_, M> {
         if let Some((_, at)) = &self.held {
             ns = ns.min(at.saturating_sub(now));
         }
+
+        let busy_ns = self.shared.clock.unmoved_ns() - self.counted_ns;
+        self.shared.metrics.driver_busy_ns.fetch_add(busy_ns, Relaxed);
+        self.counted_ns += busy_ns;
         if ns > 0 {
             // While a batch is being written, nothing can be done with new writes.
             self.progress.note_sleep();
             self.shared.inbox.wait(Duration::from_nanos(ns), self.driver.is_writing());
             self.progress.note();
+            self.counted_ns = self.shared.clock.unmoved_ns();
         }
         Ok(())
     }

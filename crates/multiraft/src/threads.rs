@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use z4_env::{Clock, DiskTurn, Urgency};
 use z4_store::{Done, Frozen, Store};
 use z4_types::{Fault, Index, Kind, ShardId};
@@ -130,11 +131,17 @@ pub(crate) fn write_and_sync(
     metrics: &Metrics,
     clock: &dyn Clock,
 ) -> Result<(), z4_wal::Error> {
+    let began_ns = clock.unmoved_ns();
+    let bytes_before = metrics.log_bytes.load(Relaxed);
     wal.append(batch)?;
     let started = clock.monotonic_ns();
     wal.sync()?;
     metrics.fsync.record_ns(clock.monotonic_ns() - started);
     measure_log(wal, metrics);
+
+    let took_ns = clock.unmoved_ns() - began_ns;
+    metrics.log_busy_ns.fetch_add(took_ns, Relaxed);
+    metrics.log_speed.lock().wrote(metrics.log_bytes.load(Relaxed) - bytes_before, took_ns);
     Ok(())
 }
 
@@ -191,47 +198,69 @@ pub(crate) fn seal(wal: &mut Wal) -> Result<(), Fault> {
     }
 }
 
+/// The thread that writes the log. While it has no job, another thread may do one in its place.
+pub(crate) struct LogThread {
+    /// Each job carries a clone until it is done.
+    wal: Arc<Mutex<Wal>>,
+    jobs: Sender<LogWork>,
+}
+
+type LogWork = (LogJob, Arc<Mutex<Wal>>);
+
+impl LogThread {
+    /// Queues a job. If the thread has failed, it has sent a message before.
+    pub(crate) fn send(&self, job: LogJob) {
+        drop(self.jobs.send((job, Arc::clone(&self.wal))));
+    }
+
+    /// Returns the log, unless a job is left that must come first.
+    pub(crate) fn if_idle(&self) -> Option<Arc<Mutex<Wal>>> {
+        (Arc::strong_count(&self.wal) == 1).then(|| Arc::clone(&self.wal))
+    }
+}
+
 pub(crate) fn start_log<M: StateMachine + 'static>(
-    mut wal: Wal,
+    wal: Wal,
     shared: Shared<M>,
-) -> std::io::Result<(Sender<LogJob>, JoinHandle<()>)> {
+) -> std::io::Result<(LogThread, JoinHandle<()>)> {
     let (jobs, queue) = channel();
     let thread = shared.spawn("z4-log", move |shared| {
         Turn::default().begin(Urgency::First);
         let mut held = None;
-        while let Some(job) = next_job(&queue, &mut held) {
+        while let Some((job, log)) = next_job(&queue, &mut held) {
+            let wal = &mut *log.lock();
             match job {
                 LogJob::Write(batch) => {
-                    match write_and_sync(&mut wal, &batch, &shared.metrics, &*shared.clock) {
+                    match write_and_sync(wal, &batch, &shared.metrics, &*shared.clock) {
                         Ok(()) => shared.tell(DriverMessage::Persisted),
                         Err(error) if error.kind() == Kind::Overloaded => {
                             tracing::warn!(%error, "the log cannot grow; requests wait until there is disk space");
-                            held = Some(batch);
+                            held = Some((LogJob::Write(batch), Arc::clone(&log)));
                             shared.tell(DriverMessage::LogFull);
                         }
                         Err(error) => return Err(log_fault(&error)),
                     }
                 }
-                LogJob::Orders(orders) => orders.into_iter().for_each(|order| obey(&mut wal, order)),
-                LogJob::Release(release) => release_and_recycle(&mut wal, &release, &shared.metrics)?,
-                LogJob::Seal => seal(&mut wal)?,
-                LogJob::Shrink => shrink(&mut wal, &shared.metrics)?,
+                LogJob::Orders(orders) => orders.into_iter().for_each(|order| obey(wal, order)),
+                LogJob::Release(release) => release_and_recycle(wal, &release, &shared.metrics)?,
+                LogJob::Seal => seal(wal)?,
+                LogJob::Shrink => shrink(wal, &shared.metrics)?,
             }
         }
         Ok(())
     })?;
-    Ok((jobs, thread))
+    Ok((LogThread { wal: Arc::new(Mutex::new(wal)), jobs }, thread))
 }
 
 /// Returns the next job, or None if the driver has ended. A batch that found the disk full is tried again after other
 /// jobs, which may free space, or after a pause.
-fn next_job(queue: &Receiver<LogJob>, held: &mut Option<Batch>) -> Option<LogJob> {
+fn next_job(queue: &Receiver<LogWork>, held: &mut Option<LogWork>) -> Option<LogWork> {
     if held.is_none() {
         return queue.recv().ok();
     }
     match queue.recv_timeout(FULL_RETRY) {
         Ok(job) => Some(job),
-        Err(RecvTimeoutError::Timeout) => held.take().map(LogJob::Write),
+        Err(RecvTimeoutError::Timeout) => held.take(),
         Err(RecvTimeoutError::Disconnected) => None,
     }
 }
@@ -250,6 +279,7 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
         loop {
             let job = queue.recv_timeout(pause);
             pause = MAINTAIN_PAUSE;
+            let began_ns = shared.clock.unmoved_ns();
             match job {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => {
@@ -267,6 +297,7 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
                     shared.tell(DriverMessage::Checkpointed(frozen, result));
                 }
             }
+            shared.metrics.compaction_busy_ns.fetch_add(shared.clock.unmoved_ns() - began_ns, Relaxed);
         }
     })?;
     Ok((jobs, turn, thread))

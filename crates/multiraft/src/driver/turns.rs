@@ -19,6 +19,8 @@ use crate::replica::{Slot, Turn};
 const SLOW_NS: u64 = 1_000_000_000;
 /// How long a checkpoint waits for shards that are lent, before it begins without them.
 const CHECKPOINT_WAIT_NS: u64 = 200_000_000;
+/// While it waits for a shard whose last turn has taken this long, the quicker ones go on.
+const VERY_SLOW_NS: u64 = 20_000_000;
 
 type Waiting<M> = Box<dyn FnOnce(&mut Driver<M>) -> Result<(), Fault> + Send>;
 
@@ -30,10 +32,15 @@ pub(super) struct Turns<M: StateMachine> {
     /// Whether shards may have work left, because the time of the pass was over.
     pub(super) is_interrupted: bool,
     pub(super) lent: BTreeMap<ShardId, Lent<M>>,
-    /// The slow shards, and until when each counts as that.
-    slow: BTreeMap<ShardId, u64>,
+    slow: BTreeMap<ShardId, Slow>,
     /// Since when a checkpoint is due, but waits for shards that are lent.
     pub(super) checkpoint_waits_since_ns: Option<u64>,
+}
+
+/// Until when a shard counts as slow, and how long the turn took that made it so.
+struct Slow {
+    until_ns: u64,
+    took_ns: u64,
 }
 
 /// A turn that has not come back yet.
@@ -77,7 +84,11 @@ impl<M: StateMachine> Driver<M> {
             return None;
         }
 
-        self.turns.slow.retain(|_, until_ns| self.unmoved_ns < *until_ns);
+        self.turns.slow.retain(|_, slow| self.unmoved_ns < slow.until_ns);
+        let is_very_slow =
+            |shard: &ShardId| self.turns.slow.get(shard).is_some_and(|slow| slow.took_ns >= VERY_SLOW_NS);
+        let is_checkpoint_near = !self.turns.lent.keys().any(is_very_slow);
+
         let has_memory = !self.is_stalled();
         let later = self.dirty.range((Bound::Excluded(self.turns.last), Bound::Unbounded));
         for &shard in later.chain(self.dirty.range(..=self.turns.last)) {
@@ -86,7 +97,9 @@ impl<M: StateMachine> Driver<M> {
             let is_slow = self.turns.slow.contains_key(&shard);
             let waits_to_propose =
                 local.is_leading() && self.writing.is_some() && self.deferred.contains(&shard);
-            let is_needed_here = waits_to_propose || self.turns.checkpoint_waits_since_ns.is_some();
+            let would_delay_checkpoint = self.turns.checkpoint_waits_since_ns.is_some()
+                && (is_checkpoint_near || is_very_slow(&shard));
+            let is_needed_here = waits_to_propose || would_delay_checkpoint;
             if !is_free || is_slow && is_needed_here {
                 continue;
             }
@@ -116,7 +129,8 @@ impl<M: StateMachine> Driver<M> {
         let lent = self.turns.lent.remove(&shard).expect("the turn is from this driver");
         if turn.is_long {
             self.advance_wall();
-            self.turns.slow.insert(shard, self.unmoved_ns + SLOW_NS);
+            let took_ns = self.unmoved_ns.saturating_sub(lent.since_ns);
+            self.turns.slow.insert(shard, Slow { until_ns: self.unmoved_ns + SLOW_NS, took_ns });
         }
 
         if let Some(mut slot) = lent.removed {

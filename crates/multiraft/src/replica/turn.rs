@@ -73,6 +73,10 @@ impl<M: StateMachine> Turn<M> {
                 break;
             }
         }
+
+        if self.machine.must_read_ahead(&self.store) {
+            self.machine.read_ahead(&self.store);
+        }
         Ok(())
     }
 }
@@ -111,7 +115,7 @@ impl<M: StateMachine> Replica<M> {
             bytes += entry.data.len();
             entries.push(entry.clone());
         }
-        if reads.is_empty() && entries.is_empty() {
+        if reads.is_empty() && entries.is_empty() && !self.machine.must_read_ahead(&self.store) {
             return None;
         }
 

@@ -17,8 +17,14 @@
 //! ```
 //! The deputy has no deputy, so it gives all turns to the pool. The next turns of a slow shard go there too.
 //!
+//! Waiting for reads counts like computing. So a shard whose rows are on a slow disk soon waits for it alone.
+//!
+//! In the same way, the driver's thread syncs a small batch itself if it has nothing else to do. If the disk does not
+//! answer, the deputy goes on, and notices that as it would with the log's own thread (ADR-0063).
+//!
 //! # Not here
-//! - A turn that waits for a hanging disk uses no CPU time. It is left to `watchdog.rs`, because other hosts can help.
+//! - A read that hangs does not count, because it never ends. It is left to `watchdog.rs`, because other hosts can
+//!   help.
 //!
 //! Sources: ADR-0048; `sysmon` in the runtime of Go, which hands on a processor whose thread is in a long system call.
 
@@ -30,12 +36,14 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use z4_env::CpuClock;
+use z4_env::{CpuClock, DiskWaits};
 use z4_types::{Fault, Kind};
+use z4_wal::Batch;
 
 use super::{DriverMessage, Shell};
 use crate::machine::StateMachine;
 use crate::replica::Turn;
+use crate::threads::{log_fault, write_and_sync};
 use crate::worker::{Done, MachineJob};
 
 /// How often the deputy looks at the driver's thread. It acts on a turn that it sees twice.
@@ -44,6 +52,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const IDLE_LOOKS: u32 = 4;
 /// A turn is long if it takes this much CPU time. Two switches between threads are cheap compared with that.
 const LONG_TURN_NS: u64 = 2_000_000;
+/// The same for the time that it waits for reads. Where one row was not cached, the next ones will not be either.
+const LONG_WAIT_NS: u64 = 200_000;
 /// After this time, a pass begins no more turns, and a turn no more entries.
 const TURNS_NS: u64 = 10_000_000;
 
@@ -52,6 +62,8 @@ const TURNS_NS: u64 = 10_000_000;
 struct Signals {
     /// Changes when the driver's thread begins or ends a turn. It is odd during one.
     turn: AtomicU64,
+    /// Whether that turn is a write to the log.
+    is_writing: AtomicBool,
     /// Whether the deputy runs the loop, or is about to.
     is_acting: AtomicBool,
     /// Whether the deputy must be woken for the next turn.
@@ -73,11 +85,12 @@ struct Looper<'l, 's, M: StateMachine> {
 /// Runs the driver until it has stopped or failed.
 pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Fault> {
     let signals = &Signals::default();
+    let waits = DiskWaits::of_this_thread();
     let cpu = CpuClock::of_this_thread();
     std::thread::scope(|scope| {
         let deputy = std::thread::Builder::new()
             .name("z4-deputy".into())
-            .spawn_scoped(scope, move || stand_by(shell, signals, cpu))
+            .spawn_scoped(scope, move || stand_by(shell, signals, cpu, &waits))
             .map_err(|error| Fault {
                 kind: Kind::Internal,
                 what: format!("a thread cannot be started: {error}"),
@@ -91,27 +104,50 @@ pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Fa
 }
 
 /// Even after a panic, callers must be answered and the host must learn that we have ended.
-fn catch(run: impl FnOnce() -> Result<(), Fault>) -> Result<(), Fault> {
+fn catch<T>(run: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
         Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
     })
 }
 
-/// The life of the deputy. `cpu` is the clock of the driver's thread.
-fn stand_by<M: StateMachine>(shell: &Mutex<Shell<'_, M>>, signals: &Signals, cpu: CpuClock) {
+fn is_long(computed_ns: u64, waited_ns: u64) -> bool {
+    computed_ns >= LONG_TURN_NS || waited_ns >= LONG_WAIT_NS
+}
+
+/// Returns how long `work` has waited for reads.
+fn waited_ns(work: impl FnOnce()) -> u64 {
+    let waits = DiskWaits::of_this_thread();
+    let before_ns = waits.total_ns();
+    work();
+    waits.total_ns() - before_ns
+}
+
+/// The life of the deputy. `cpu` and `waits` are those of the driver's thread.
+fn stand_by<M: StateMachine>(
+    shell: &Mutex<Shell<'_, M>>,
+    signals: &Signals,
+    cpu: CpuClock,
+    waits: &DiskWaits,
+) {
     let mut seen = 0;
     let mut seen_at_ns = 0;
+    let mut seen_waits_ns = 0;
     let mut idle_looks = 0;
     while !signals.has_ended.load(SeqCst) {
         std::thread::park_timeout(LOOK_EVERY);
         let turn = signals.turn.load(SeqCst);
+        let is_overdue = || {
+            signals.is_writing.load(SeqCst)
+                || is_long(cpu.used_ns().saturating_sub(seen_at_ns), waits.total_ns() - seen_waits_ns)
+        };
         if turn != seen {
             seen = turn;
             seen_at_ns = cpu.used_ns();
+            seen_waits_ns = waits.total_ns();
             idle_looks = 0;
         } else if turn.is_multiple_of(2) {
             idle_looks += 1;
-        } else if cpu.used_ns() >= seen_at_ns + LONG_TURN_NS && signals.acted.lock().is_none() {
+        } else if is_overdue() && signals.acted.lock().is_none() {
             signals.is_acting.store(true, SeqCst);
             if let Some(shell) = shell.try_lock().filter(|_| signals.turn.load(SeqCst) == turn) {
                 let mut looper = Looper::new(shell, signals, None);
@@ -209,7 +245,18 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
     fn passes(&mut self) -> Result<bool, Fault> {
         let shared = self.shell.shared;
         loop {
-            let has_written = self.shell.prepare()?;
+            let batch = self.shell.prepare()?;
+            let has_written = batch.is_some();
+            let mut is_held = false;
+            match batch {
+                // If one of the turns takes long, the deputy finds the batch there.
+                Some(batch) if self.deputy.is_some() && self.shell.may_write_here(&batch) => {
+                    self.shell.held = Some((batch, 0));
+                    is_held = true;
+                }
+                Some(batch) => self.shell.write(batch)?,
+                None => {}
+            }
 
             let started_ns = shared.clock.unmoved_ns();
             let is_late = || shared.clock.unmoved_ns() >= started_ns + TURNS_NS;
@@ -221,10 +268,15 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
             }
             let progress = self.shell.driver.apply()?;
             if progress {
-                shared.metrics.apply.record_ns(shared.clock.unmoved_ns() - started_ns);
+                let took_ns = shared.clock.unmoved_ns() - started_ns;
+                shared.metrics.apply.record_ns(took_ns);
+                self.shell.applied_in_ns = (3 * self.shell.applied_in_ns + took_ns) / 4;
             }
 
             self.shell.hand_out_work();
+            if let Some((batch, _)) = self.shell.held.take_if(|_| is_held) {
+                self.write_here(batch)?;
+            }
             if self.shell.driver.is_interrupted() {
                 return Ok(false);
             }
@@ -234,37 +286,69 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         }
     }
 
+    fn write_here(&mut self, batch: Batch) -> Result<(), Fault> {
+        let Some((deputy, log)) = self.deputy.zip(self.shell.idle_log()) else {
+            return self.shell.write(batch);
+        };
+
+        // The log is locked first, so that no job of the deputy can overtake this batch.
+        let shared = self.shell.shared;
+        let mut wal = log.lock();
+        let began_ns = shared.clock.unmoved_ns();
+        self.signals.is_writing.store(true, SeqCst);
+        let (written, _) =
+            self.unlocked(deputy, || write_and_sync(&mut wal, &batch, &shared.metrics, &*shared.clock))?;
+        self.signals.is_writing.store(false, SeqCst);
+        drop(wal);
+
+        // This time counts for the log, and not for the driver.
+        self.shell.counted_ns += shared.clock.unmoved_ns() - began_ns.max(self.shell.counted_ns);
+        match written {
+            Ok(()) => self.shell.persisted(),
+            // The log's thread knows how to wait for space.
+            Err(error) if error.kind() == Kind::Overloaded => self.shell.write(batch),
+            Err(error) => Err(log_fault(&error)),
+        }
+    }
+
     fn run_here(
         &mut self,
         mut turn: Turn<M>,
         deputy: &Thread,
         is_late: &dyn Fn() -> bool,
     ) -> Result<(), Fault> {
+        let (waited_ns, relieved_ns) = self.unlocked(deputy, || waited_ns(|| turn.run(is_late)))?;
+        turn.is_long = relieved_ns.is_some() || is_long(0, waited_ns);
+        if let Some(used_ns) = relieved_ns {
+            self.shell.shared.metrics.long_turns.record_ns(used_ns);
+        }
+        self.shell.driver.turn_done(turn)
+    }
+
+    /// Does `work` while the deputy may take over. If it has, this also returns the CPU time of the work.
+    fn unlocked<T>(&mut self, deputy: &Thread, work: impl FnOnce() -> T) -> Result<(T, Option<u64>), Fault> {
         let shared = self.shell.shared;
         let signals = self.signals;
-        MutexGuard::unlocked(&mut self.shell, || {
+        let done = MutexGuard::unlocked(&mut self.shell, || {
             signals.turn.fetch_add(1, SeqCst);
             if signals.is_asleep.swap(false, SeqCst) {
                 deputy.unpark();
             }
 
-            turn.run(is_late);
+            let done = catch(|| Ok(work()));
 
             // Any message ends the deputy's sleep, and then it sees that we are back.
             signals.turn.fetch_add(1, SeqCst);
             if signals.is_acting.load(SeqCst) {
                 drop(shared.inbox.push(DriverMessage::Look(Box::new(|_| {}))));
             }
-        });
+            done
+        })?;
 
-        let acted = signals.acted.lock().take();
-        if let Some((result, began_ns)) = acted {
-            result?;
-            self.take_over();
-            turn.is_long = true;
-            shared.metrics.long_turns.record_ns(self.shell.held_since_ns.saturating_sub(began_ns));
-        }
-        self.shell.driver.turn_done(turn)
+        let Some((result, began_ns)) = signals.acted.lock().take() else { return Ok((done, None)) };
+        result?;
+        self.take_over();
+        Ok((done, Some(self.shell.held_since_ns.saturating_sub(began_ns))))
     }
 
     fn run_in_pool(&self, mut turn: Turn<M>) {
@@ -273,10 +357,10 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
             let cpu = CpuClock::of_this_thread();
             let began_ns = cpu.used_ns();
             let until_ns = shared.clock.unmoved_ns() + TURNS_NS;
-            turn.run(&|| shared.clock.unmoved_ns() >= until_ns);
+            let waited_ns = waited_ns(|| turn.run(&|| shared.clock.unmoved_ns() >= until_ns));
 
             let used_ns = cpu.used_ns().saturating_sub(began_ns);
-            turn.is_long = used_ns >= LONG_TURN_NS;
+            turn.is_long = is_long(used_ns, waited_ns);
             if turn.is_long {
                 shared.metrics.long_turns.record_ns(used_ns);
             }

@@ -57,7 +57,7 @@ impl<M: StateMachine> Shell<'_, M> {
         self.log_shrunk_ns = now;
         match &mut self.log {
             Log::Inline(wal) => threads::shrink(wal, &self.shared.metrics)?,
-            Log::Thread(jobs) => drop(jobs.send(LogJob::Shrink)),
+            Log::Thread(jobs) => jobs.send(LogJob::Shrink),
         }
         Ok(())
     }

@@ -113,7 +113,7 @@ impl SnapshotWork {
     #[must_use]
     pub fn run(self, store: &Store) -> SnapshotDone {
         SnapshotDone(match self {
-            Self::Read { shard, to, reader, seek, count } => read(shard, to, reader, seek, count),
+            Self::Read { shard, to, reader, seek, count } => read(store, shard, to, reader, seek, count),
             Self::Stage { shard, stream } => match store.stage(shard, stream) {
                 Ok(staging) => finish(shard, stream, staging, true),
                 Err(error) if error.kind() == Kind::Overloaded => Outcome::NotStaged { shard, stream },
@@ -143,7 +143,14 @@ impl SnapshotWork {
     }
 }
 
-fn read(shard: ShardId, to: u64, mut reader: SnapshotReader, seek: Option<u32>, count: u32) -> Outcome {
+fn read(
+    store: &Store,
+    shard: ShardId,
+    to: u64,
+    mut reader: SnapshotReader,
+    seek: Option<u32>,
+    count: u32,
+) -> Outcome {
     let mut chunks = Vec::new();
     let mut at_end = false;
     let mut all = || {
@@ -153,6 +160,7 @@ fn read(shard: ShardId, to: u64, mut reader: SnapshotReader, seek: Option<u32>, 
         for _ in 0..count {
             z4_env::share_cpu();
             match reader.next_chunk()? {
+                Some(chunk) if store.compresses() => chunks.push(reader.compress(chunk)),
                 Some(chunk) => chunks.push(chunk),
                 None => {
                     at_end = true;
