@@ -23,7 +23,7 @@ fn fault(error: z4_store::Error) -> Fault {
 }
 
 macro_rules! read {
-    ($name:ident) => {
+    ($name:ident $(, $hints:ident)?) => {
         impl Read for $name<'_> {
             fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
                 self.0.get(key).map_err(fault)
@@ -41,12 +41,26 @@ macro_rules! read {
             fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
                 self.0.get_many(keys, found).map_err(fault)
             }
+
+            $($hints!();)?
         }
     };
 }
 
-read!(Rows);
-read!(RowsRef);
+macro_rules! read_ahead {
+    () => {
+        fn is_cold(&self) -> bool {
+            self.0.is_cold()
+        }
+
+        fn prepare_scans(&self, starts: &[&[u8]]) {
+            self.0.prepare_scans(starts);
+        }
+    };
+}
+
+read!(Rows, read_ahead);
+read!(RowsRef, read_ahead);
 read!(ViewRows);
 
 impl Store for Rows<'_> {

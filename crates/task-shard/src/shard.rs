@@ -77,6 +77,7 @@ mod moves;
 mod notices;
 mod owners;
 mod pollers;
+mod probes;
 mod rates;
 mod reads;
 mod requests;
@@ -95,7 +96,7 @@ use z4_multiraft::{Admission, Fault, Refuse as _, Refused, StateMachine};
 use z4_store::ShardStore;
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
-use z4_tasks::{EntryBuilder, Machine, Shares, encode};
+use z4_tasks::{EntryBuilder, EntryCompressor, Machine, Shares, changes_tasks, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
     BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
@@ -160,8 +161,12 @@ pub struct TaskShard {
     /// The queues that store far more than a quota allows. Their schedules are paused instead of fired (ADR-0050).
     pub over_quota: std::collections::BTreeSet<z4_types::QueueName>,
     pending: VecDeque<Pending>,
+    /// For the first of the `pending` commands, if a turn has probed them: how many tasks each changes (`probes.rs`).
+    probed: VecDeque<usize>,
+    compressor: EntryCompressor,
     /// The elapsed time until which the acks in `pending` wait for other commands (`acks.rs`).
     acks_held_until: Option<Millis>,
+    flow: acks::Flow,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Vec<Waiter>,
     inflight: VecDeque<(Index, Term, Vec<Waiter>)>,
@@ -224,7 +229,10 @@ impl TaskShard {
             shard,
             machine: Machine::open(&RowsRef(store))?,
             pending: VecDeque::new(),
+            probed: VecDeque::new(),
+            compressor: EntryCompressor::default(),
             acks_held_until: None,
+            flow: acks::Flow::default(),
             gate: Arc::new(Default::default),
             over_quota: Default::default(),
             packed: Vec::new(),
@@ -432,8 +440,8 @@ impl StateMachine for TaskShard {
         }
         self.acks_held_until = None;
         let is_open = self.wait_for_copy(now.elapsed).is_none();
-        let probed_max = if store.is_damaged() { usize::MAX } else { PROBED_TASKS_MAX };
         let mut probed = 0;
+        let probes_in_turns = !self.probed.is_empty();
         while is_open
             && probed < PROBED_TASKS_MAX
             && let Some(next) = self.pending.front()
@@ -441,8 +449,12 @@ impl StateMachine for TaskShard {
             if entry.commands() > 0 && entry.bytes() + next.encoded.len() > ENTRY_BYTES_TARGET {
                 break;
             }
+            if probes_in_turns && self.probed.is_empty() && changes_tasks(&next.encoded) {
+                break;
+            }
+
             let next = self.pending.pop_front().expect("looked at above");
-            match self.machine.probe(&rows, &next.encoded, probed_max) {
+            match self.probe(store, &next) {
                 Ok(tasks) => probed += tasks,
                 Err(damage) => {
                     next.waiter.fail(&Error::damaged(self.shard, &damage.what));
@@ -466,7 +478,20 @@ impl StateMachine for TaskShard {
             entry.push(&command);
             self.packed.push(Waiter::Lease(asked));
         }
+        self.flow.note(&self.packed, now.elapsed);
         Ok((entry.commands() > 0).then(|| entry.finish()))
+    }
+
+    fn must_read_ahead(&self, store: &ShardStore) -> bool {
+        self.must_probe_ahead(store)
+    }
+
+    fn read_ahead(&mut self, store: &ShardStore) {
+        self.probe_ahead(store);
+    }
+
+    fn compress(&mut self, entry: Bytes) -> Bytes {
+        self.compressor.compress(entry)
     }
 
     fn proposed(&mut self, index: Index, term: Term) {
@@ -544,6 +569,7 @@ impl StateMachine for TaskShard {
         // Damage may have interrupted the building of an entry.
         self.packed.drain(..).for_each(|waiter| waiter.fail(&refused));
         self.holds.clear();
+        self.probed.clear();
         for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
             pending.waiter.fail(&refused);
         }

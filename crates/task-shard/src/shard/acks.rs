@@ -1,21 +1,54 @@
-//! Lets a few acks wait for the entry of the next timer, so that they need no commit of their own.
+//! Lets a few acks wait for the entry of the next timer or push, so that they need no commit of their own.
 //!
 //! If tasks come due every millisecond, there is an entry with leases every millisecond. The acks arrive in between,
-//! and would double the number of commits. In a shard without such timers, acks never wait.
+//! and would double the number of commits.
+//!
+//! The same holds for a steady flow of pushes that go straight to their consumers. There a commit for acks alone also
+//! delays the next push, which finds the log busy. In any other shard, acks never wait.
 //!
 //! # Invariants
 //! - An ack waits at most [`WAIT_MAX`], and nothing else waits behind it.
 //!
-//! Sources: ADR-0036.
+//! Sources: ADR-0036, ADR-0063.
 
 use z4_types::{Duration, Millis};
 
-use super::TaskShard;
+use super::{TaskShard, Waiter};
 
 const WAIT_MAX: Duration = Duration(2);
 /// More commands than this are worth a commit, and so is one with more bytes.
 const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4 << 10;
+
+/// A flow is steady after so many entries. A caller who pushes only after the answer to its ack looks like that too,
+/// and waits in vain once in each such series.
+pub(super) const STEADY_ENTRIES: u32 = 64;
+
+/// The latest series of entries with pushes that followed each other within [`WAIT_MAX`].
+#[derive(Default)]
+pub(super) struct Flow {
+    entries: u32,
+    /// The elapsed time at which the series ends, unless another push comes.
+    ends_at: Millis,
+}
+
+impl Flow {
+    /// Notes the commands of a new entry.
+    pub(super) fn note(&mut self, entry: &[Waiter], now: Millis) {
+        let has_pushes =
+            entry.iter().any(|one| matches!(one, Waiter::Caller { due_now: Some((_, 1..)), .. }));
+        let has_leases = entry.iter().any(|one| matches!(one, Waiter::Lease(_)));
+        match (has_pushes, has_leases) {
+            (true, true) => {
+                self.entries = if now < self.ends_at { self.entries.saturating_add(1) } else { 1 };
+                self.ends_at = now + WAIT_MAX;
+            }
+            (false, false) => {}
+            // Tasks have had to wait for a consumer, so acks that wait might slow the queue down.
+            _ => self.entries = 0,
+        }
+    }
+}
 
 impl TaskShard {
     /// Returns whether a few acks, nacks or extensions wait for the next entry, and nothing else does.
@@ -28,8 +61,10 @@ impl TaskShard {
 
     /// Returns whether those acks should wait at the elapsed time `now`.
     pub(super) fn hold_acks(&mut self, now: Millis) -> bool {
-        let until = self.acks_held_until.or_else(|| self.consumers.next_look());
-        self.acks_held_until = until.filter(|until| now < *until && *until <= now + WAIT_MAX);
+        let is_soon = |until: &Millis| now < *until && *until <= now + WAIT_MAX;
+        let next_push = (self.flow.entries >= STEADY_ENTRIES).then_some(self.flow.ends_at);
+        let until = self.acks_held_until.or_else(|| self.consumers.next_look().filter(is_soon).or(next_push));
+        self.acks_held_until = until.filter(is_soon);
         self.acks_held_until.is_some()
     }
 }

@@ -50,3 +50,28 @@ fn a_push_between_two_rounds_is_delivered_at_once_and_takes_the_acks_along() {
         assert!(rig.shard.pending.is_empty());
     }
 }
+
+#[test]
+fn in_a_steady_flow_acks_travel_with_the_next_push_but_never_while_tasks_wait() {
+    let mut rig = Rig::new(48 << 20);
+    let (_, reader) = rig.consume("mail", 10_000, 16 << 20);
+    let entries_for = |rig: &mut Rig, pushes: u32| -> u64 {
+        let push = |_| {
+            rig.create("mail", 1, &task(10));
+            work(rig, &reader, 1).1
+        };
+        (0..pushes).map(push).sum()
+    };
+    assert_eq!(entries_for(&mut rig, 10), 20);
+    entries_for(&mut rig, acks::STEADY_ENTRIES);
+    assert_eq!(entries_for(&mut rig, 10), 10);
+
+    rig.create("unheard", 1, &task(10));
+    rig.rest();
+    assert_eq!(entries_for(&mut rig, 10), 20);
+
+    entries_for(&mut rig, acks::STEADY_ENTRIES);
+    assert_eq!(rig.shard.pending.len(), 1);
+    work(&mut rig, &reader, 2);
+    assert!(rig.shard.pending.is_empty(), "the last ack waits no longer for a push");
+}
