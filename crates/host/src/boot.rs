@@ -131,6 +131,8 @@ pub(crate) fn boot_as(
 
     // Until the replica of shard 0 has rows, the host's own copy of the registry says where the others are.
     let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
+    let registry = Arc::clone(&published);
+    store.compress_if(move || registry.read().upgrade.current.cluster() >= z4_types::ClusterVersion::SECOND);
     let opener = Opener {
         store: store.clone(),
         log: wal.reader(),

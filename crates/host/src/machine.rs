@@ -147,6 +147,23 @@ impl StateMachine for HostMachine {
         }
     }
 
+    fn must_read_ahead(&self, store: &ShardStore) -> bool {
+        matches!(self, Self::Native(shard) if shard.must_read_ahead(store))
+    }
+
+    fn read_ahead(&mut self, store: &ShardStore) {
+        if let Self::Native(shard) = self {
+            shard.read_ahead(store);
+        }
+    }
+
+    fn compress(&mut self, entry: Bytes) -> Bytes {
+        match self {
+            Self::Native(shard) => shard.compress(entry),
+            Self::Other(shard) => shard.compress(entry),
+        }
+    }
+
     fn proposed(&mut self, index: Index, term: Term) {
         match self {
             Self::Native(shard) => shard.proposed(index, term),

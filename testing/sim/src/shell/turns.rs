@@ -27,6 +27,8 @@ impl Shell {
     /// Lets the driver hand out turns from now on.
     pub fn use_turns(&mut self, rng: SeededRng) {
         self.driver.use_turns();
+        // Hosts differ in the speed of their logs, and our entries are small.
+        self.driver.compress_entries(rng.fork(0).chance(1, 2).then_some(1_024));
         self.turns = Some(Turns { rng, terms: BTreeMap::new() });
     }
 
