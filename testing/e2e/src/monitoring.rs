@@ -173,6 +173,9 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     hosts.fill_disk(Disk::Empty)?;
     prometheus.expect("there is room again", &[]).await?;
 
+    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(70))?;
+    prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]).await?;
+
     SlowCall::Fsync.set(&hosts.servers, 0, FOR_EVER)?;
     prometheus.expect("a disk hangs", &["Z4HostImpaired peer1", "Z4ShardsDegraded"]).await?;
 

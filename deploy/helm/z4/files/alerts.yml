@@ -196,6 +196,22 @@ groups:
           summary: "{{ $labels.instance }} has found damaged data."
           guide: docs/guide/monitoring.md#z4damagefound
 
+      # The log is always at work under steady load, and the compaction takes its time while it can. So these two count
+      # only when writes wait for them.
+      - alert: Z4HostBusy
+        expr: |
+          rate(z4_thread_busy_seconds_total{thread="driver"}[5m]) > 0.9
+          or rate(z4_thread_busy_seconds_total{thread="log"}[5m]) > 0.9
+            and ignoring (thread) rate(z4_log_fsync_seconds_count[5m]) < 100
+          or rate(z4_thread_busy_seconds_total{thread="compaction"}[5m]) > 0.9
+            and ignoring (thread) rate(z4_stalled_seconds_total[5m]) > 0.05
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.thread }} of {{ $labels.instance }} is at its limit, and all its shards wait for it."
+          guide: docs/guide/monitoring.md#z4hostbusy
+
       - alert: Z4ClockWrong
         expr: abs(z4_wall_clock_offset_seconds) > 1
         for: 5m

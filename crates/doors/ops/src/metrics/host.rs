@@ -154,6 +154,17 @@ pub(super) fn storage(page: &mut Page, handle: &Handle) {
         Metric::counter("z4_stalled_seconds_total", meaning),
         threads.stalled_ns.load(Relaxed) as f64 / 1e9,
     );
+    let meaning = "Time in which the driver, the log and the compaction were at work. All shards of the host share these three threads.";
+    let busy = [
+        ("driver", &threads.driver_busy_ns),
+        ("log", &threads.log_busy_ns),
+        ("compaction", &threads.compaction_busy_ns),
+    ];
+    page.by(
+        Metric::counter("z4_thread_busy_seconds_total", meaning),
+        "thread",
+        busy.map(|(thread, ns)| (thread, ns.load(Relaxed) as f64 / 1e9)),
+    );
     let gauges = [
         ("z4_delta_bytes", "Memory taken by changes since the last checkpoint.", &threads.delta_bytes),
         (
