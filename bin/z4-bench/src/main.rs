@@ -14,6 +14,7 @@
 mod bulk;
 mod ceilings;
 mod cgroup;
+mod cloud_disk;
 mod comparison;
 mod echo;
 mod hardware;
@@ -22,11 +23,16 @@ mod large;
 mod link;
 mod login;
 mod machine;
+mod meter;
 mod neighbour;
 mod overload;
 mod paced;
+mod peers;
+mod redis;
 mod report;
 mod schedule;
+mod shape;
+mod shapes;
 mod space;
 mod split;
 mod sql;
@@ -37,6 +43,7 @@ mod throughput;
 mod usage;
 mod what;
 mod wire;
+mod work;
 mod zones;
 
 use std::collections::BTreeMap;
@@ -48,9 +55,12 @@ use clap::{Parser, Subcommand, ValueEnum};
 use z4_testkit::{run_until_signal, say};
 use z4_types::limits::BATCH_BYTES_MAX;
 
+use cloud_disk::CloudDisk;
 use comparison::compare;
 use hardware::Hardware;
+use peers::Peer;
 use report::{Document, Sample, figures};
+use shape::Shape;
 use target::{Source, Target};
 use what::{What, wanted};
 
@@ -95,6 +105,9 @@ pub(crate) enum Output {
   z4-bench sync --redis redis-server         single calls, and Redis with an fsync for each write
   z4-bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
   z4-bench machine --batch 100               a state machine of the library, on three hosts
+  z4-bench shapes --shape full,json-2k       what tasks with all options cost, and JSON
+  z4-bench cold --cloud-disk --memory 512M   a backlog far larger than memory, on a slow disk (needs root)
+  z4-bench peers --chart peers.svg           z4 beside Redis, PostgreSQL and RabbitMQ
   z4-bench overload --memory 512M            limit the server's memory (needs root)
 
 Exit code: 0 success, 1 a run failed or a promise was broken (a task was early, missing or miscounted), 130 interrupted.")]
@@ -129,6 +142,19 @@ struct Arguments {
     /// /mnt/nvme
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Put the data on a simulated disk with 1 ms for a sync, 0.5 ms for a read and 125 MB/s. It keeps them in memory,
+    /// and needs Linux and root
+    #[arg(long, conflicts_with = "target")]
+    cloud_disk: bool,
+    /// For shapes and peers: the kinds of tasks. Default: shapes all, peers bare,json-2k,full. Example: --shape full
+    #[arg(long, value_enum, value_delimiter = ',')]
+    shape: Vec<Shape>,
+    /// For peers: which ones to start. Example: --peer redis
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "redis,postgresql,rabbitmq")]
+    peer: Vec<Peer>,
+    /// For peers: draw the results into this file. Example: --chart peers.svg
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
     /// Output format. Example: -o json
     #[arg(short = 'o', long, value_enum, default_value = "table")]
     output: Output,
@@ -137,13 +163,14 @@ struct Arguments {
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=100))]
     runs: u64,
     /// Duration of each benchmark in seconds. Default: cycle, groups and e2e 10, sync 3, delayed 20, overload 60, kv
-    /// and kv-pages 3, kv-watchers and machine 5, shards 20. For sustained: after how long 20,000 of its tasks
-    /// a second come due, which is repeated 75 s later with a cold page cache; default: never.
+    /// and kv-pages 3, kv-watchers and machine 5, shards 20, cold 10, peers 3. For sustained: after how long 20,000 of
+    /// its tasks a second come due, which is repeated 75 s later with a cold page cache; default: never.
     /// The others have no fixed duration. Example: --seconds 30
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: Option<u64>,
     /// Number of tasks. Default: push, consume, neighbour, split and sql 1,000,000, delayed 100,000, sustained
-    /// 5,000,000, large 10,000,000, bulk 50,000, space 2,000,000. Example: --tasks 200000
+    /// 5,000,000, large 10,000,000, bulk 50,000, space 2,000,000, shapes 400,000,
+    /// peers 200,000. Example: --tasks 200000
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     tasks: Option<u64>,
     /// Number of keys, watchers or leases. Default: kv and kv-compaction 100,000, kv-pages 1,000,000, kv-large
@@ -166,7 +193,7 @@ struct Arguments {
     /// For shards: how many to create. Example: --shards 5000
     #[arg(long, value_name = "COUNT", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=16_000))]
     shards: u32,
-    /// For e2e, zones and split: how many tasks to push per second. Example: --rate 10000
+    /// For e2e, zones, split and peers: how many tasks to push per second. Example: --rate 10000
     #[arg(long, value_name = "COUNT", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     rate: u64,
     /// Size of each payload or value, in bytes. Example: --payload 1000
@@ -187,13 +214,14 @@ struct Arguments {
     /// How many tasks a consumer may hold at a time. Example: --credit 1000
     #[arg(long, value_name = "COUNT", default_value_t = 4_000, value_parser = clap::value_parser!(u32).range(4..=10_000))]
     credit: u32,
-    /// For sync and shards: number of callers at the same time. Example: --callers 256
+    /// For sync, shards and peers: number of callers at the same time. Example: --callers 256
     #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = clap::value_parser!(u64).range(2..=10_000))]
     callers: u64,
     /// For cycle: how many tasks may be pushed but not acked yet. Example: --outstanding 5000
     #[arg(long, value_name = "COUNT", default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     outstanding: u32,
-    /// Memory limit for the started server; needs Linux and root. Example: --memory 512M
+    /// Memory limit for the started server; needs Linux and root. Below 512M, its cache and its working sets
+    /// are made smaller too. Example: --memory 512M
     #[arg(long, value_name = "SIZE", value_parser = cgroup::parse_size, conflicts_with = "target")]
     memory: Option<u64>,
 }
@@ -204,6 +232,8 @@ struct Contender<'a> {
     name: String,
     program: &'a Path,
     is_secured: bool,
+    /// The other systems that `peers` measures after it.
+    peers: &'a [Peer],
 }
 
 impl Arguments {
@@ -223,8 +253,13 @@ impl Arguments {
             "--unique is only for sustained, large and space"
         );
         ensure!(
-            self.target.is_none() || !has_any(&[What::Space, What::Split, What::Zones]),
-            "space, split and zones start their own hosts; leave out --target"
+            self.target.is_none() || !has_any(&[What::Space, What::Split, What::Zones, What::Peers]),
+            "space, split, zones and peers start their own hosts; leave out --target"
+        );
+        ensure!(self.chart.is_none() || wanted == [What::Peers], "--chart is only for peers alone");
+        ensure!(
+            self.shape.is_empty() || has_any(&[What::Shapes, What::Peers]),
+            "--shape is only for shapes and peers"
         );
         for other in [&self.etcd, &self.redis, &self.mariadb].into_iter().flatten().chain(&self.against) {
             // A bare name is looked up in the PATH.
@@ -240,9 +275,11 @@ impl Arguments {
     /// Returns what is measured: first the build `ours`, then all that it is compared with.
     fn contenders<'a>(&'a self, ours: &'a Path) -> Vec<Contender<'a>> {
         let builds = [ours].into_iter().chain(self.against.iter().map(PathBuf::as_path)).map(|program| {
-            Contender { name: program.display().to_string(), program, is_secured: self.is_secured() }
+            let peers = if program == ours { &self.peer[..] } else { &[] };
+            Contender { name: program.display().to_string(), program, is_secured: self.is_secured(), peers }
         });
-        let open = Contender { name: "open servers".to_owned(), program: ours, is_secured: false };
+        let open =
+            Contender { name: "open servers".to_owned(), program: ours, is_secured: false, peers: &[] };
         builds.chain(self.against_open.then_some(open)).collect()
     }
 }
@@ -266,6 +303,7 @@ pub(crate) struct Plan {
     follower: bool,
     mariadb: Option<PathBuf>,
     unique: bool,
+    shapes: Vec<Shape>,
     shards: u32,
     rate: u64,
     payload: usize,
@@ -290,6 +328,7 @@ impl Plan {
             redis: arguments.redis.clone(),
             mariadb: arguments.mariadb.clone(),
             unique: arguments.unique,
+            shapes: arguments.shape.clone(),
             shards: arguments.shards,
             rate: arguments.rate,
             payload: count(arguments.payload),
@@ -301,6 +340,10 @@ impl Plan {
             callers: count(arguments.callers),
             outstanding: arguments.outstanding,
         }
+    }
+
+    fn shapes_or(&self, default: &[Shape]) -> Vec<Shape> {
+        if self.shapes.is_empty() { default.to_vec() } else { self.shapes.clone() }
     }
 
     /// Returns a value for the key-value store.
@@ -335,12 +378,27 @@ fn run(arguments: &Arguments) -> Result<ExitCode> {
         Output::Table => say!("{}", document.table().trim_end_matches('\n')),
         Output::Json => say!("{}", serde_json::to_string_pretty(&document)?),
     }
+    if let Some(path) = &arguments.chart {
+        let notes = [
+            "One server each, which syncs before it answers a push.".to_owned(),
+            format!(
+                "Server and clients share {} cores. Medians of {} runs.",
+                document.hardware.cores, arguments.runs
+            ),
+            "Batches have 100 tasks.".to_owned(),
+            format!("Repeat it: z4-bench peers{}", if arguments.cloud_disk { " --cloud-disk" } else { "" }),
+        ];
+        let svg = peers::chart::draw(&document.results, &notes);
+        std::fs::write(path, svg).with_context(|| format!("cannot write {}", path.display()))?;
+    }
     Ok(if document.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn measure(arguments: &Arguments) -> Result<Document> {
     let plan = Plan::new(arguments);
     let dir = arguments.data.clone().unwrap_or_else(std::env::temp_dir);
+    let cloud_disk = arguments.cloud_disk.then(|| CloudDisk::mount(&dir)).transpose()?;
+    let dir = cloud_disk.as_ref().map_or(dir, |disk| disk.path().to_owned());
     let source = match &arguments.target {
         Some(address) => Source::Running(address.clone()),
         None => Source::Child(dir.clone(), usize::try_from(arguments.hosts)?),
@@ -377,6 +435,7 @@ async fn measure(arguments: &Arguments) -> Result<Document> {
     if arguments.what.is_empty()
         || !arguments.what.iter().all(|what| {
             What::KV.contains(what)
+                || [What::Shapes, What::Cold, What::Peers].contains(what)
                 || [What::Sql, What::Machine, What::Shards, What::Space, What::Split, What::Zones]
                     .contains(what)
         })
@@ -447,11 +506,12 @@ async fn one(
     plan: &Plan,
     source: &Source,
     memory: Option<u64>,
-    &Contender { program, is_secured, .. }: &Contender<'_>,
+    &Contender { program, is_secured, peers, .. }: &Contender<'_>,
 ) -> Result<Vec<Sample>> {
-    let target = async {
+    let open = async || {
         Target::open(source, memory, program, is_secured).await?.through_follower(plan.follower).await
     };
+    let target = open();
     match what {
         What::All | What::Ceilings => Ok(Vec::new()),
         What::Push | What::Consume => throughput::push_and_consume(plan, &target.await?).await,
@@ -474,6 +534,18 @@ async fn one(
         What::Machine => machine::counter(plan, source, program).await,
         What::Shards => machine::shards(plan, source, program).await,
         What::Overload => overload::run(plan, &mut target.await?).await,
+        What::Cold => shapes::cold(plan, memory, &target.await?).await,
+        What::Shapes => {
+            let mut samples = Vec::new();
+            for shape in plan.shapes_or(Shape::value_variants()) {
+                samples.extend(shapes::run(plan, shape, &open().await?).await?);
+            }
+            Ok(samples)
+        }
+        What::Peers => {
+            let Source::Child(dir, _) = source else { unreachable!("the options were checked") };
+            peers::run(plan, target.await?, peers, dir).await
+        }
     }
 }
 
@@ -522,6 +594,7 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
     ];
     settings.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value?.into()))));
     settings.extend(arguments.unique.then(|| ("unique", true.into())));
+    settings.extend(arguments.cloud_disk.then(|| ("cloud_disk", true.into())));
     settings
 }
 

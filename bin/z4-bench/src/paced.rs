@@ -102,10 +102,7 @@ pub(crate) async fn e2e(plan: &Plan, target: &Target) -> Result<Vec<Sample>> {
     // Uses a thread, because the runtime's timers are only accurate to a millisecond.
     let pacer = std::thread::spawn(move || {
         for n in 0..total {
-            let at = schedule.at(n);
-            while let Some(wait) = at.checked_sub(now_ns()).filter(|wait| *wait > 0) {
-                std::thread::sleep(Duration::from_nanos(wait));
-            }
+            let at = schedule.wait_for(n);
             let frame = wire::push_frame(n + 1, &z4_client::request_id(), &stamped(at, payload), &body);
             if sender.try_send(frame).is_err() {
                 bail!("the server takes no frames at {} tasks a second", schedule.per_second());

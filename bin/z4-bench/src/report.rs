@@ -261,7 +261,7 @@ impl Document {
             }
             line(String::new());
             line(format!(
-                "  {title:<28} {:>12} {:<10} {:>9} {:>9} {:>9}  {}",
+                "  {title:<30} {:>12} {:<10} {:>9} {:>9} {:>9}  {}",
                 "median", "", "p50 ms", "p99 ms", "p99.9 ms", "of ceiling"
             ));
             figures.iter().for_each(|figure| figure_lines(&mut line, figure));
@@ -279,7 +279,7 @@ impl Document {
 }
 
 fn figure_lines(line: &mut impl FnMut(String), figure: &Figure) {
-    let mut text = format!("  {:<28} {:>12} {:<10}", figure.name, number(figure.median), figure.unit);
+    let mut text = format!("  {:<30} {:>12} {:<10}", figure.name, number(figure.median), figure.unit);
     match &figure.latency {
         Some(l) => {
             let _ = write!(text, " {:>9.3} {:>9.3} {:>9.3}", l.p50_ms, l.p99_ms, l.p999_ms);

@@ -27,6 +27,15 @@ impl Schedule {
         self.per_second
     }
 
+    /// Blocks the thread until it is time for request number `n`, and returns that time.
+    pub(crate) fn wait_for(self, n: u64) -> u64 {
+        let at = self.at(n);
+        while let Some(wait) = at.checked_sub(crate::link::now_ns()).filter(|wait| *wait > 0) {
+            std::thread::sleep(std::time::Duration::from_nanos(wait));
+        }
+        at
+    }
+
     /// Returns when to send request number `n`. This is always computed from the start, so that errors do not add up.
     pub(crate) fn at(self, n: u64) -> u64 {
         let since = u128::from(n) * 1_000_000_000 / u128::from(self.per_second);

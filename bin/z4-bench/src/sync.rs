@@ -9,8 +9,6 @@
 //!
 //! All of them take turns within one run, so their ratios can be trusted more than their figures.
 
-mod redis;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,16 +24,16 @@ use crate::ceilings::{UNARY_ECHO_1, UNARY_ECHO_MANY};
 use crate::echo::Echo;
 use crate::link::{Channel, connect_plainly};
 use crate::login::Login;
+use crate::redis::Redis;
 use crate::report::{Micros, SERVER_CPU, Sample, micros, record};
 use crate::target::Target;
-use redis::Redis;
 
 const SECONDS_DEFAULT: u64 = 3;
 /// The generated clients share this many connections, as the processes of one machine would.
 const CONNECTIONS: usize = 4;
 
 /// Somebody who creates one task at a time.
-trait Caller: Send + 'static {
+pub(crate) trait Caller: Send + 'static {
     fn push(&mut self, queue: &str, payload: &Bytes) -> impl Future<Output = Result<()>> + Send;
 }
 

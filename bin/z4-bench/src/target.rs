@@ -22,6 +22,9 @@ use crate::usage;
 /// How many queue names to try until one belongs to a shard that the measured host leads.
 const NAMES_MAX: usize = 200;
 
+/// With a lower memory limit, servers get smaller buffers than they have by default.
+const MEMORY_FOR_DEFAULTS: u64 = 512 << 20;
+
 /// A new cluster of z4 spreads its leaders after five seconds. Until then, the leader of a queue can still change.
 pub(crate) const LEADERS_SETTLE: Duration = Duration::from_secs(7);
 
@@ -81,6 +84,9 @@ impl Target {
             Source::Child(dir, hosts) => {
                 let cgroup = memory.map(Cgroup::with_memory).transpose()?;
                 let mut cluster = Servers::new(dir, *hosts, || command(program, cgroup.as_ref()))?;
+                if let Some(memory) = memory.filter(|memory| *memory < MEMORY_FOR_DEFAULTS) {
+                    cluster.iter_mut().for_each(|server| shrink(server, memory));
+                }
                 let secret = is_secured.then(|| cluster.secure()).transpose()?;
                 cluster.start().await?;
                 let measured = cluster.leader_of(&fresh_queue("start")).await?;
@@ -156,6 +162,20 @@ impl Target {
         )
     }
 
+    /// Does the same as [`Target::queue`], but the new queue is not in the shard of `other`.
+    pub(crate) async fn queue_beside(&self, other: &str) -> Result<String> {
+        let client = self.client()?;
+        let taken = client.get_queue(other).await?.shard;
+        for _ in 0..NAMES_MAX {
+            let queue = self.queue("beside").await?;
+            client.create_queue(&queue, z4_client::QueuePatch::new()).await?;
+            if client.get_queue(&queue).await?.shard != taken {
+                return Ok(queue);
+            }
+        }
+        bail!("{} leads only one shard", self.address)
+    }
+
     /// Returns the address of the measured server, `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
@@ -180,6 +200,27 @@ impl Target {
     /// seconds, but at most a minute. For a running host, this simply waits ten seconds.
     pub(crate) async fn until_quiet(&self) {
         until_quiet(|| self.cpu_seconds()).await;
+    }
+
+    /// Waits for the first short moment in which the servers do almost nothing, but at most a minute.
+    pub(crate) async fn until_idle(&self) {
+        for _ in 0..200 {
+            let before = self.cpu_seconds();
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            if before.is_nan() || self.cpu_seconds() - before < 0.015 {
+                return;
+            }
+        }
+    }
+
+    /// Returns the process ids of the servers that this program has started.
+    pub(crate) fn pids(&self) -> impl Iterator<Item = u32> {
+        self.cluster.iter().flat_map(Servers::pids)
+    }
+
+    /// Returns the data directory of the measured server.
+    pub(crate) fn data_dir(&self) -> Option<PathBuf> {
+        self.cluster.as_ref().map(|cluster| cluster.folder().join(&cluster[self.measured].id).join("db"))
     }
 
     /// Returns the folder of the server's data.
@@ -208,6 +249,13 @@ impl Target {
             channels.push(connect_as(&self.address, &self.login).await?);
         }
         Ok(channels)
+    }
+}
+
+/// Fits the buffers of a server into `memory`, with settings that every release has.
+fn shrink(server: &mut Server, memory: u64) {
+    for (setting, part) in [("Z4_CHECKPOINT_BYTES", 12), ("Z4_STALL_BYTES", 10), ("Z4_CACHE_BYTES", 24)] {
+        server.set(setting, (memory / part).to_string());
     }
 }
 

@@ -64,6 +64,14 @@ pub(crate) enum What {
     Zones,
     /// How long pushes take while a task shard with a million tasks moves to another host, and while it is split
     Split,
+    /// What tasks of real shapes cost, for each thread of the server: a backlog is pushed, and then leased and acked
+    Shapes,
+    /// Full tasks in a backlog of five times --memory: how fast they are cancelled and drained, and how long pushes to
+    /// another shard take meanwhile. Meant for --cloud-disk, and not a part of `all`
+    Cold,
+    /// The same work on z4, Redis, PostgreSQL and RabbitMQ. It starts them from Debian's packages redis-server,
+    /// postgresql and rabbitmq-server. Not a part of `all`
+    Peers,
 }
 
 impl What {
@@ -91,6 +99,9 @@ impl What {
                 | Self::Machine
                 | Self::Shards
                 | Self::Zones
+                | Self::Shapes
+                | Self::Cold
+                | Self::Peers
                 | Self::Split
         )
     }
@@ -104,6 +115,7 @@ impl What {
                 | Self::Space
                 | Self::Overload
                 | Self::KvLarge
+                | Self::Cold
                 | Self::Split
                 | Self::Sql
         )
@@ -133,6 +145,7 @@ pub(crate) fn wanted(named: &[What]) -> Vec<What> {
         What::Sustained,
         What::Space,
         What::Overload,
+        What::Shapes,
     ];
     let all = [
         &What::STANDARD[..],
