@@ -176,7 +176,7 @@ pub(crate) fn list() {
     ] {
         say!("{title}:");
         for test in Test::of(suite) {
-            say!("  {test:<15}{}", test.value().get_help().expect("each test has a comment"));
+            say!("  {test:<16}{}", test.value().get_help().expect("each test has a comment"));
         }
     }
     say!("Run some with `cargo xtask e2e NAME…`. --help lists the options.");

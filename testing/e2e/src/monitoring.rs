@@ -173,8 +173,17 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     hosts.fill_disk(Disk::Empty)?;
     prometheus.expect("there is room again", &[]).await?;
 
-    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(70))?;
-    prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]).await?;
+    // With a slower disk, the host would count as impaired.
+    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(20))?;
+    let flood = async |queue| loop {
+        drop(hosts.admin.create(queue, NewTask::new("later").delay(DAY)).await);
+    };
+    tokio::select! {
+        fired = prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]) => fired?,
+        () = flood("tomorrow/0") => {}
+        () = flood("tomorrow/1") => {}
+        () = flood("tomorrow/2") => {}
+    }
 
     SlowCall::Fsync.set(&hosts.servers, 0, FOR_EVER)?;
     prometheus.expect("a disk hangs", &["Z4HostImpaired peer1", "Z4ShardsDegraded"]).await?;

@@ -59,7 +59,7 @@ pub(crate) fn run(tests: &[Test], programs: &Path, arguments: &Arguments) -> Res
     let mut failed = Vec::new();
     for outcome in outcomes.try_iter() {
         let Outcome { test, has_passed, seconds } = outcome?;
-        say!("{seconds:>6} s  {test:<15}{}", if has_passed { "passed" } else { "FAILED" });
+        say!("{seconds:>6} s  {test:<16}{}", if has_passed { "passed" } else { "FAILED" });
         if !has_passed {
             failed.push(test.to_string());
         }

@@ -114,7 +114,8 @@ impl Prometheus {
             // A misspelt name is no error for Prometheus. In a rule with `or`, no step would find it either.
             let mut names = rules
                 .split(|c: char| !c.is_alphanumeric() && c != '_')
-                .filter(|word| word.starts_with("z4_"));
+                .filter(|word| word.starts_with("z4_"))
+                .map(|name| name.replace("_seconds_count", "_seconds"));
             if let Some(name) = names.find(|name| !page.contains(&format!("# TYPE {name} "))) {
                 bail!("the rules use {name}, which {host} does not have");
             }

@@ -10,6 +10,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use z4_client::{KeyPolicy, Lease, NewTask};
+use z4_env::{Rng as _, SeededRng};
 use z4_testkit::say;
 
 use super::drill::Application;
@@ -147,9 +148,11 @@ async fn stopped_shard(programs: &Path, hosts: usize) -> Result<()> {
     cluster.settled().await?;
     let mut application = Application::start(&cluster).await?;
 
-    // Each of these values fills a block.
+    // Each of these values fills a block, and is too random to be compressed.
+    let mut rng = SeededRng::new(1);
     for name in ["a", "b", "lost", "y", "z"] {
-        cluster.z4t(&format!("kv set {name} {:.<4090}", payload(name))).await?;
+        let noise = String::from_iter((0..16 << 10).map(|_| char::from(b'!' + rng.below(94) as u8)));
+        cluster.z4t(&format!("kv set {name} {}{noise}", payload(name))).await?;
     }
     let pushed = fill(&cluster).await?;
     cluster.power_off(0..hosts);
