@@ -30,7 +30,7 @@ pub(crate) mod choice;
 mod level;
 mod problems;
 
-use z4_types::ShardId;
+use z4_types::{ClusterVersion, ShardId};
 
 use crate::host::Host;
 use crate::limits::MOVES_MAX;
@@ -120,8 +120,17 @@ impl Registry {
             self.backlog = true;
             return;
         }
+
+        let mut in_groups = shard.replicas.iter().filter(|replica| !replica.group.is_empty());
+        let frees_learner =
+            in_groups.any(|one| target.get(&one.host).is_some_and(|(_, group)| group.is_empty()));
         self.adopt(id, target);
         *moves = *moves + usize::from(self.is_copying(&self.shards[id])) - usize::from(was_copying);
+
+        // A learner that leaves its group but stays can serve in another one. No report follows that would plan again.
+        if frees_learner && self.has_version(ClusterVersion::SECOND) {
+            self.repair(id, moves);
+        }
     }
 
     /// Makes `target` the wanted replicas of a shard. All others leave.

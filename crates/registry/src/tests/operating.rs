@@ -91,6 +91,7 @@ proptest! {
         commands in proptest::collection::vec((any_command(), any::<bool>()), 0..50),
     ) {
         let mut registry = cluster(&zones, 3);
+        registry.upgrade.current.number = 2;
         for (command, rest) in &commands {
             let before = registry.clone();
             let outcome = registry.apply(command);
@@ -169,5 +170,23 @@ fn malformed_tags_are_refused() {
     );
     for text in ["zone", "=a", "zone=", "zone=a=b", "zone=a,zone=b", "zone=a\nb"] {
         assert!(parse_tags(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn a_learner_that_no_longer_fits_its_group_joins_another_one() {
+    // Version 1 must plan as release 0.1.0 does, which leaves this until the next change.
+    for (version, is_placed) in [(1, false), (2, true)] {
+        let mut registry = cluster(&[0, 0, 0, 2], 0);
+        registry.upgrade.current.number = version;
+        let voters = Placement::new().require("zone", "0");
+        let before = voters.clone().learners("near", 1, &[("zone", "2")]);
+        let after =
+            voters.learners("any", 1, &[]).learners("near", 1, &[("zone", "0")]).cover(&[("zone", "2")]);
+        for placement in [before, after] {
+            registry.apply(&Command::UpdateShard { shard: ShardId(1), placement }).expect("is valid");
+            settle(&mut registry);
+        }
+        assert_eq!(registry.is_placed(&registry.shards[ShardId(1)]), is_placed);
     }
 }
