@@ -18,7 +18,7 @@ use crate::work::{self, CALL_TASKS, several};
 use crate::{Plan, usage};
 
 const TASKS_DEFAULT: u64 = 400_000;
-/// Large tasks are fewer, so that their payloads have at most this many bytes.
+/// The limit for all payloads of a run together. With large tasks, we push fewer.
 const PAYLOAD_BYTES_MAX: u64 = 400_000_000;
 
 /// The backlog of `cold` is this many times the memory limit, by what a full task takes on disk.

@@ -36,7 +36,7 @@ pub trait Read {
         false
     }
 
-    /// Loads at once what scans from these keys will read first. It is only a hint.
+    /// Prefetches the first blocks of scans that start at these keys. A store may ignore this.
     #[doc(hidden)]
     fn prepare_scans(&self, _starts: &[&[u8]]) {}
 }

@@ -5,15 +5,15 @@
 //!
 //! Sources: ADR-0062, ADR-0063.
 
-/// Entries of this size are large, and so are batches.
+/// Entries and batches count as large from this size on.
 const LARGE_BYTES: usize = 32 << 10;
-/// The log is slow if it takes longer than this for a byte. That is 200 MB/s.
+/// The log counts as slow if it writes less than 200 MB/s.
 const SLOW_NS_PER_BYTE: u64 = 5;
 /// If a sync takes longer than this, waking two threads adds little to it.
 const QUICK_NS: u64 = 1_000_000;
-/// A batch with more than a few tasks shares that cost among them.
+/// Larger batches go to the log's thread, because their tasks share the cost of waking it.
 const QUICK_BYTES: usize = 4 << 10;
-/// It takes up to so many batches to change our mind, so that a single stall does not.
+/// The limit of `votes`. It keeps a single stall from switching compression on.
 const VOTES_MAX: i8 = 8;
 
 /// See the documentation of the module.

@@ -64,7 +64,7 @@ pub struct Metrics {
     pub long_turns: Histogram,
     /// Duration of checkpoints.
     pub checkpoint: Histogram,
-    /// Nanoseconds in which the driver was not asleep.
+    /// Nanoseconds in which the driver was busy. Its own writes to the log count as `log_busy_ns`.
     pub driver_busy_ns: AtomicU64,
     /// Nanoseconds in which the log was written or synced.
     pub log_busy_ns: AtomicU64,

@@ -342,7 +342,7 @@ struct Shell<'a, M: StateMachine> {
     held_since_ns: u64,
     /// Until when the time of the loop is counted as busy or idle.
     counted_ns: u64,
-    /// About when the last read came.
+    /// The approximate time of the last read.
     read_ns: u64,
     /// How long passes have lately taken to apply their entries.
     applied_in_ns: u64,

@@ -234,7 +234,7 @@ impl ShardStore {
         self.stored().is_cold()
     }
 
-    /// Loads in parallel what scans from these keys will read first.
+    /// Prefetches, in parallel, the first blocks of scans that start at these keys.
     pub fn prepare_scans(&self, starts: &[&[u8]]) {
         self.stored().load_starts(starts);
     }

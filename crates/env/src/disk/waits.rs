@@ -8,19 +8,19 @@ thread_local! {
     static OWN: DiskWaits = DiskWaits(Arc::default());
 }
 
-/// Tells any thread how long one thread has waited in [`File::read_noting_wait`](super::File::read_noting_wait). A read
-/// counts when it has ended, so one that hangs does not.
+/// The time that one thread has waited in [`File::read_noting_wait`](super::File::read_noting_wait). Other threads can
+/// read it. Only finished reads are counted, so a read that hangs adds nothing.
 #[derive(Debug, Clone)]
 pub struct DiskWaits(Arc<AtomicU64>);
 
 impl DiskWaits {
-    /// Returns those of the calling thread.
+    /// Returns the counter of the calling thread.
     #[must_use]
     pub fn of_this_thread() -> Self {
         OWN.with(Self::clone)
     }
 
-    /// Returns their sum in nanoseconds.
+    /// Returns the total time in nanoseconds.
     #[must_use]
     pub fn total_ns(&self) -> u64 {
         self.0.load(Relaxed)

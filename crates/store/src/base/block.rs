@@ -181,7 +181,7 @@ impl BlockBuilder {
     }
 }
 
-/// Compresses the block that `out` has from `begin` on, if that pays.
+/// Compresses the block in `out[begin..]`, if that saves enough space.
 pub(super) fn compress(compressor: &mut Compressor, seed: u64, out: &mut Vec<u8>, begin: usize) {
     let Some(frame) = compressor.compress(&out[begin..]) else { return };
     out.truncate(begin);

@@ -8,7 +8,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// The base is cold if lookups wait this often in one round. Reading ahead would cost more than fewer waits do.
+/// The base is cold if lookups wait this often in one round. Below that, reading ahead is not worth its CPU time.
 const COLD_WAITS: usize = 8;
 /// It stays cold for so many rounds. With one for each tick, that is half a minute.
 const COLD_ROUNDS: usize = 300;

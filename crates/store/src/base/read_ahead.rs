@@ -64,7 +64,7 @@ impl Stored {
         }));
     }
 
-    /// Loads what scans from these keys will read first.
+    /// Loads the first blocks of scans that start at these keys.
     pub(crate) fn load_starts(&self, starts: &[&[u8]]) {
         load(starts.iter().flat_map(|start| {
             let runs = self.runs_for(start).iter().filter(|run| &run.summary.last[..] >= bound(start));

@@ -28,7 +28,7 @@ impl Stored {
         self.sections.is_empty()
     }
 
-    /// Estimates the length of all keys and values, bytes. Compressed ones count as that.
+    /// Estimates the length of all keys and values, bytes. Compressed rows count with their size on disk.
     pub(crate) fn bytes_about(&self) -> u64 {
         self.sections.iter().map(Section::live_bytes).sum()
     }

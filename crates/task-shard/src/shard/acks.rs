@@ -20,8 +20,8 @@ const WAIT_MAX: Duration = Duration(2);
 const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4 << 10;
 
-/// A flow is steady after so many entries. A caller who pushes only after the answer to its ack looks like that too,
-/// and waits in vain once in each such series.
+/// Acks begin to wait after this many entries with pushes in a row. The number is high because a caller may push only
+/// when its ack is answered. Such a caller then loses [`WAIT_MAX`] only once in this many tasks.
 pub(super) const STEADY_ENTRIES: u32 = 64;
 
 /// The latest series of entries with pushes that followed each other within [`WAIT_MAX`].
