@@ -87,7 +87,8 @@ class TaskCalls(Calls):
         """Returns the tasks of a queue, ordered by when they are due. By default, all that have not ended.
 
         `filter` is an expression such as `metadata.user = "u1" AND failures > 2`. `since` and `before` limit their
-        `deliver_at`. `stale` is as in `get`. The state `all` includes the finished tasks that are kept.
+        `deliver_at`. `stale` is as in `get`, but gives no results. The state `all` includes the finished tasks
+        that are kept.
 
         `order_by="deliver_at desc"` gives the newest first. You can also sort by `created_at`, `started_at`,
         `ended_at`, `next_try`, `run_time`, `priority`, `failures` or `type`. That gives at most 1,000 tasks, and a
@@ -97,7 +98,7 @@ class TaskCalls(Calls):
             queue=check.filled("queue", queue),
             state=check.optional(check.choice, "state", None if state == "all" else state, pb.TaskState),
             include_finished=state == "all",
-            include_results=True,
+            include_results=not stale,
             order_by=check.text("order_by", order_by),
             filter=check.text("filter", filter),
             stale=check.flag("stale", stale),
