@@ -257,6 +257,13 @@ impl Arguments {
             "space, split, zones and peers start their own hosts; leave out --target"
         );
         ensure!(self.chart.is_none() || wanted == [What::Peers], "--chart is only for peers alone");
+        let folder =
+            self.chart.as_deref().and_then(Path::parent).filter(|folder| !folder.as_os_str().is_empty());
+        ensure!(folder.is_none_or(Path::is_dir), "the folder for --chart does not exist; create it");
+        ensure!(
+            self.hosts == 1 || !has_any(&[What::Peers]),
+            "peers compares single servers; leave out --hosts"
+        );
         ensure!(
             self.shape.is_empty() || has_any(&[What::Shapes, What::Peers]),
             "--shape is only for shapes and peers"
@@ -586,6 +593,15 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
         ("rate_per_s", arguments.rate.into()),
         ("runs", arguments.runs.into()),
     ]);
+
+    // These benchmarks have their own tasks and batches, whatever the options say.
+    let has_shapes = |what: &What| matches!(what, What::Shapes | What::Cold | What::Peers);
+    if !arguments.what.is_empty() && arguments.what.iter().all(has_shapes) {
+        for unused in ["payload_bytes", "batch_tasks", "window_frames", "credit_tasks", "outstanding_tasks"] {
+            settings.remove(unused);
+        }
+    }
+
     let optional = [
         ("seconds", arguments.seconds),
         ("tasks", arguments.tasks),

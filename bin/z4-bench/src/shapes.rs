@@ -25,6 +25,8 @@ const PAYLOAD_BYTES_MAX: u64 = 400_000_000;
 const TIMES_MEMORY: u64 = 5;
 const FULL_TASK_BYTES: u64 = 490;
 const COLD_SECONDS_DEFAULT: u64 = 10;
+/// With fewer bytes of payloads, too much may still be in memory for the size of the base to mean anything.
+const STORED_BYTES_MIN: u64 = 75 << 20;
 /// How many tasks a second go to another shard meanwhile.
 const BYSTANDER_RATE: u64 = 200;
 
@@ -41,8 +43,10 @@ pub(crate) async fn run(plan: &Plan, shape: Shape, target: &Target) -> Result<Ve
     work::push(several(plan.producers, connect).await?, shape, total).await?;
     let pushed = meter.sample(format!("{name}: push"), target, total);
     target.until_idle().await;
-    let pushed = meter.add_to(pushed, target, total);
-    let pushed = pushed.detail("base_per_payload_byte", base_bytes(target) / (total * payload_bytes) as f64);
+    let mut pushed = meter.add_to(pushed, target, total);
+    if total * payload_bytes >= STORED_BYTES_MIN {
+        pushed = pushed.detail("base_per_payload_byte", base_bytes(target) / (total * payload_bytes) as f64);
+    }
 
     let meter = Meter::start(target);
     work::drain(several(plan.consumers, connect).await?, total).await?;
