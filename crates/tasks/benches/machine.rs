@@ -97,6 +97,7 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
             consumer: "worker-1".into(),
             owner: Owner(1),
             is_managed: false,
+            in_runs: false,
             max: BATCH,
             max_bytes: u64::MAX,
             ttl: Duration::from_secs(30),

@@ -33,6 +33,8 @@ mod purge;
 mod redrive;
 mod release;
 mod renew;
+mod requeue;
+mod retroactive;
 mod set_group;
 mod set_queue;
 mod set_schedule;
@@ -219,6 +221,9 @@ impl Machine {
             })?,
             Raw::Batch(id, step) => self.one(store, step.bucket(id), |bucket, store| {
                 bucket.batch_step(store, id, step).map(Outcome::Changed)
+            })?,
+            Raw::Requeue(queue, step) => self.one(store, of(&queue), |bucket, store| {
+                bucket.requeue(store, &queue, step).map(|answer| Outcome::Requeued(answer.map(Box::new)))
             })?,
             Raw::Advance { limit } => self.advance(store, limit)?,
             Raw::SetPolicies(policies) => self.set_policies(store, *policies)?,

@@ -125,11 +125,11 @@ impl Machine {
 
 impl Bucket {
     /// Returns the history with a new attempt that starts now.
-    pub(crate) fn begin_attempt(&self, before: History) -> History {
+    pub(crate) fn begin_attempt(&self, before: History, is_in_run: bool) -> History {
         if self.version < ClusterVersion::SECOND {
             return before;
         }
-        History { started_at: self.time().wall, run_micros: 0, is_unrecorded: true, ..before }
+        History { started_at: self.time().wall, run_micros: 0, is_unrecorded: true, is_in_run, ..before }
     }
 
     /// Notes in `state` that its attempt has ended, and gives that a row if it needs one. The caller stores `state`.

@@ -39,7 +39,7 @@ pub(crate) use stored::Stored;
 pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
 
 use crate::Fault;
-use crate::command::{Command, NewTask, Report, Verdict};
+use crate::command::{Command, Condition, NewTask, Report, Verdict};
 use crate::link::Standings;
 use fields::put_queue;
 
@@ -77,6 +77,18 @@ pub fn encode_create(queue: &QueueName, request: Option<RequestId>, tasks: &[New
     // Most tasks need fewer than 64 bytes for their fixed parts. If not, the buffer grows once.
     let mut out = Vec::with_capacity(300 + tasks.iter().map(|task| task.weight() + 64).sum::<usize>());
     framed(&mut out, |out| put_create(out, queue, request, tasks));
+    out.into()
+}
+
+/// Turns the result of [`encode_create`] for a batch without a request id into a `CreateIf` command.
+#[must_use]
+pub fn with_condition(create: &[u8], condition: Condition) -> Bytes {
+    let mut out = Vec::with_capacity(create.len() + 1 + size_of::<Condition>());
+    framed(&mut out, |out| {
+        out.push(raw::CREATE_IF);
+        condition.put(out);
+        out.extend_from_slice(&create[size_of::<u32>()..]);
+    });
     out.into()
 }
 
@@ -309,7 +321,7 @@ fn put_create(out: &mut Vec<u8>, queue: &QueueName, request: Option<RequestId>, 
 fn put_command(out: &mut Vec<u8>, command: &Command) {
     framed(out, |out| match command {
         Command::Create { queue, request, tasks } => put_create(out, queue, *request, tasks),
-        Command::Lease { queue, consumer, owner, is_managed, max, max_bytes, ttl } => {
+        Command::Lease { queue, consumer, owner, is_managed, in_runs, max, max_bytes, ttl } => {
             out.push(raw::LEASE);
             put_queue(out, queue);
             put_long_text(out, cut(consumer, CONSUMER_NAME_BYTES_MAX));
@@ -318,6 +330,7 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             put_u32(out, *max);
             put_u64(out, *max_bytes);
             put_u64(out, ttl.0);
+            out.extend(in_runs.then_some(1));
         }
         Command::Settle(settlements) => {
             out.push(raw::SETTLE);
@@ -407,6 +420,16 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             id.put(out);
             step.put(out);
         }
+        Command::CreateIf(queue, condition, tasks) => {
+            out.push(raw::CREATE_IF);
+            condition.put(out);
+            put_create(out, queue, None, tasks);
+        }
+        Command::Requeue(queue, step) => {
+            out.push(raw::REQUEUE);
+            queue.put(out);
+            step.put(out);
+        }
         Command::Link(step) => {
             out.push(raw::LINK);
             step.write(out);
@@ -485,6 +508,11 @@ fn put_verdict(out: &mut Vec<u8>, verdict: &Verdict) {
         Verdict::Renew { ttl } => {
             out.push(raw::RENEW);
             put_u64(out, ttl.0);
+        }
+        Verdict::AckIfLeased => out.push(raw::ACK_IF_LEASED),
+        Verdict::Withhold { span } => {
+            out.push(raw::WITHHOLD);
+            put_u64(out, span.0);
         }
         Verdict::Spare { ttl } => {
             out.push(raw::SPARE);

@@ -27,12 +27,13 @@ use crate::batch::{BatchStep, OpenBatch};
 use crate::hand_over::{Offer, RowId};
 use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
+use crate::requeue::RequeueStep;
 use crate::settings::{Patch, Policies};
 use crate::transfer::MoveStep;
 
 pub use crate::settings::SetGroup;
 pub use crate::task::check::Invalid;
-pub use crate::task::{Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Retry};
+pub use crate::task::{Condition, Due, FollowUp, Key, NewTask, OnConflict, OnFailure, Retry};
 
 /// What became of a leased task. In most cases the consumer reports it; the others come from the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +114,13 @@ pub enum Verdict {
         /// A text that is kept with the task until the next report, even if another consumer continues. Cut to
         /// `PROGRESS_BYTES_MAX` bytes.
         progress: String,
+    },
+    /// Like `Ack`, but refused once the lease has ended. This and the next one need cluster version 2.
+    AckIfLeased,
+    /// Nobody else should get the task for a while. Unlike `Extend`, this counts as long as a late ack would.
+    Withhold {
+        /// How long from now on. Zero: the lease ends as if it had expired.
+        span: Duration,
     },
 }
 
@@ -293,6 +301,9 @@ pub enum Command {
         /// Whether the consumer helps to find out which task has crashed it (ADR-0032). If not, every lease that ends
         /// without a report is a failure.
         is_managed: bool,
+        /// Whether the consumer handles its tasks in order. It then gets a *run* of consecutive tasks from a serial
+        /// group, instead of one. Needs cluster version 2.
+        in_runs: bool,
         /// The largest number of tasks to lease.
         max: u32,
         /// The largest sum of payload bytes. The first task is leased even if its payload is larger.
@@ -389,4 +400,8 @@ pub enum Command {
     OpenBatch(Box<OpenBatch>),
     /// Changes the batch with this id.
     Batch(TaskId, BatchStep),
+    /// Like `Create`, but all tasks are refused unless the condition holds.
+    CreateIf(QueueName, Condition, Vec<NewTask>),
+    /// Begins, continues or ends a requeue of this queue's tasks.
+    Requeue(QueueName, RequeueStep),
 }

@@ -16,6 +16,7 @@ use crate::bucket::Bucket;
 use crate::news::News;
 use crate::paused::Paused;
 use crate::queue::limits_of;
+use crate::requeue::Requeue;
 use crate::rows::{Config, key};
 use crate::settings::{Effective, Policies, Settings};
 use crate::{Fault, Read, Store};
@@ -32,15 +33,25 @@ pub struct QueueConfig {
     pub effective: Arc<Effective>,
     /// Who paused the queue, and why. `None`: the queue is not paused.
     pub paused: Option<Paused>,
+    /// Its latest requeues, oldest first.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub requeues: Vec<Requeue>,
 }
 
 impl Bucket {
     /// Returns the settings of a queue, or `None` if it does not exist. Reads only memory.
     pub(crate) fn config(&self, queue: &QueueName) -> Option<QueueConfig> {
         let (_, queue) = self.named(queue.as_str())?;
-        let Config { revision, paused, settings } = queue.config.as_deref().cloned().unwrap_or_default();
+        let Config { revision, paused, settings, requeues } =
+            queue.config.as_deref().cloned().unwrap_or_default();
         let paused = paused.map(|paused| paused.shown(self.time()));
-        Some(QueueConfig { etag: revision, settings, effective: Arc::clone(&queue.effective), paused })
+        Some(QueueConfig {
+            etag: revision,
+            settings,
+            effective: Arc::clone(&queue.effective),
+            paused,
+            requeues,
+        })
     }
 
     /// Reads the settings of all queues from their rows. Call it after the queues have been read.

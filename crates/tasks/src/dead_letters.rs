@@ -38,7 +38,7 @@ impl Bucket {
         let is_needed_here = self.is_needed(store, id)?;
         let task = content(store, id)?;
         let is_loop = labels::get(&task.metadata, labels::DEAD_QUEUE) == Some(to.as_str());
-        if is_needed_here || is_loop || moves(&task) >= DEAD_LETTER_MOVES_MAX {
+        if is_needed_here || is_loop || number(&task, labels::DEAD_MOVES) >= DEAD_LETTER_MOVES_MAX {
             return Ok(());
         }
         self.add_outgoing(store, id.queue(), to, Content::DeadLetter(id))
@@ -109,7 +109,8 @@ impl Bucket {
 /// Returns the copy of a dead task for its dead-letter queue.
 pub(crate) fn copy(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
     let mut task = content(store, id)?;
-    let moves = moves(&task);
+    let moves = number(&task, labels::DEAD_MOVES);
+    let earlier_deliveries = number(&task, labels::DEAD_DELIVERIES);
     let task_key = task.key.take();
     let mut set = |name, value| labels::set(&mut task.metadata, name, value);
 
@@ -122,7 +123,9 @@ pub(crate) fn copy(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
         set(labels::DEAD_KEY, key.name);
     }
     let state = state_row(store, id)?.ok_or_else(|| lost(id))?;
-    set(labels::DEAD_ERROR, State::read(id, &state)?.1.last_error.to_owned());
+    let (state, texts) = State::read(id, &state)?;
+    set(labels::DEAD_ERROR, texts.last_error.to_owned());
+    set(labels::DEAD_DELIVERIES, earlier_deliveries.saturating_add(state.deliveries).to_string());
     set(labels::DEAD_MOVES, moves.saturating_add(1).to_string());
     Ok(task)
 }
@@ -144,8 +147,8 @@ fn content(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
     Ok(NewTask { due: Due::Now, ttl: None, request: None, after: Vec::new(), ..task })
 }
 
-fn moves(task: &NewTask) -> u32 {
-    labels::get(&task.metadata, labels::DEAD_MOVES).and_then(|moves| moves.parse().ok()).unwrap_or(0)
+fn number(task: &NewTask, label: &str) -> u32 {
+    labels::get(&task.metadata, label).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 fn lost(id: TaskId) -> Fault {

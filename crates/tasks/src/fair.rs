@@ -402,6 +402,14 @@ impl Groups {
         Some(Choice { group: Number(key.number), priority: key.priority, class: key.class, head })
     }
 
+    /// Returns the task behind one that was just charged, if their group is serial and only that holds it back.
+    pub(crate) fn next_in_run(&self, last: &Choice, now: Millis) -> Option<Choice> {
+        let group = self.get(last.group).filter(|group| group.limits.serial)?;
+        let line = group.lines.iter().find(|line| line.priority == last.priority)?;
+        let has_token = matches!(group.limits.effective().gate(0, group.bucket, now), Gate::Open);
+        (has_token && line.due(self.ahead_ms) <= now).then(|| Choice { head: line.head(), ..*last })
+    }
+
     /// Returns the lines that will probably be served next: group, priority and first task.
     pub(crate) fn upcoming(&mut self, now: Millis) -> impl Iterator<Item = (Number, u8, Point)> {
         self.recheck(now, usize::MAX);

@@ -66,6 +66,7 @@
 //!     consumer: "worker-7".into(),
 //!     owner: Owner::NONE,
 //!     is_managed: false,
+//!     in_runs: false,
 //!     max: 10,
 //!     max_bytes: 1_000_000,
 //!     ttl: Duration::from_secs(30),
@@ -144,6 +145,7 @@ mod queues;
 mod reads;
 mod recent;
 mod regroup;
+mod requeue;
 mod retention;
 mod retry;
 mod rows;
@@ -171,7 +173,7 @@ pub use batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
 pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, EntryCompressor, changes_tasks, decode_entry, encode, encode_create, entry_time,
-    involves_other_shard, is_settle, with_standings,
+    involves_other_shard, is_settle, with_condition, with_standings,
 };
 pub use command::Invalid;
 pub use config::QueueConfig;
@@ -198,6 +200,7 @@ pub use reads::{
     result, schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
 };
 pub use regroup::{Outline, Regrouping};
+pub use requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
 pub use salvage::{Surroundings, lost_tasks, salvage};
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,

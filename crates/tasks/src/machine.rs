@@ -565,6 +565,7 @@ mod tests {
             consumer: String::new(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: Duration(0),

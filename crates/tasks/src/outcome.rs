@@ -6,6 +6,7 @@ use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
 use crate::command::PurgeCursor;
 use crate::hand_over::{Receipt, RowId};
 use crate::link::LinkAnswer;
+use crate::requeue::Requeue;
 use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
 
@@ -72,6 +73,8 @@ pub enum Outcome {
     BatchOpened(Result<TaskId, Refusal>),
     /// Answer to `Batch` and `ForgetOutgoing`.
     Changed(Result<(), Refusal>),
+    /// The answer to `Requeue`: how it stands after the step.
+    Requeued(Result<Box<Requeue>, Refusal>),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
@@ -560,4 +563,10 @@ pub enum Refusal {
     /// The queue has reached its limit of batches.
     #[error("queue {0} has as many unfinished batches as it can; close or cancel some (`z4t batch list`)")]
     TooManyBatches(QueueName),
+    /// A queue can have one requeue at a time.
+    #[error("the tasks of queue {0} are being moved already; wait until that is done, or cancel it")]
+    RequeueRunning(QueueName),
+    /// The requeue is not running.
+    #[error("this move of the tasks of queue {0} has ended, or was never started")]
+    NoRequeue(QueueName),
 }

@@ -97,11 +97,20 @@ fn first_row(store: &dyn Read, from: &[u8], to: &[u8]) -> Result<Option<(RowId, 
 }
 
 impl Machine {
-    /// Returns the buckets with outgoing rows or unfinished batches. Their leader has work to do for them.
+    /// Returns the buckets with outgoing rows, batches, requeues or webhooks. Their leader has work to do for them.
     #[must_use]
     pub fn buckets_with_jobs(&self) -> BucketSet {
-        let has_jobs = |bucket: &Bucket| bucket.queues.iter().any(|(_, queue)| queue.stats.has_jobs());
+        let has_jobs = |bucket: &Bucket| {
+            bucket.queues.iter().any(|(_, queue)| queue.stats.has_jobs())
+                || self.queues_with_jobs(bucket.id).next().is_some()
+        };
         self.buckets.iter().flatten().filter(|bucket| has_jobs(bucket)).map(|bucket| bucket.id).collect()
+    }
+
+    /// Returns the queues of a bucket that have a webhook, or a requeue that is running.
+    pub fn queues_with_jobs(&self, bucket: BucketId) -> impl Iterator<Item = &QueueName> {
+        let queues = self.bucket(bucket).into_iter().flat_map(|bucket| bucket.queues.iter());
+        queues.filter_map(|(_, queue)| queue.config.as_ref()?.has_jobs().then_some(&queue.name))
     }
 
     /// Returns the buckets to which the last entry has added such work.

@@ -30,6 +30,8 @@ pub use effective::Effective;
 pub use group::{GroupFields, GroupPatch, GroupSettings, SetGroup};
 pub use policies::Policies;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use z4_types::{Duration, Priority, QueueName};
 
@@ -181,9 +183,29 @@ settings! {
     18 DEAD_RETENTION dead_retention: Duration,
     /// The queue to which dead tasks move.
     19 DEAD_LETTER_QUEUE dead_letter_queue: QueueName => #[serde(with = "z4_types::Since::<2>")],
+    /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks that have none of their own.
+    20 RETROACTIVE retroactive: bool => #[serde(with = "z4_types::Since::<2>")],
+    /// Labels of the queue itself. They mean nothing to the state machine.
+    21 LABELS labels: BTreeMap<String, String> => #[serde(with = "z4_types::Since::<2>")],
+    /// The URL to which the leader posts the tasks.
+    22 WEBHOOK webhook: String => #[serde(with = "z4_types::Since::<2>")],
+    /// The hosts that tasks may name instead, separated by commas.
+    23 WEBHOOK_HOSTS webhook_hosts: String => #[serde(with = "z4_types::Since::<2>")],
+    /// How long one request may take.
+    24 WEBHOOK_TIMEOUT webhook_timeout: Duration => #[serde(with = "z4_types::Since::<2>")],
+    /// What signs the requests. It is sealed before it gets into a command.
+    25 WEBHOOK_SECRET webhook_secret: String => #[serde(with = "z4_types::Since::<2>")],
+    /// Further headers of the requests, one on each line. They are sealed too.
+    26 WEBHOOK_HEADERS webhook_headers: String => #[serde(with = "z4_types::Since::<2>")],
 }
 
 impl Settings {
+    /// Returns whether z4 itself is the worker of a queue with these settings.
+    #[must_use]
+    pub fn has_webhook(&self) -> bool {
+        self.webhook.is_some() || self.webhook_hosts.is_some()
+    }
+
     /// Returns the settings as bytes, for callers that store them without looking into them.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -207,6 +229,23 @@ impl Settings {
 pub struct Fields(u32);
 
 impl Fields {
+    /// The fields of cluster version 1.
+    pub const FIRST: Self = Self(Self::DEAD_LETTER_QUEUE.0 - 1);
+    /// The fields of a webhook.
+    pub const OF_WEBHOOK: Self = Self(
+        Self::WEBHOOK.0
+            | Self::WEBHOOK_HOSTS.0
+            | Self::WEBHOOK_TIMEOUT.0
+            | Self::WEBHOOK_SECRET.0
+            | Self::WEBHOOK_HEADERS.0,
+    );
+
+    /// Returns whether a field is in both sets.
+    #[must_use]
+    pub fn intersects(self, other: Self) -> bool {
+        self.0 & other.0 != 0
+    }
+
     /// Returns whether this set contains all fields of `other`.
     #[must_use]
     pub fn contains(self, other: Self) -> bool {
@@ -313,15 +352,22 @@ impl Value for Priority {
     }
 }
 
-impl Value for QueueName {
-    fn put(&self, out: &mut Vec<u8>) {
-        crate::codec::Stored::put(self, out);
-    }
+/// Implements [`Value`] with the bytes that these types have in other commands.
+macro_rules! as_stored {
+    ($($type:ty),*) => {$(
+        impl Value for $type {
+            fn put(&self, out: &mut Vec<u8>) {
+                crate::codec::Stored::put(self, out);
+            }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        crate::codec::Stored::read(reader)
-    }
+            fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+                crate::codec::Stored::read(reader)
+            }
+        }
+    )*};
 }
+
+as_stored!(QueueName, String, BTreeMap<String, String>);
 
 impl Value for Retry {
     fn put(&self, out: &mut Vec<u8>) {

@@ -172,9 +172,11 @@ fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
     entry.push_encoded(command);
     let commands = decode_entry(&entry.finish()).map(|(_, commands)| commands).unwrap_or_default();
     let (name, tasks): (&QueueName, Vec<_>) = match commands.first() {
-        Some(Command::Create { queue, tasks, .. } | Command::CreateLinked { queue, tasks, .. }) => {
-            (queue, tasks.iter().collect())
-        }
+        Some(
+            Command::Create { queue, tasks, .. }
+            | Command::CreateLinked { queue, tasks, .. }
+            | Command::CreateIf(queue, _, tasks),
+        ) => (queue, tasks.iter().collect()),
         Some(Command::Import(import)) => (&import.queue, import.tasks.iter().map(|(task, _)| task).collect()),
         Some(Command::SetQueue(set)) if set.mode != SetMode::Update => (&set.queue, Vec::new()),
         Some(Command::Offer(offer)) => (&offer.queue, offer.rows.iter().map(|(_, task)| task).collect()),

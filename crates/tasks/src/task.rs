@@ -136,6 +136,15 @@ pub struct NewTask {
     pub on_failure: OnFailure,
 }
 
+/// What the creator of tasks relies on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Condition {
+    /// The queue must exist, and have this etag.
+    pub etag: u64,
+    /// The request id of a task marks a repeat only for this long. At most `REQUEST_WINDOW_MS`.
+    pub request_window: Duration,
+}
+
 /// A task that is created by a hand-over, after an ack or for a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FollowUp {

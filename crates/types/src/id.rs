@@ -141,7 +141,7 @@ impl FromStr for TaskId {
     /// Reads a task id from its text. Upper-case and lower-case letters mean the same.
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         if text.len() != TEXT_LEN {
-            return Err(ParseIdError::Length(text.chars().count()));
+            return from_uuid(text).ok_or_else(|| ParseIdError::Length(text.chars().count()));
         }
         let mut value: u128 = 0;
         for (at, byte) in text.bytes().enumerate() {
@@ -157,6 +157,14 @@ impl FromStr for TaskId {
         }
         Ok(Self(value))
     }
+}
+
+/// Reads an id in the form of a UUID. A real UUID has its version where every id has zeros, so it is never taken for
+/// one.
+fn from_uuid(text: &str) -> Option<TaskId> {
+    let id = TaskId(u128::from_str_radix(&text.replace('-', ""), 16).ok()?);
+    let has_bucket = id.queue() >> 16 < u32::from(crate::BUCKETS);
+    (has_bucket && crate::uuid(id.0).eq_ignore_ascii_case(text)).then_some(id)
 }
 
 const NO_DIGIT: u8 = 255;
@@ -207,6 +215,13 @@ impl fmt::Display for HostId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_id_can_be_written_as_a_uuid_but_a_real_one_is_no_id() {
+        let id = TaskId::new(Millis(1_700_000_000_123), 1_023 << 16 | 77, 5);
+        assert_eq!(crate::uuid(id.0).parse(), Ok(id));
+        assert!("018bcfe5-687b-73ff-804d-000000000005".parse::<TaskId>().is_err());
+    }
 
     #[test]
     fn a_task_id_names_time_queue_and_counter_and_survives_text() {

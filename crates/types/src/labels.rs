@@ -20,6 +20,12 @@ pub const DEAD_KEY: &str = "z4.dead.key";
 pub const DEAD_ERROR: &str = "z4.dead.error";
 /// How often it has moved to a dead-letter queue.
 pub const DEAD_MOVES: &str = "z4.dead.moves";
+/// How often it was delivered in its earlier queues.
+pub const DEAD_DELIVERIES: &str = "z4.dead.deliveries";
+/// What *data labels* begin with. They can be as large as a payload, and count like one.
+pub const DATA_PREFIX: &str = "z4.data.";
+/// The URL that a task is posted to, in place of its queue's webhook.
+pub const WEBHOOK_URL: &str = "z4.webhook.url";
 
 /// Returns whether z4 may add a label with this name to a task.
 #[must_use]

@@ -52,7 +52,7 @@ pub use since::{Since, with_wire_version};
 pub use stored_texts::{FailedChange, RESCUE_ADVICE, needs_rescue};
 pub use task_state::{TaskState, TaskStates};
 pub use task_type::{TYPE_LABEL, set_task_type, take_task_type, task_type};
-pub use text::{cut, cut_middle, edit_distance, hex, unhex};
+pub use text::{cut, cut_middle, edit_distance, hex, unhex, uuid};
 pub use time::{Duration, Millis, Time};
 pub use units::{Index, Priority, Term};
 pub use values::{InvalidDuration, InvalidTime, SubMillis};

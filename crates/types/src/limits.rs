@@ -159,3 +159,14 @@ pub const FINISHED_BATCHES_MAX: u64 = 1_000;
 pub const QUEUES_PER_BATCH_MAX: usize = 256;
 /// How long a result is kept for a follower with `on_failure = wait`, in milliseconds, if no retention is set.
 pub const AWAITED_RESULT_MS: u64 = 7 * 24 * 3_600 * 1_000;
+/// The largest size of a task's payload and its labels `z4.data.*` together, in bytes. That is room for 1 MiB in
+/// base64.
+pub const DATA_BYTES_MAX: usize = 1_400 << 10;
+/// The largest number of labels of a queue. More are refused as `Invalid`.
+pub const QUEUE_LABELS_MAX: usize = 100;
+/// The largest size of those labels in bytes, names and values together. More is refused as `Invalid`.
+pub const QUEUE_LABELS_BYTES_MAX: usize = 32 << 10;
+/// The longest value of each setting of a webhook, and the longest URL of a task, in bytes.
+pub const WEBHOOK_TEXT_BYTES_MAX: usize = 4 << 10;
+/// The longest timeout of a webhook, in milliseconds. Longer ones are refused as `Invalid`.
+pub const WEBHOOK_TIMEOUT_MS_MAX: u64 = 30 * 60 * 1_000;

@@ -10,7 +10,7 @@
 //! - Defaults, limits, bytes, and what a setting does: `z4-tasks`.
 //! - Reading and writing a value by its path: `z4_proto::settings`.
 
-use Section::{Delivery, EachGroup, Failures, Keeping};
+use Section::{Delivery, EachGroup, Failures, Keeping, Webhook};
 
 /// One setting of a queue or of a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,8 +61,18 @@ pub enum Kind {
     Retry,
     /// A circuit breaker.
     Breaker,
-    /// The name of a queue.
-    Queue,
+    /// One line of text.
+    Text {
+        /// What the help calls it.
+        value_name: &'static str,
+    },
+    /// Lines of text that are stored sealed. Reads show [`HIDDEN`].
+    Secret {
+        /// What the help calls a line.
+        value_name: &'static str,
+    },
+    /// Names with a value each.
+    Labels,
 }
 
 /// How the dashboard shows a setting.
@@ -89,6 +99,8 @@ pub enum Section {
     Keeping,
     /// The defaults for its groups.
     EachGroup,
+    /// How z4 posts the tasks itself.
+    Webhook,
 }
 
 /// A column of the SQL table `queues`.
@@ -101,6 +113,11 @@ pub struct Column {
     /// If the value is a struct in `z4-tasks`: the field that this column shows.
     pub part: Option<&'static str>,
 }
+
+/// What is shown in place of a secret. Writing this back changes nothing.
+pub const HIDDEN: &str = "(hidden)";
+/// What the stored form of a secret begins with.
+pub const SEALED_PREFIX: &str = "sealed:";
 
 const COUNT_32: Kind = Kind::Count { max: u32::MAX as u64 };
 const COUNT_64: Kind = Kind::Count { max: u64::MAX };
@@ -249,7 +266,7 @@ pub static SETTINGS: &[Setting] = &[
     Setting {
         path: "dead_letter_queue",
         name: "dead_letter_queue",
-        kind: Kind::Queue,
+        kind: Kind::Text { value_name: "QUEUE" },
         flag: "dead-letter-queue",
         alias: None,
         help: "Move tasks that die from now on to this queue [default: keep them here]",
@@ -317,5 +334,80 @@ pub static SETTINGS: &[Setting] = &[
         help: "Run the tasks of each group one at a time, in their order",
         shown: Shown { section: EachGroup, label: "Order", on: "one task at a time", off: Some("any") },
         columns: &[Column { index: 31, name: "group_serial", part: None }],
+    },
+    Setting {
+        path: "retroactive",
+        name: "retroactive",
+        kind: Kind::Switch,
+        flag: "retroactive",
+        alias: None,
+        help: "Let a new --max-attempts and a longer --ttl apply to existing tasks too",
+        shown: Shown {
+            section: Failures,
+            label: "Changed limits",
+            on: "apply to all tasks",
+            off: Some("apply to new tasks"),
+        },
+        columns: &[],
+    },
+    Setting {
+        path: "labels",
+        name: "labels",
+        kind: Kind::Labels,
+        flag: "label",
+        alias: None,
+        help: "A label of the queue itself, such as team=shop; may be given several times",
+        shown: Shown { section: Keeping, label: "Labels", on: "{}", off: Some("none") },
+        columns: &[],
+    },
+    Setting {
+        path: "webhook",
+        name: "webhook",
+        kind: Kind::Text { value_name: "URL" },
+        flag: "webhook",
+        alias: None,
+        help: "Post each task to this URL. The first time, z4t shows the secret that signs the requests",
+        shown: Shown { section: Webhook, label: "URL", on: "{}", off: None },
+        columns: &[],
+    },
+    Setting {
+        path: "webhook_hosts",
+        name: "webhook_hosts",
+        kind: Kind::Text { value_name: "HOSTS" },
+        flag: "webhook-hosts",
+        alias: None,
+        help: "The hosts that a task may name in its label z4.webhook.url, such as a.example,*.b.example",
+        shown: Shown { section: Webhook, label: "Hosts for tasks", on: "{}", off: None },
+        columns: &[],
+    },
+    Setting {
+        path: "webhook_timeout",
+        name: "webhook_timeout",
+        kind: Kind::Duration,
+        flag: "webhook-timeout",
+        alias: None,
+        help: "How long a request may take, up to 30m [default: 30s]",
+        shown: Shown { section: Webhook, label: "Timeout", on: "{}", off: None },
+        columns: &[],
+    },
+    Setting {
+        path: "webhook_secret",
+        name: "webhook_secret",
+        kind: Kind::Secret { value_name: "new|whsec_…" },
+        flag: "webhook-secret",
+        alias: None,
+        help: "Replace the secret that signs the requests. The old one signs them too for 24 hours",
+        shown: Shown { section: Webhook, label: "Secret", on: "{}", off: None },
+        columns: &[],
+    },
+    Setting {
+        path: "webhook_headers",
+        name: "webhook_headers",
+        kind: Kind::Secret { value_name: "NAME: VALUE" },
+        flag: "webhook-header",
+        alias: None,
+        help: "A header for the requests to the queue's own URL; may be given several times",
+        shown: Shown { section: Webhook, label: "Headers", on: "{}", off: None },
+        columns: &[],
     },
 ];

@@ -83,6 +83,12 @@ reasons! {
     BATCH_FINISHED
     /// The queue has too many unfinished batches, or the batch has too many queues.
     BATCH_LIMIT
+    /// The queue is being requeued already.
+    REQUEUE_RUNNING
+    /// The requeue has ended, or never existed.
+    REQUEUE_NOT_FOUND
+    /// A secret cannot be sealed or opened with the cluster secrets that the host has.
+    SEALING_FAILED
     /// The task waits for other tasks to end.
     TASK_BLOCKED
     /// The settings were changed since they were read. Read them again and repeat the change.

@@ -71,6 +71,13 @@ pub fn unhex(text: &str) -> Option<Vec<u8>> {
     text.as_bytes().chunks_exact(2).map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect()
 }
 
+/// Returns 128 bits in the form of a UUID.
+#[must_use]
+pub fn uuid(bits: u128) -> String {
+    let digits = format!("{bits:032x}");
+    [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &digits[part]).join("-")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

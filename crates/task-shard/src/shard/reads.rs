@@ -24,6 +24,7 @@ impl TaskShard {
             settings: Settings::default(),
             effective: Arc::new(self.machine.policies().resolve(queue.as_str(), None)),
             paused: None,
+            requeues: Vec::new(),
         });
         let own = config.settings.fields();
         let source = |field: Fields| {

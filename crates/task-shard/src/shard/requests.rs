@@ -151,6 +151,9 @@ pub struct Terms {
     pub is_managed: bool,
     /// Who the consumer is.
     pub origin: Origin,
+    /// Whether the consumer takes several tasks of a serial group at a time.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub in_runs: bool,
 }
 
 /// Who a consumer is, for people who look at the list of them. Texts are empty if they are not known.

@@ -52,7 +52,9 @@ impl Bucket {
             load_tasks(store, &expired, |_| Some(&*self));
         }
         for &id in &expired {
-            self.expire(store, id, None)?;
+            if !self.prolong(store, id)? {
+                self.expire(store, id, None)?;
+            }
         }
         left -= expired.len() as u32;
 

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Priority, TaskId, TaskState};
+use z4_types::{ClusterVersion, Duration, Millis, Priority, QueueName, TaskId, TaskState};
 
 use crate::after::{Blocker, final_end};
 use crate::bucket::Bucket;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
-use crate::command::{OnConflict, OnFailure, Retry};
+use crate::command::{Condition, OnConflict, OnFailure, Retry};
 use crate::dedup::EarlierRequest;
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
@@ -37,6 +37,9 @@ impl Bucket {
     ) -> Result<Outcome, Fault> {
         if self.has_old_links(store, standings)? {
             return Ok(Outcome::LinksTooOld);
+        }
+        if let Some(refusal) = command.condition.and_then(|condition| self.unmet(command.queue, condition)) {
+            return refuse_all(command.items, &refusal);
         }
         let (mut stale, mut known) = (None, Vec::new());
         if let Some(request) = command.request {
@@ -74,6 +77,11 @@ impl Bucket {
             let mut item_stale = None;
             if let Some(request) = item.request {
                 match self.recall(store, Scope::Task, request)? {
+                    EarlierRequest::Answered(answer)
+                        if self.is_outside_window(answer.at, command.condition) =>
+                    {
+                        item_stale = Some(answer.at)
+                    }
                     EarlierRequest::Answered(answer) => {
                         let first = answer.ids.first();
                         let first = first
@@ -122,6 +130,20 @@ impl Bucket {
             self.remember(store, Scope::Batch, request, stale, ids, first.filter(|_| in_a_row));
         }
         Ok(Outcome::Created(created))
+    }
+
+    /// Returns why the condition of a create does not hold.
+    fn unmet(&self, name: &str, condition: Condition) -> Option<Refusal> {
+        match self.named(name) {
+            Some((_, queue)) => self.changed(&queue.name, Some(condition.etag)),
+            None => {
+                Some(Refusal::QueueNotFound(QueueName::new(name).expect("validated when the entry was read")))
+            }
+        }
+    }
+
+    fn is_outside_window(&self, answered_at: Millis, condition: Option<Condition>) -> bool {
+        condition.is_some_and(|condition| answered_at + condition.request_window <= self.time().elapsed)
     }
 
     /// Creates a task. If its key is already taken, the key policy can also demand that the existing task is

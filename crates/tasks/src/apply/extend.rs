@@ -5,11 +5,13 @@
 //! - Only the leader can move a lease past its time limit, after an outage.
 
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{Duration, Millis, TaskId, TaskState};
 
+use super::no_report::Unreported;
 use crate::absence::Absence;
 use crate::bucket::Bucket;
 use crate::codec::cut;
+use crate::event::{EventKind, Facts};
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
 use crate::{Fault, Store};
@@ -30,6 +32,32 @@ impl Bucket {
         let run =
             if state.run == Run::Held && state.deadline != Millis::NEVER { Run::Begun } else { state.run };
         self.change_lease(store, id, state, &State { at, run, ..*state }, progress)
+    }
+
+    /// Keeps a task from other consumers for `span`. If its lease has expired, it gets a later date instead of a new
+    /// lease, which could break a concurrency limit. Either way its consumer can still ack it.
+    pub(super) fn withhold(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        span: Duration,
+    ) -> Result<Settled, Fault> {
+        if state.phase == TaskState::Leased {
+            return match span {
+                Duration(0) => self.end_unreported(store, id, state, Unreported::Expired),
+                _ => self.extend(store, id, state, span, None),
+            };
+        }
+
+        let texts = self.texts(store, id)?;
+        self.unschedule(store, id, state)?;
+        let mut later = *state;
+        self.wait_out(&mut later, span);
+        let due =
+            self.wait_again(store, id, Some(state), &mut later, self.time().wall + span, texts.as_texts())?;
+        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&later, None))?;
+        Ok(Settled::Extended(due))
     }
 
     /// Extends a lease for a consumer that is too busy to do so. A task whose time limit has not started yet is left

@@ -41,7 +41,13 @@ impl Bucket {
     ) -> Result<Settled, Fault> {
         let leased = &self.pass_key_on_if_needed(store, id, leased)?;
         let mut state = State { failures: leased.failures.saturating_add(1), ..*leased };
-        let (max_attempts, policy) = leased.policy.map_or_else(|| policy(store, id), Ok)?;
+        let (mut max_attempts, policy) = leased.policy.map_or_else(|| policy(store, id), Ok)?;
+        if let Some(present) =
+            self.present_max_attempts(store, id)?.filter(|present| *present != max_attempts)
+        {
+            max_attempts = present;
+            state.policy = Some((present, policy));
+        }
         let wait = match next_try {
             NextTry::ByPolicy => retry::wait(&policy, state.failures, id),
             NextTry::After(delay) => delay,
@@ -64,6 +70,9 @@ impl Bucket {
         if self.may_hold(leased)? {
             return self.hold_up(store, id, Some(leased), &mut state, due, texts).map(Settled::Retried);
         }
+
+        // A group waits for only one failed task. The others of its run must keep their places too.
+        let due = if leased.history.is_in_run && wait.0 == 0 { leased.next_try } else { due };
         self.wait_out(&mut state, wait);
         self.wait_again(store, id, Some(leased), &mut state, due, texts).map(Settled::Retried)
     }

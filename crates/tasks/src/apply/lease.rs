@@ -9,7 +9,8 @@
 //! # Invariants
 //! - A task is never leased before its `next_try`, by the wall clock.
 //! - A task is never leased twice at a time: while it is leased, it has no row among the waiting tasks.
-//! - A paused queue leases nothing. Limits for concurrency and rate hold for the queue and for each group.
+//! - A paused queue leases nothing. Limits for concurrency and rate hold for the queue and for each group. A run
+//!   of a serial group counts as one task for its concurrency.
 //! - One command leases at most `LEASE_TASKS_MAX` tasks, and ends at most as many expired ones.
 
 use z4_types::limits::{
@@ -107,7 +108,8 @@ impl Bucket {
         let mut budget = Budget {
             now: wall,
             tasks: command.max.min(LEASE_TASKS_MAX).min(room),
-            expired: LEASE_TASKS_MAX,
+            // A task whose TTL may have become longer is left to the `Advance` that is due (`retroactive.rs`).
+            expired: if self.queue(queue)?.effective.retroactive { 0 } else { LEASE_TASKS_MAX },
             bytes_max: command.max_bytes,
             bytes: None,
             spent: false,
@@ -115,7 +117,7 @@ impl Bucket {
         let mut candidates = Vec::new();
         let record = self.queue(queue)?;
         if record.groups.is_some() || record.effective.ageing.is_some() {
-            self.choose(store, queue, &mut budget, &mut candidates)?;
+            self.choose(store, queue, command.in_runs, &mut budget, &mut candidates)?;
         } else {
             for line in record.lines.iter().filter(|line| line.waiting > 0) {
                 collect(store, queue, line, &mut budget, &mut candidates)?;
@@ -156,6 +158,7 @@ impl Bucket {
         &mut self,
         store: &mut dyn Store,
         number: u32,
+        in_runs: bool,
         budget: &mut Budget,
         candidates: &mut Vec<Candidate>,
     ) -> Result<(), Fault> {
@@ -187,7 +190,8 @@ impl Bucket {
         }
 
         let mut ahead = ReadAhead::new();
-        while let Some(choice) = groups.next(now) {
+        let mut run = None;
+        while let Some(choice) = run.take().or_else(|| groups.next(now)) {
             let left = budget.tasks as usize;
             let (row, next) =
                 ahead.take(groups, &choice, left, |choice, from, count, rows| match choice.group {
@@ -201,6 +205,7 @@ impl Bucket {
                 groups.remove(choice.group, choice.priority, choice.head, || Ok(next), now)?;
             } else {
                 groups.charge(&choice, next, now)?;
+                run = in_runs.then(|| groups.next_in_run(&choice, now)).flatten();
             }
             let (at, id) = choice.head;
             let group = Some(choice.group).filter(|group| *group != Number::UNGROUPED);
@@ -241,6 +246,7 @@ impl Bucket {
     ) -> Result<Pick, Fault> {
         let RawLease { consumer, owner, is_managed, .. } = *command;
         let Candidate { group, priority, place, id, row } = *candidate;
+        let is_in_run = command.in_runs && group.is_some();
         let mut state = State {
             phase: TaskState::Leased,
             has_key: row.has_key,
@@ -268,7 +274,7 @@ impl Bucket {
             time_limit: Duration(0),
             deadline: Millis::NEVER,
             keep: Duration(0),
-            history: self.begin_attempt(History::default()),
+            history: self.begin_attempt(History::default(), is_in_run),
         };
         self.unschedule(store, id, &state)?;
         if row.has_state {
@@ -280,7 +286,7 @@ impl Bucket {
             state.deliveries = before.deliveries.saturating_add(1);
             state.failures = before.failures;
             state.policy = before.policy;
-            state.history = self.begin_attempt(before.history);
+            state.history = self.begin_attempt(before.history, is_in_run);
             (state.interruptions, state.time_limit, state.keep) =
                 (before.interruptions, before.time_limit, before.keep);
             // A task that must run alone may wait long for that. Its time begins when its consumer says so.

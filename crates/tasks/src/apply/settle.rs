@@ -55,7 +55,7 @@ impl Bucket {
         report: &RawReport<'_>,
     ) -> Result<Settled, Fault> {
         let reported = match verdict {
-            RawVerdict::Ack { .. } => Some((AttemptOutcome::Succeeded, "")),
+            RawVerdict::Ack { .. } | RawVerdict::AckIfLeased => Some((AttemptOutcome::Succeeded, "")),
             RawVerdict::Nack { reason, .. } | RawVerdict::NackDead { reason } => {
                 Some((AttemptOutcome::Failed, cut(reason, REASON_BYTES_MAX)))
             }
@@ -67,6 +67,8 @@ impl Bucket {
 
         match verdict {
             RawVerdict::Ack { result } => self.ack(store, id, &state, result),
+            RawVerdict::AckIfLeased => self.ack(store, id, &state, None),
+            RawVerdict::Withhold { span } => self.withhold(store, id, &state, span),
             RawVerdict::Nack { delay, slow_group, reason } => {
                 let next_try = delay.map_or(NextTry::ByPolicy, NextTry::After);
                 self.nack(store, id, &state, next_try, slow_group, reason)
@@ -98,6 +100,10 @@ impl Bucket {
                 (TaskState::Leased, RawVerdict::Overdue) => state.at <= self.time().elapsed,
                 (TaskState::Leased, _) => true,
                 (TaskState::Waiting | TaskState::Dead, RawVerdict::Ack { .. }) => state.takes_late_ack,
+                // In a serial group, a later date would let other tasks overtake this one.
+                (TaskState::Waiting, RawVerdict::Withhold { .. }) => {
+                    state.takes_late_ack && !state.history.is_in_run && state.at.0 == 0
+                }
                 _ => false,
             };
             if is_valid && state.token == token {

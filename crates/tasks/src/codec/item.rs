@@ -39,6 +39,9 @@ const COALESCE: u8 = 5;
 /// payload.
 pub(crate) const ITEM_BYTES_MIN: usize = 10;
 
+/// Without data labels, the encoded labels of a task stay below this size. So do all of cluster version 1.
+const ORDINARY_LABELS_BYTES_MAX: usize = 24 << 10;
+
 /// A [`Key`] that borrows its name from the encoded bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RawKey<'a> {
@@ -210,9 +213,11 @@ impl<'a> Item<'a> {
         self.ttl.map_or(Millis::NEVER, |ttl| (now + ttl).min(Millis::MAX_NAMEABLE))
     }
 
-    /// Returns the length of the payload in bytes.
+    /// Returns the length of the payload in bytes. Pages, deliveries and quotas are limited by this number, so it
+    /// includes labels that are larger than ordinary ones can be.
     pub(crate) fn payload_bytes(&self) -> u32 {
-        u32::try_from(self.payload.len()).expect("read from a u32 length")
+        let labels = if self.metadata.len() > ORDINARY_LABELS_BYTES_MAX { self.metadata.len() } else { 0 };
+        u32::try_from(self.payload.len() + labels).expect("read from a u32 length")
     }
 
     /// Copies the task into a [`NewTask`].

@@ -10,12 +10,13 @@ use super::{Stored, link, queue, schedule, update};
 use crate::Cause;
 use crate::batch::{BatchStep, OpenBatch};
 use crate::command::{
-    Command, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule, SetGroup,
-    SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
+    Command, Condition, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule,
+    SetGroup, SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
 };
 use crate::hand_over::{Offer, RowId};
 use crate::link::{LinkStep, Standings};
 use crate::owner::Owner;
+use crate::requeue::RequeueStep;
 use crate::settings::Policies;
 use crate::transfer::MoveStep;
 
@@ -50,6 +51,8 @@ pub(super) const FORGET_OUTGOING: u8 = 32;
 pub(super) const SEND_BACK: u8 = 33;
 pub(super) const OPEN_BATCH: u8 = 34;
 pub(super) const BATCH: u8 = 35;
+pub(super) const CREATE_IF: u8 = 36;
+pub(super) const REQUEUE: u8 = 37;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -72,6 +75,8 @@ pub(super) const RUN_TIME: u8 = 17;
 pub(super) const OUTPUT: u8 = 18;
 /// Comes between the report and an ack.
 pub(super) const FOLLOW_UPS: u8 = 19;
+pub(super) const ACK_IF_LEASED: u8 = 20;
+pub(super) const WITHHOLD: u8 = 21;
 
 /// The smallest size of a [`Settlement`] in bytes: task id, lease token and verdict.
 const SETTLEMENT_BYTES_MIN: usize = 25;
@@ -111,6 +116,7 @@ pub(crate) enum Raw<'a> {
     SendBack(Vec<(Target, QueueName)>),
     OpenBatch(Box<OpenBatch>),
     Batch(TaskId, BatchStep),
+    Requeue(QueueName, RequeueStep),
 }
 
 /// A `Create` command whose tasks are still encoded.
@@ -119,6 +125,8 @@ pub(crate) struct RawCreate<'a> {
     /// The name of the queue, which has been checked.
     pub(crate) queue: &'a str,
     pub(crate) request: Option<RequestId>,
+    /// Set for a `CreateIf`.
+    pub(crate) condition: Option<Condition>,
     pub(crate) items: List<'a>,
 }
 
@@ -130,6 +138,7 @@ pub(crate) struct RawLease<'a> {
     pub(crate) consumer: &'a str,
     pub(crate) owner: Owner,
     pub(crate) is_managed: bool,
+    pub(crate) in_runs: bool,
     pub(crate) max: u32,
     pub(crate) max_bytes: u64,
     pub(crate) ttl: Duration,
@@ -170,6 +179,8 @@ pub(crate) enum RawVerdict<'a> {
     Renew { ttl: Duration },
     Alone { ttl: Duration, is_alone: bool },
     Extend { ttl: Duration, progress: Option<&'a str> },
+    AckIfLeased,
+    Withhold { span: Duration },
 }
 
 /// A list in encoded form, whose elements are decoded one by one when they are needed.
@@ -236,7 +247,7 @@ impl<'a> RawCreate<'a> {
             1 => Some(RequestId(reader.u128("request")?)),
             _ => return Err(Malformed("unknown create flags")),
         };
-        Ok(Self { queue, request, items: List::read(reader, ITEM_BYTES_MIN)? })
+        Ok(Self { queue, request, condition: None, items: List::read(reader, ITEM_BYTES_MIN)? })
     }
 
     fn tasks(mut self) -> Result<Vec<NewTask>, Malformed> {
@@ -297,6 +308,8 @@ impl<'a> RawSettlement<'a> {
                 RawVerdict::Nack { delay, slow_group, reason: reader.long_text("reason")? }
             }
             RELEASE => RawVerdict::Release { delay: Duration(reader.u64("delay")?) },
+            ACK_IF_LEASED => RawVerdict::AckIfLeased,
+            WITHHOLD => RawVerdict::Withhold { span: Duration(reader.u64("span")?) },
             UNSENT => RawVerdict::Unsent,
             LOST => RawVerdict::Lost,
             SILENT => RawVerdict::Silent,
@@ -341,6 +354,8 @@ impl<'a> RawSettlement<'a> {
                 Verdict::Nack { delay, slow_group, reason: reason.to_owned() }
             }
             RawVerdict::Release { delay } => Verdict::Release { delay },
+            RawVerdict::AckIfLeased => Verdict::AckIfLeased,
+            RawVerdict::Withhold { span } => Verdict::Withhold { span },
             RawVerdict::Unsent => Verdict::Unsent,
             RawVerdict::Lost => Verdict::Lost,
             RawVerdict::Silent => Verdict::Silent,
@@ -376,6 +391,7 @@ impl<'a> Raw<'a> {
                     max: reader.u32("max")?,
                     max_bytes: reader.u64("max_bytes")?,
                     ttl: Duration(reader.u64("ttl")?),
+                    in_runs: reader.rest() == [1] && read_flag(&mut reader, "in runs")?,
                 };
                 reader.end("bytes behind a lease")?;
                 Ok(Self::Lease(lease))
@@ -420,6 +436,11 @@ impl<'a> Raw<'a> {
             SEND_BACK => Stored::read_all(reader).map(Self::SendBack),
             OPEN_BATCH => OpenBatch::read_all(reader).map(|open| Self::OpenBatch(Box::new(open))),
             BATCH => Stored::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
+            REQUEUE => Stored::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
+            CREATE_IF => match (Some(Condition::read(&mut reader)?), reader.u8("command kind")?) {
+                (condition, CREATE) => Ok(Self::Create(RawCreate { condition, ..RawCreate::read(reader)? })),
+                _ => Err(Malformed("a condition without a create")),
+            },
             LINK => LinkStep::read(reader).map(Self::Link),
             IMPORT => crate::command::Import::read(reader).map(|import| Self::Import(Box::new(import))),
             CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
@@ -433,6 +454,10 @@ impl<'a> Raw<'a> {
     /// Copies the command into a [`Command`].
     pub(super) fn into_command(self) -> Result<Command, Malformed> {
         Ok(match self {
+            Self::Create(create @ RawCreate { queue, condition: Some(condition), .. }) => {
+                Command::CreateIf(owned_queue(queue), condition, create.tasks()?)
+            }
+            Self::Requeue(queue, step) => Command::Requeue(queue, step),
             Self::Create(create @ RawCreate { queue, request, .. }) => {
                 Command::Create { queue: owned_queue(queue), request, tasks: create.tasks()? }
             }
@@ -444,12 +469,13 @@ impl<'a> Raw<'a> {
                     tasks: create.tasks()?,
                 }
             }
-            Self::Lease(RawLease { queue, consumer, owner, is_managed, max, max_bytes, ttl }) => {
+            Self::Lease(RawLease { queue, consumer, owner, is_managed, in_runs, max, max_bytes, ttl }) => {
                 Command::Lease {
                     queue: owned_queue(queue),
                     consumer: consumer.to_owned(),
                     owner,
                     is_managed,
+                    in_runs,
                     max,
                     max_bytes,
                     ttl,

@@ -2,13 +2,18 @@
 //!
 //! These are small or rare, so they are decoded into owned values, field by field. A row begins with a version.
 
-use z4_types::{BucketId, Malformed, Millis, QueueName, Reader, RequestId, TaskId, put_len, put_long_text};
+use std::collections::BTreeMap;
+
+use z4_types::{
+    BucketId, Duration, Malformed, Millis, QueueName, Reader, RequestId, TaskId, put_len, put_long_text,
+};
 
 use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
 use super::{Item, put_item};
 use crate::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
 use crate::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
-use crate::task::{FollowUp, NewTask};
+use crate::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
+use crate::task::{Condition, FollowUp, NewTask};
 use crate::{Fault, Read, Store};
 
 const ROW_VERSION: u8 = 1;
@@ -118,6 +123,9 @@ structs! {
     Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
     BatchCounts { open, succeeded, dead, cancelled }
     Part { counts, revision, sweep, sweep_from, is_cancelled }
+    Condition { etag, request_window }
+    RequeueOrder { to, per_second, user }
+    Requeue { id, order, before, total, moved, state }
 }
 
 enums! {
@@ -141,6 +149,17 @@ enums! {
         8 Sweep { bucket, number, cancels },
         9 DropPart(bucket),
     }
+    RequeueState {
+        1 Running,
+        2 Done,
+        3 Cancelled,
+        4 Failed(why),
+    }
+    RequeueStep {
+        1 Start(order),
+        2 Send { id, tasks },
+        3 End { id, state },
+    }
 }
 
 plain! {
@@ -148,6 +167,9 @@ plain! {
     u64: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u64("number");
     u128: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u128("id");
     Millis: |value, out| value.0.put(out), |reader| reader.u64("time").map(Self);
+    Duration: |value, out| value.0.put(out), |reader| reader.u64("span").map(Self);
+    BTreeMap<String, String>: |value, out| Vec::from_iter(value.clone()).put(out),
+        |reader| read_list(reader, <(String, String)>::read);
     TaskId: |value, out| value.0.put(out), |reader| reader.u128("task id").map(Self);
     RequestId: |value, out| value.0.put(out), |reader| reader.u128("request").map(Self);
     String: |value, out| put_long_text(out, value), |reader| reader.long_text("text").map(str::to_owned);

@@ -39,6 +39,12 @@ impl UpdateTask {
             priority: self.priority,
             ..NewTask::default()
         };
+        if task.has_large_labels() {
+            return invalid(
+                "metadata",
+                "has data labels that are too large for an update; push a new task".into(),
+            );
+        }
         task.check()
     }
 }

@@ -6,7 +6,7 @@
 use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
 use crate::batch::BatchStep;
 use crate::link::LinkStep;
-use crate::settings::GroupSettings;
+use crate::settings::{Fields, GroupSettings};
 use crate::transfer::Step;
 
 impl Command {
@@ -16,7 +16,7 @@ impl Command {
     pub fn grows(&self) -> bool {
         match self {
             Self::Import(_) | Self::Create { .. } | Self::CreateLinked { .. } | Self::SetSchedule(_) | Self::RunSchedule(_) => true,
-            Self::OpenBatch(_) => true,
+            Self::OpenBatch(_) | Self::CreateIf(..) => true,
             Self::Offer(offer) => !offer.rows.is_empty(),
             Self::Batch(_, step) => matches!(step, BatchStep::OpenPart(_) | BatchStep::Join(_)),
             Self::Fire(fire) => !matches!(fire.firing, Firing::Late { .. }),
@@ -30,7 +30,7 @@ impl Command {
             // The other modes can create a queue.
             Self::SetQueue(set) => {
                 let SetQueue { mode, patch, .. } = &**set;
-                *mode != SetMode::Update || patch.set.non_retryable.is_some()
+                *mode != SetMode::Update || patch.set.fields().intersects(Fields::NON_RETRYABLE.union(Fields::LABELS))
             }
             Self::SetGroup(set) => set.patch.set != GroupSettings::default(),
             Self::Lease { .. }
@@ -47,6 +47,7 @@ impl Command {
             | Self::Redrive(_)
             | Self::ForgetOutgoing(..)
             | Self::SendBack(_)
+            | Self::Requeue(..)
             | Self::RunNow(_)
             | Self::FreeKey { .. }
             | Self::DeleteSchedule { .. }

@@ -49,7 +49,7 @@ impl Line {
     }
 
     /// Returns when the first task is due, in elapsed time.
-    fn due(&self, ahead_ms: i64) -> Millis {
+    pub(super) fn due(&self, ahead_ms: i64) -> Millis {
         Millis(self.at.0.saturating_add_signed(-ahead_ms))
     }
 

@@ -2,8 +2,9 @@
 
 use z4_types::Millis;
 
-use crate::codec::{Malformed, Reader, put_long_text, put_u64};
+use crate::codec::{Malformed, Reader, Stored as _, put_long_text, put_u64};
 use crate::paused::Paused;
+use crate::requeue::Requeue;
 use crate::settings::{Policies, Settings};
 
 const VERSION: u8 = 1;
@@ -19,9 +20,16 @@ pub(crate) struct Config {
     pub(crate) revision: u64,
     pub(crate) paused: Option<Paused>,
     pub(crate) settings: Settings,
+    /// The latest requeues, oldest first. They do not change the revision.
+    pub(crate) requeues: Vec<Requeue>,
 }
 
 impl Config {
+    /// Returns whether the leader has something to do for the queue.
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.settings.has_webhook() || self.requeues.last().is_some_and(Requeue::is_running)
+    }
+
     /// Appends the value of the row with the settings of a queue.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         out.push(VERSION);
@@ -37,6 +45,9 @@ impl Config {
             }
         }
         self.settings.put(out);
+        if !self.requeues.is_empty() {
+            self.requeues.put(out);
+        }
     }
 
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
@@ -57,8 +68,9 @@ impl Config {
             _ => return Err(Malformed("unknown config flags")),
         };
         let settings = Settings::read(&mut reader)?;
+        let requeues = if reader.rest().is_empty() { Vec::new() } else { Vec::read(&mut reader)? };
         reader.end("trailing bytes in the settings of a queue")?;
-        Ok(Self { revision, paused, settings })
+        Ok(Self { revision, paused, settings, requeues })
     }
 }
 

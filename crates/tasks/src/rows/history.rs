@@ -10,6 +10,7 @@ const HAS_RUN_TIME: u8 = 2;
 const HAS_ROWS: u8 = 4;
 const HAS_FAILURE: u8 = 8;
 const IS_RECENT: u8 = 16;
+const IS_IN_RUN: u8 = 32;
 
 const ATTEMPT_VERSION: u8 = 1;
 
@@ -22,6 +23,8 @@ pub(crate) struct History {
     pub(crate) run_micros: u64,
     /// Whether the latest attempt has no row. Invariant: only if the task is leased or finished.
     pub(crate) is_unrecorded: bool,
+    /// Whether the latest attempt was leased for a consumer that takes runs of a group's tasks.
+    pub(crate) is_in_run: bool,
     /// How many attempts have got a row, including those that were overwritten.
     pub(crate) recorded: u32,
     pub(crate) failure: Option<LastFailure>,
@@ -47,7 +50,8 @@ impl History {
                 | bit(self.run_micros > 0, HAS_RUN_TIME)
                 | bit(self.recorded > 0, HAS_ROWS)
                 | bit(self.failure.is_some(), HAS_FAILURE)
-                | bit(self.recent_row.is_some(), IS_RECENT),
+                | bit(self.recent_row.is_some(), IS_RECENT)
+                | bit(self.is_in_run, IS_IN_RUN),
         );
         put_u64(out, self.started_at.0);
 
@@ -71,7 +75,12 @@ impl History {
         let flags = reader.u8("history flags")?;
         let has = |flag| flags & flag != 0;
         let started_at = Millis(reader.u64("start of the attempt")?);
-        let mut history = Self { started_at, is_unrecorded: has(IS_UNRECORDED), ..Self::default() };
+        let mut history = Self {
+            started_at,
+            is_unrecorded: has(IS_UNRECORDED),
+            is_in_run: has(IS_IN_RUN),
+            ..Self::default()
+        };
 
         if has(HAS_RUN_TIME) {
             history.run_micros = reader.u64("run time")?;

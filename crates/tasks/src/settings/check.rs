@@ -1,7 +1,8 @@
 //! Checks of settings against the limits, before they are encoded.
 
 use z4_types::limits::{
-    LEASE_MS_MAX, LEASE_MS_MIN, NON_RETRYABLE_MAX, POLICIES_MAX, QUEUE_NAME_BYTES_MAX, REASON_BYTES_MAX,
+    LEASE_MS_MAX, LEASE_MS_MIN, NON_RETRYABLE_MAX, POLICIES_MAX, QUEUE_LABELS_BYTES_MAX, QUEUE_LABELS_MAX,
+    QUEUE_NAME_BYTES_MAX, REASON_BYTES_MAX, WEBHOOK_TIMEOUT_MS_MAX,
 };
 use z4_types::{Duration, QueueName};
 
@@ -88,6 +89,12 @@ impl Settings {
             return invalid("max_attempts", "is 0; give 1 or more, or clear it for the default".into());
         }
         self.check_reasons()?;
+        self.check_labels()?;
+        if let Some(span) = self.webhook_timeout
+            && !(LEASE_MS_MIN..=WEBHOOK_TIMEOUT_MS_MAX).contains(&span.0)
+        {
+            return invalid("webhook_timeout", format!("is {span}; give 100 ms to 30 minutes"));
+        }
         check_time_limit(self.time_limit)?;
         check_kept("dead_retention", self.dead_retention)?;
         if let Some(retention) = self.retention {
@@ -132,6 +139,22 @@ impl Settings {
                 "events.count",
                 format!("is more than {EVENTS_MAX}; keep fewer of them, and read them earlier"),
             );
+        }
+        Ok(())
+    }
+
+    fn check_labels(&self) -> Result<(), Invalid> {
+        let Some(labels) = &self.labels else { return Ok(()) };
+        let bytes: usize = labels.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if labels.len() > QUEUE_LABELS_MAX || bytes > QUEUE_LABELS_BYTES_MAX {
+            let limits = format!("the limits are {QUEUE_LABELS_MAX} and {QUEUE_LABELS_BYTES_MAX}");
+            return invalid(
+                "labels",
+                format!("are {} with {bytes} bytes, {limits}; remove some", labels.len()),
+            );
+        }
+        if labels.contains_key("") {
+            return invalid("labels", "has an empty name; give every label one".into());
         }
         Ok(())
     }

@@ -7,6 +7,14 @@ use z4_types::{Duration, Priority, QueueName};
 use super::{Breaker, Rate, Retention, Settings};
 use crate::command::Retry;
 
+/// With the default back-off, a receiver can be down for a day.
+const WEBHOOK_ATTEMPTS: u32 = 40;
+const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Without a limit, a backlog would flood the receiver.
+const WEBHOOK_CONCURRENCY: u32 = 16;
+/// The same for a queue whose tasks name their receivers.
+const WEBHOOK_HOSTS_CONCURRENCY: u32 = 256;
+
 /// The settings that apply to a queue. `None` means no limit, or that the feature is off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effective {
@@ -56,6 +64,12 @@ pub struct Effective {
     /// The queue to which dead tasks move.
     #[serde(with = "z4_types::Since::<2>")]
     pub dead_letter_queue: Option<QueueName>,
+    /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub retroactive: bool,
+    /// How long a request of the queue's webhook may take. `None`: it has no webhook.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub webhook_timeout: Option<Duration>,
 }
 
 impl Retention {
@@ -64,7 +78,19 @@ impl Retention {
 }
 
 impl From<Settings> for Effective {
-    fn from(settings: Settings) -> Self {
+    fn from(mut settings: Settings) -> Self {
+        let webhook_timeout =
+            settings.has_webhook().then(|| settings.webhook_timeout.unwrap_or(WEBHOOK_TIMEOUT));
+        if settings.has_webhook() {
+            let has_hosts = settings.webhook_hosts.is_some();
+            settings.concurrency.get_or_insert(if has_hosts {
+                WEBHOOK_HOSTS_CONCURRENCY
+            } else {
+                WEBHOOK_CONCURRENCY
+            });
+            settings.max_attempts.get_or_insert(WEBHOOK_ATTEMPTS);
+        }
+
         Self {
             lease_duration: settings.lease_duration.unwrap_or(Duration(LEASE_MS_DEFAULT)),
             retry: settings.retry.unwrap_or_default(),
@@ -87,6 +113,8 @@ impl From<Settings> for Effective {
             dead_retention: settings.dead_retention,
             dead_letter_queue: settings.dead_letter_queue,
             keeps_recent: settings.retention.is_none(),
+            retroactive: settings.retroactive.unwrap_or(false),
+            webhook_timeout,
         }
     }
 }

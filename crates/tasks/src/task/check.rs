@@ -8,7 +8,7 @@
 //!   where requests are converted.
 
 use z4_types::limits::{
-    AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
+    AFTER_TASKS_MAX, DATA_BYTES_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
     METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX, TYPE_BYTES_MAX,
 };
 use z4_types::{Duration, Millis, labels};
@@ -69,6 +69,17 @@ impl NewTask {
     pub fn weight(&self) -> usize {
         let key = self.key.as_ref().map_or(0, |key| key.name.len());
         self.payload.len() + self.metadata_bytes() + key
+    }
+
+    /// Returns whether the task needs the room that only data labels have. That needs cluster version 2.
+    #[must_use]
+    pub fn has_large_labels(&self) -> bool {
+        self.metadata_bytes() > METADATA_BYTES_MAX && self.data_label_bytes() > 0
+    }
+
+    fn data_label_bytes(&self) -> usize {
+        let data = self.metadata.iter().filter(|(name, _)| name.starts_with(labels::DATA_PREFIX));
+        data.map(|(_, value)| value.len()).sum()
     }
 
     fn metadata_bytes(&self) -> usize {
@@ -177,6 +188,15 @@ impl NewTask {
         let keys = keys - added.clone().count().min(ADDED_KEYS_MAX);
         let bytes =
             bytes - added.map(|(name, value)| name.len() + value.len()).sum::<usize>().min(ADDED_BYTES_MAX);
+
+        let data_bytes = self.data_label_bytes();
+        let bytes = bytes - data_bytes;
+        if self.payload.len() + data_bytes > DATA_BYTES_MAX {
+            let what = format!(
+                "has data labels of {data_bytes} bytes; with the payload, the limit is {DATA_BYTES_MAX}"
+            );
+            return invalid("metadata", what);
+        }
 
         if labels::get(&self.metadata, labels::BATCH).is_some() && self.batch().is_none() {
             return invalid(

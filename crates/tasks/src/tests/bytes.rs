@@ -188,6 +188,13 @@ fn settings() -> impl Strategy<Value = Settings> {
             events,
             time_limit,
             dead_retention,
+            retroactive: dead_retention.map(|age| age.0 % 2 == 0),
+            labels: dead_retention.map(|age| [(age.to_string(), String::new())].into()),
+            webhook: dead_retention.map(|age| format!("http://{age}")),
+            webhook_hosts: dead_retention.map(|age| format!("*.{age}")),
+            webhook_timeout: dead_retention,
+            webhook_secret: dead_retention.map(|age| format!("secret {age}")),
+            webhook_headers: dead_retention.map(|age| format!("header {age}")),
             dead_letter_queue: dead_retention.and_then(|age| QueueName::new(&age.0.to_string()).ok()),
         }
     })
@@ -359,6 +366,7 @@ fn command() -> impl Strategy<Value = Command> {
                 consumer,
                 owner: Owner(owner),
                 is_managed,
+                in_runs: false,
                 max,
                 max_bytes,
                 ttl: Duration(ttl)

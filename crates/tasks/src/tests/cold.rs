@@ -126,6 +126,7 @@ impl Shard {
             consumer: String::new(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: GROUPS,
             max_bytes: u64::MAX,
             ttl: Duration(0),

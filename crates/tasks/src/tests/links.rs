@@ -69,6 +69,7 @@ impl Shard {
             consumer,
             owner,
             is_managed: false,
+            in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: Duration(0),

@@ -160,6 +160,8 @@ impl Model {
             | Command::PurgeIf(_)
             | Command::Import(_)
             | Command::Offer(_)
+            | Command::CreateIf(..)
+            | Command::Requeue(..)
             | Command::ForgetOutgoing(..)
             | Command::SendBack(_)
             | Command::OpenBatch(_)
@@ -562,6 +564,7 @@ impl Model {
         }
         let task = &mut self.tasks[position];
         Ok(match verdict {
+            Verdict::AckIfLeased | Verdict::Withhold { .. } => unreachable!("the scripts cover these"),
             Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
                 self.end(position, TaskState::Done);
                 Settled::Acked

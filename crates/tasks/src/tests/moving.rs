@@ -74,6 +74,7 @@ pub(super) fn lease(queue: &QueueName) -> Command {
         consumer: "worker".into(),
         owner: Owner::NONE,
         is_managed: false,
+        in_runs: false,
         max: 1,
         max_bytes: u64::MAX,
         ttl: Duration(30_000),

@@ -48,6 +48,7 @@ impl Shard {
             consumer: "worker".into(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: 1,
             max_bytes: 1,
             ttl: Duration(30_000),

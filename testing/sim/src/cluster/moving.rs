@@ -305,6 +305,7 @@ impl Scenario {
                 consumer: "worker".into(),
                 owner: Owner::NONE,
                 is_managed: false,
+                in_runs: false,
                 max: 2,
                 max_bytes: u64::MAX,
                 ttl: LEASE,

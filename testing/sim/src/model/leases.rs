@@ -286,6 +286,9 @@ impl Model {
     pub fn settle_unknown(&mut self, settlement: &Settlement) {
         let Settlement { id, token, verdict, .. } = settlement;
         match verdict {
+            Verdict::AckIfLeased | Verdict::Withhold { .. } => {
+                unreachable!("no consumer of this workload sends these")
+            }
             Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => self.acks.unknown += 1,
             Verdict::Nack { .. } | Verdict::NackDead { .. } => self.nacks.unknown += 1,
             Verdict::Release { .. }

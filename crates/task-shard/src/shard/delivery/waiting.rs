@@ -103,6 +103,7 @@ impl Waiting {
             consumer: self.name.clone(),
             owner: self.terms.owner,
             is_managed: self.terms.is_managed,
+            in_runs: self.terms.in_runs,
             max: tasks,
             max_bytes: bytes,
             ttl: self.lease,

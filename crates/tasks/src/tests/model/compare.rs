@@ -148,6 +148,7 @@ fn serves_when_it_says(
             consumer: "c".into(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: 1,
             max_bytes,
             ttl: Duration(0),

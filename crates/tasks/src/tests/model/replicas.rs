@@ -25,6 +25,7 @@ fn elsewhere(number: u8) -> Command {
             consumer: "b".into(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
             ttl: Duration(100),

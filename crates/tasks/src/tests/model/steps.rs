@@ -302,6 +302,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
             consumer: "c".into(),
             owner: Owner::NONE,
             is_managed: false,
+            in_runs: false,
             max: *max,
             max_bytes: *max_bytes,
             ttl: Duration(*ttl),

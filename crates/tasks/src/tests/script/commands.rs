@@ -35,7 +35,9 @@ impl Runner {
             "set" | "delete" | "policies" | "pause" | "resume" | "purge" | "group" => {
                 return self.of_queue(line);
             }
-            "open" | "close" | "retryall" | "cancelall" | "sendback" => return Some(self.of_steps(line)),
+            "open" | "close" | "retryall" | "cancelall" | "sendback" | "pushif" | "requeue" => {
+                return Some(self.of_steps(line));
+            }
             "ack" if line.values.contains_key("then") => {
                 Verdict::AckThen { result: Bytes::new(), follow_ups: self.follow_ups(line, "then") }
             }
@@ -53,6 +55,7 @@ impl Runner {
                     consumer: line.values["by"].into(),
                     owner: Owner::NONE,
                     is_managed: line.values.contains_key("managed"),
+                    in_runs: line.values.contains_key("runs"),
                     max: line.number("max").unwrap_or(1) as u32,
                     max_bytes: line.number("bytes").unwrap_or(u64::MAX),
                     ttl,
@@ -73,6 +76,8 @@ impl Runner {
             "ack" => Verdict::Ack,
             "nack" => Verdict::Nack { delay, slow_group: line.number("slow").map(Duration), reason },
             "release" => Verdict::Release { delay: delay.unwrap_or_default() },
+            "ackif" => Verdict::AckIfLeased,
+            "withhold" => Verdict::Withhold { span: ttl },
             "unsent" => Verdict::Unsent,
             "lost" => Verdict::Lost,
             "silent" => Verdict::Silent,

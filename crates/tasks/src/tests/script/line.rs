@@ -95,6 +95,8 @@ impl<'l> Line<'l> {
                 cool_down: Duration(parts[3]),
             }),
             events: self.number("events"),
+            retroactive: self.number("retroactive").map(|is_on| is_on == 1),
+            ..Settings::default()
         }
     }
 

@@ -186,7 +186,13 @@ impl Runner {
             | Outcome::SlotFired(_) => unreachable!("printed above"),
             Outcome::BatchOpened(Ok(id)) => self.say(format_args!("opened batch {}", number(id))),
             Outcome::Changed(Ok(())) => self.say("ok"),
-            Outcome::BatchOpened(Err(refusal)) | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
+            Outcome::Requeued(Ok(requeue)) => self.say(format!(
+                "requeue {} {:?}: {} of {}",
+                requeue.id, requeue.state, requeue.moved, requeue.total
+            )),
+            Outcome::Requeued(Err(refusal))
+            | Outcome::BatchOpened(Err(refusal))
+            | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
             Outcome::Taken(_) => unreachable!("`send` prints this"),
             Outcome::MoveState(_) | Outcome::BucketMoved(_) | Outcome::Linked(_) | Outcome::LinksTooOld => {
                 unreachable!("scripts have a single shard")

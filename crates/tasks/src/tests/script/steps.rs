@@ -5,6 +5,7 @@
 //! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
 //! close|retryall|cancelall BATCH           export QUEUE     import QUEUE
+//! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
 //! look BATCH                                takes the leader's steps, and prints the counts
 //! ```
 
@@ -14,11 +15,11 @@ use z4_types::{BucketId, ClusterVersion, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
-use crate::command::{Command, FollowUp, Import, Target};
+use crate::command::{Command, Condition, FollowUp, Import, Target};
 use crate::outcome::Outcome;
 use crate::{
-    BatchCounts, BatchStep, EntryBuilder, OpenBatch, Sender, Source, batch, batch_part, decode_entry,
-    outgoing,
+    BatchCounts, BatchStep, EntryBuilder, OpenBatch, RequeueOrder, RequeueState, RequeueStep, Sender, Source,
+    batch, batch_part, decode_entry, outgoing,
 };
 
 fn queue(name: &str) -> QueueName {
@@ -33,6 +34,28 @@ impl Runner {
             "cancelall" => Command::Batch(self.id(line.about[0]), BatchStep::Cancel),
             "sendback" => {
                 Command::SendBack(vec![(Target::id(self.id(line.about[0]), None), queue(line.values["to"]))])
+            }
+            "pushif" => {
+                let Some(Command::Create { queue, tasks, .. }) = self.push(line) else {
+                    panic!("the task is not valid")
+                };
+                let request_window = z4_types::Duration(line.number("within").unwrap_or(0));
+                Command::CreateIf(
+                    queue,
+                    Condition { etag: line.number("etag").unwrap_or(0), request_window },
+                    tasks,
+                )
+            }
+            "requeue" => {
+                let tasks = Vec::from_iter(
+                    line.about[1..].iter().map(|word| (self.id(word), queue(line.values["to"]))),
+                );
+                let step = match line.number("id") {
+                    None => RequeueStep::Start(RequeueOrder { to: None, per_second: None, user: None }),
+                    Some(id) if tasks.is_empty() => RequeueStep::End { id, state: RequeueState::Cancelled },
+                    Some(id) => RequeueStep::Send { id, tasks },
+                };
+                Command::Requeue(line.queue(), step)
             }
             _ => Command::OpenBatch(Box::new(OpenBatch {
                 queue: line.queue(),

@@ -1,0 +1,63 @@
+//! Requeue: takes a step of moving the tasks of a queue to others (`requeue.rs`).
+
+use z4_types::{QueueName, TaskState};
+
+use crate::bucket::Bucket;
+use crate::command::Target;
+use crate::outcome::Refusal;
+use crate::requeue::{Requeue, RequeueState, RequeueStep};
+use crate::{Fault, Store};
+
+/// How many requeues a queue remembers.
+const KEPT_MAX: usize = 10;
+
+impl Bucket {
+    pub(super) fn requeue(
+        &mut self,
+        store: &mut dyn Store,
+        name: &QueueName,
+        step: RequeueStep,
+    ) -> Result<Result<Requeue, Refusal>, Fault> {
+        let Some((number, queue)) = self.named(name.as_str()) else {
+            return Ok(Err(Refusal::QueueNotFound(name.clone())));
+        };
+        let total = queue.stats.waiting;
+        let mut all = queue.config.as_ref().map(|config| config.requeues.clone()).unwrap_or_default();
+
+        let requeue = match (step, all.pop_if(|last| last.is_running())) {
+            (RequeueStep::Start(_), Some(_)) => return Ok(Err(Refusal::RequeueRunning(name.clone()))),
+            (RequeueStep::Start(order), None) => {
+                self.has_new_jobs = true;
+                let before = self.next_id(number);
+                Requeue {
+                    id: self.next_token().0,
+                    order,
+                    before,
+                    total,
+                    moved: 0,
+                    state: RequeueState::Running,
+                }
+            }
+            (RequeueStep::Send { id, tasks }, Some(mut running)) if running.id == id => {
+                for (task, to) in tasks {
+                    let is_waiting =
+                        self.find(store, task)?.is_some_and(|found| found.state.phase == TaskState::Waiting);
+                    if is_waiting && running.includes(task) {
+                        running.moved +=
+                            u64::from(self.send_back(store, &Target::id(task, None), to)?.is_ok());
+                    }
+                }
+                running
+            }
+            (RequeueStep::End { id, state }, Some(running)) if running.id == id => {
+                Requeue { state, ..running }
+            }
+            _ => return Ok(Err(Refusal::NoRequeue(name.clone()))),
+        };
+
+        all.push(requeue.clone());
+        all.drain(..all.len().saturating_sub(KEPT_MAX));
+        self.configure(store, number, |config| config.requeues = all)?;
+        Ok(Ok(requeue))
+    }
+}
