@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use z4_types::{Kind, Millis};
 
 use crate::rights::Rights;
-use crate::table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User};
+use crate::table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User, WrappedKeys};
 use crate::target::Target;
 use crate::verb::Verbs;
 
@@ -49,6 +49,8 @@ pub enum Command {
     SetGrant { role: String, target: Target, verbs: Verbs },
     /// Notes when tokens were used, by [`Token::number`], and forgets the uses of those that are gone.
     NoteUses { uses: BTreeMap<u64, Millis> },
+    /// Adds those of the wrapped keys that are missing.
+    WrapKeys { keys: WrappedKeys },
 }
 
 /// Why a command was refused.
@@ -183,6 +185,11 @@ impl Access {
                 check_role(role)?;
             }
             Command::NoteUses { uses } => self.note_uses(uses),
+            Command::WrapKeys { keys } => {
+                for (ids, key) in keys {
+                    self.wrapped_keys.entry(*ids).or_insert_with(|| key.clone());
+                }
+            }
         }
         Ok(())
     }
@@ -223,8 +230,10 @@ impl Access {
         let of_scope = |(role, scope): (&String, &Scope)| {
             role.len() + 8 + scope.targets.iter().map(target_bytes).sum::<usize>()
         };
+        let of_token = |token: &Token| 96 + token.sealed.as_ref().map_or(0, Vec::len);
         let of_user = |user: &User| {
-            64 + 96 * user.all_tokens().count() + user.roles.iter().map(of_scope).sum::<usize>()
+            64 + user.all_tokens().map(of_token).sum::<usize>()
+                + user.roles.iter().map(of_scope).sum::<usize>()
         };
         let of_role = |role: &Role| 8 + role.grants.keys().map(target_bytes).sum::<usize>();
         let users = self.users.iter().map(|(name, user)| name.len() + of_user(user));

@@ -37,6 +37,6 @@ mod verb;
 pub use command::{Command, Refusal, is_name};
 pub use names::Names;
 pub use rights::{Resource, Rights};
-pub use table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User};
+pub use table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User, WrappedKeys};
 pub use target::{Realm, Target};
 pub use verb::{Verb, Verbs};

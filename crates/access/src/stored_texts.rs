@@ -52,6 +52,9 @@ fn of_user(name: &str, old: &User, new: &User, found: &mut Descriptions) {
     }
     for token in new.tokens.iter().filter(|token| !old.tokens.contains(token)) {
         let mut text = format!("user {name} has a new token with the id {}", token.id());
+        if token.sealed.is_some() {
+            text += " (an access key)";
+        }
         if let Some(expires_at) = token.expires_at {
             let lifetime = z4_types::Duration(expires_at.0.saturating_sub(token.created_at.0));
             text += &format!(", which expires in {}", lifetime.in_one_unit());

@@ -10,6 +10,8 @@ use crate::rights::Rights;
 use crate::target::{Realm, Target};
 use crate::verb::{Verb, Verbs};
 
+const ACCESS_KEY_PREFIX: &str = "Z4AK";
+
 /// The roles that every cluster has. They cannot be changed. `root` is etcd's name for `admin`.
 pub static BUILT_IN_ROLES: LazyLock<BTreeMap<String, Role>> = LazyLock::new(|| {
     let (queues, keys) = (|| Target::Queues("*".into()), || Target::key_prefix(&[]));
@@ -42,7 +44,12 @@ pub struct Access {
     pub roles: BTreeMap<String, Role>,
     /// When tokens were last used, by [`Token::number`]. Empty before cluster version 2.
     pub last_used: BTreeMap<u64, Millis>,
+    /// The keys that have sealed secrets. Empty before cluster version 2.
+    pub wrapped_keys: WrappedKeys,
 }
+
+/// Keys that are encrypted with other keys, by the id of the inner one and that of the outer one (ADR-0065).
+pub type WrappedKeys = BTreeMap<(u64, u64), Vec<u8>>;
 
 /// Somebody who can log in: with a token, with a password, or with a certificate that has the user's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,6 +89,8 @@ pub struct Token {
     pub created_at: Millis,
     /// From when on the token is refused. `None` if it never expires, and always before cluster version 2.
     pub expires_at: Option<Millis>,
+    /// The token itself, sealed, if it is an *access key*: one that can also sign requests.
+    pub sealed: Option<Vec<u8>>,
 }
 
 /// A password, as a way to compute a token: PBKDF2-HMAC-SHA256 of the password gives the token's 256 bits.
@@ -145,6 +154,18 @@ impl Token {
     #[must_use]
     pub fn id(&self) -> String {
         hex(self.sha256.get(..4).unwrap_or_default())
+    }
+
+    /// Returns the name by which a signed request refers to the token. It begins like [`Token::id`] after `Z4AK`.
+    #[must_use]
+    pub fn access_key_id(&self) -> String {
+        format!("{ACCESS_KEY_PREFIX}{:016X}", self.number())
+    }
+
+    /// Returns the [`Token::number`] in the id of an access key.
+    #[must_use]
+    pub fn number_in(access_key_id: &str) -> Option<u64> {
+        u64::from_str_radix(access_key_id.strip_prefix(ACCESS_KEY_PREFIX)?, 16).ok()
     }
 
     /// Returns a number that tells the token from those of all users. It is not secret.

@@ -90,6 +90,7 @@ fn each_command_is_described_or_refused() {
         sha1: vec![byte; 20],
         created_at: Millis(0),
         expires_at: None,
+        sealed: None,
     };
     let grant = |role: &str, verb| Command::SetGrant {
         role: role.into(),
@@ -140,7 +141,13 @@ fn each_command_is_described_or_refused() {
 
 #[test]
 fn only_the_latest_use_of_an_existing_token_is_kept() {
-    let token = Token { sha256: vec![1; 32], sha1: vec![1; 20], created_at: Millis(0), expires_at: None };
+    let token = Token {
+        sha256: vec![1; 32],
+        sha1: vec![1; 20],
+        created_at: Millis(0),
+        expires_at: None,
+        sealed: None,
+    };
     let number = token.number();
     let user = User { tokens: vec![token], ..User::default() };
     let mut access = Access::default();

@@ -62,7 +62,7 @@ pub use machine::{
 pub use machines::Machines;
 pub use open::Opener;
 pub use pool::{Claim, Held, Pool, Purpose};
-pub use pools::{PoolKind, PoolRules, Pools};
+pub use pools::{PoolKind, PoolRules, Pools, WEBHOOK_CONNECTION_BYTES};
 pub use records::{Fenced, Origin, ReplicaRecord, ReplicaRecords};
 pub use registry_shard::{Published, change_registry};
 pub use request::Request;

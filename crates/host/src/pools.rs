@@ -121,6 +121,8 @@ pools! { sizes =>
     Views("views", TURNS, 16),
     /// Large messages that are being converted from or to JSON
     Conversions("json_conversions", TURNS, 2),
+    /// Requests of webhooks, and their connections. Each queue has a share
+    Webhooks("webhook_bytes", MOST, sizes.buffer(128 << 20).min(webhook_bytes_max())),
     /// Connections to the HTTP port that have logged in
     HttpConnections("http_connections", MOST, 64.min(places(Share::Http, 2))),
     /// Pages of the dashboard that are being made
@@ -139,6 +141,13 @@ pools! { sizes =>
     SqlBuffers("sql_buffer_bytes", MOST, sizes.buffer(128 << 20)),
     /// Prepared statements
     SqlPrepared("sql_prepared_bytes", MOST, sizes.buffer(32 << 20)),
+}
+
+/// What a connection takes of the pool `webhook_bytes`. So that pool also limits their descriptors.
+pub const WEBHOOK_CONNECTION_BYTES: usize = 64 << 10;
+
+fn webhook_bytes_max() -> usize {
+    Share::Webhooks.places().saturating_mul(WEBHOOK_CONNECTION_BYTES)
 }
 
 /// Returns how many connections there are descriptors for, if one in `parts` is left for reserves and new ones.

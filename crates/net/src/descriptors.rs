@@ -51,6 +51,8 @@ pub enum Share {
     Http,
     /// Connections to the peer port that are in their handshake.
     Handshakes,
+    /// Connections to the receivers of webhooks.
+    Webhooks,
 }
 
 impl Share {
@@ -61,7 +63,7 @@ impl Share {
         let parts = match self {
             Self::Service => return limit - divided(limit) / 3 * 2,
             Self::Sql => 4,
-            Self::SqlLogins => 16,
+            Self::SqlLogins | Self::Webhooks => 16,
             Self::Http | Self::Handshakes => 32,
         };
         divided(limit).div_ceil(parts)

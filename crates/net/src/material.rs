@@ -26,6 +26,8 @@ pub struct TlsConfig {
     pub host: String,
     /// The cluster secrets. See [`Secret::read_all`].
     pub secrets: Option<Source>,
+    /// Further secrets, which only seal. Their CAs are not trusted.
+    pub sealing_secrets: Option<Source>,
     /// DNS names and IP addresses under which clients reach the host, for the certificate that the secret signs.
     pub names: Vec<String>,
     /// The operator's own certificate.
@@ -52,6 +54,7 @@ pub struct Files {
 /// What the secrets and files contain. Contents are compared, and not dates, because Kubernetes swaps links.
 pub(crate) struct Contents {
     secrets: Vec<Secret>,
+    sealing_secrets: Vec<Secret>,
     identity: Option<CertifiedKey>,
     cas: Vec<Certificate>,
 }
@@ -79,6 +82,12 @@ impl Contents {
         }
         Ok(Self {
             secrets: secrets.map(Secret::read_all).transpose()?.unwrap_or_default(),
+            sealing_secrets: config
+                .sealing_secrets
+                .as_ref()
+                .map(Secret::read_all)
+                .transpose()?
+                .unwrap_or_default(),
             identity: files.map(|files| read_identity(&files.certificate, &files.key)).transpose()?,
             cas: ca.map(|ca| read_certificates(ca, "the CA")).transpose()?.unwrap_or_default(),
         })
@@ -141,10 +150,15 @@ impl Material {
         }
     }
 
+    pub(crate) fn sealing_keys(&self) -> Vec<[u8; 32]> {
+        self.contents.secrets.iter().chain(&self.contents.sealing_secrets).map(Secret::sealing_key).collect()
+    }
+
     /// Returns whether this is still what `contents` would give at the time `now`.
     pub(crate) fn is_current(&self, contents: &Contents, now: UnixTime) -> bool {
         let own = &self.contents;
         (&own.secrets, own.chain(), &own.cas) == (&contents.secrets, contents.chain(), &contents.cas)
+            && own.sealing_secrets == contents.sealing_secrets
             && self.made_at.as_secs().abs_diff(now.as_secs()) < RENEW_SECONDS
     }
 

@@ -35,8 +35,8 @@ const ADDRESSES_MAX: usize = 8;
 /// question, and a host that comes back at another address is found soon.
 const FALLBACK_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The threads for lookups. They are enough for all members of a large cluster at once.
-static THREADS: Semaphore = Semaphore::const_new(512);
+/// How many lookups a resolver makes at once. That is enough for all members of a large cluster.
+const THREADS_MAX: usize = 512;
 
 /// Connects to `address` (host:port), with a [`Resolver`] that the whole process shares.
 ///
@@ -48,8 +48,18 @@ pub async fn dial(address: &str, timeout: Duration) -> Result<Stream, Error> {
 }
 
 /// Connects to hosts by their names, also while DNS is slow or down. All clones share what they know.
-#[derive(Clone, Default)]
-pub struct Resolver(Arc<Mutex<BTreeMap<String, watch::Sender<Name>>>>);
+#[derive(Clone)]
+pub struct Resolver {
+    names: Arc<Mutex<BTreeMap<String, watch::Sender<Name>>>>,
+    /// Each resolver has its own, so that the names of webhooks cannot hold up those of hosts.
+    threads: Arc<Semaphore>,
+}
+
+impl Default for Resolver {
+    fn default() -> Self {
+        Self { names: Arc::default(), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+    }
+}
 
 #[derive(Clone, Default)]
 struct Name {
@@ -66,7 +76,7 @@ impl Resolver {
     /// Returns whether the latest attempt to resolve `address` has failed, or was too slow to wait for.
     #[must_use]
     pub fn fails(&self, address: &str) -> bool {
-        self.0.lock().get(address).is_some_and(|name| {
+        self.names.lock().get(address).is_some_and(|name| {
             let name = name.borrow();
             name.is_slow || name.failure.is_some()
         })
@@ -102,9 +112,24 @@ impl Resolver {
         connected.map_err(|_| Error::Unresolved(io::Error::other(failure)))
     }
 
+    /// Returns the present IP addresses of `address` (host:port), for a caller who checks them before it connects. The
+    /// caller must limit the time.
+    ///
+    /// # Errors
+    /// If the lookup fails. Older addresses are not used.
+    pub async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(target) = address.parse() {
+            return Ok(vec![target]);
+        }
+        let name = self.look_up(address);
+        let finished = name.subscribe().wait_for(|name| !name.is_resolving).await.map(|name| name.clone());
+        let Name { targets, failure, .. } = finished.map_err(io::Error::other)?;
+        failure.map_or(Ok(targets), |failure| Err(io::Error::other(failure)))
+    }
+
     /// Begins a lookup, unless one is under way.
     fn look_up(&self, address: &str) -> watch::Sender<Name> {
-        let mut names = self.0.lock();
+        let mut names = self.names.lock();
         let name = names.get(address).cloned().unwrap_or_default();
         if names.len() < NAMES_MAX {
             names.insert(address.to_owned(), name.clone());
@@ -112,7 +137,7 @@ impl Resolver {
 
         if !name.borrow().is_resolving {
             name.send_modify(|name| name.is_resolving = true);
-            if let Err(error) = start_thread(address.to_owned(), name.clone()) {
+            if let Err(error) = start_thread(&self.threads, address.to_owned(), name.clone()) {
                 name.send_modify(|name| name.finish(Err(error), Duration::ZERO));
             }
         }
@@ -131,8 +156,10 @@ impl Name {
     }
 }
 
-fn start_thread(address: String, name: watch::Sender<Name>) -> io::Result<()> {
-    let place = THREADS.try_acquire().map_err(|_| io::Error::other("too many lookups wait for DNS"))?;
+fn start_thread(threads: &Arc<Semaphore>, address: String, name: watch::Sender<Name>) -> io::Result<()> {
+    let place = Arc::clone(threads)
+        .try_acquire_owned()
+        .map_err(|_| io::Error::other("too many lookups wait for DNS"))?;
     let resolve = move || {
         let began = Instant::now();
         let resolved = address.to_socket_addrs().map(|all| all.take(ADDRESSES_MAX).collect());
@@ -152,7 +179,7 @@ mod tests {
         let targets = vec![listener.local_addr().expect("is bound")];
         let resolver = Resolver::default();
         let name = watch::Sender::new(Name { is_resolving: true, ..Name::default() });
-        resolver.0.lock().insert("peer:1".into(), name.clone());
+        resolver.names.lock().insert("peer:1".into(), name.clone());
         assert!(resolver.dial("peer:1", Duration::ZERO).await.is_err());
 
         name.send_modify(|name| name.finish(Ok(targets), Duration::from_secs(5)));

@@ -11,6 +11,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use ring::digest::{SHA256, digest};
+use ring::hkdf::{HKDF_SHA256, Salt};
 use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use z4_types::hex;
@@ -108,6 +109,15 @@ impl Secret {
     #[must_use]
     pub fn ca_hash(&self) -> CaHash {
         CaHash::of(&self.ca)
+    }
+
+    /// Derives the key that seals what hosts must read back (ADR-0065).
+    pub(crate) fn sealing_key(&self) -> [u8; 32] {
+        let mut key = [0; 32];
+        let extracted = Salt::new(HKDF_SHA256, &[]).extract(&self.key);
+        let expanded = extracted.expand(&[b"z4 sealing key"], HKDF_SHA256);
+        expanded.and_then(|bits| bits.fill(&mut key)).expect("SHA-256 has 32 bytes");
+        key
     }
 
     /// Signs a certificate for `user`, which expires in `days`. With 0 it has expired already.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::UnixTime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::watch;
 
 use crate::certificate::{CaHash, Certificate, pem};
 use crate::dial::{connect, within};
@@ -45,6 +46,7 @@ pub struct Tls(Arc<Shared>);
 struct Shared {
     config: TlsConfig,
     material: RwLock<Arc<Material>>,
+    renewals: watch::Sender<()>,
     /// Grows whenever something that was trusted no longer is.
     distrusts: AtomicU64,
     allows_plain_hosts: AtomicBool,
@@ -70,6 +72,7 @@ impl Tls {
         Ok(Self(Arc::new(Shared {
             material: RwLock::new(Arc::new(Material::new(&config, contents, now))),
             config,
+            renewals: watch::Sender::new(()),
             distrusts: AtomicU64::new(0),
             allows_plain_hosts: AtomicBool::new(false),
             problem: Mutex::new(None),
@@ -92,6 +95,7 @@ impl Tls {
             Ok(contents) => {
                 let new = Arc::new(Material::new(&self.0.config, contents, now));
                 *self.0.material.write() = Arc::clone(&new);
+                self.0.renewals.send_replace(());
                 self.0.distrusts.fetch_add((!new.keeps_trust_of(&old)).into(), Relaxed);
                 tracing::info!(trusted_cas = new.trust.all.len(), "a new certificate is in use");
                 *problem = None;
@@ -102,6 +106,12 @@ impl Tls {
                 *problem = Some(why);
             }
         }
+    }
+
+    /// Returns a receiver that is told whenever new secrets or files are in use.
+    #[must_use]
+    pub fn renewals(&self) -> watch::Receiver<()> {
+        self.0.renewals.subscribe()
     }
 
     /// Returns why the last [`Tls::refresh`] could not use the secrets or files.
@@ -129,6 +139,12 @@ impl Tls {
     #[must_use]
     pub fn ca_pem(&self) -> String {
         self.material().public_cas.iter().map(|ca| pem("CERTIFICATE", ca)).collect()
+    }
+
+    /// Returns a key for each secret of this host. The first one seals, and all open.
+    #[must_use]
+    pub fn sealing_keys(&self) -> Vec<[u8; 32]> {
+        self.material().sealing_keys()
     }
 
     /// Returns the hashes of the CAs in [`Tls::ca_pem`].

@@ -69,11 +69,11 @@ messages! {
     VoterMove { 1 shard, 2 from, 3 to }
     Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text, 7 user }
     Note { 1 number, 2 kind, 3 text }
-    Access { 1 version, 2 users, 3 roles, 4 last_used }
+    Access { 1 version, 2 users, 3 roles, 4 last_used, 5 wrapped_keys }
     User { 1 roles, 2 tokens, 3 password, 4 quota }
     z4_access::Role { 1 grants }
     Scope { 1 targets }
-    Token { 1 sha256, 2 sha1, 3 created_at, 4 expires_at }
+    Token { 1 sha256, 2 sha1, 3 created_at, 4 expires_at, 5 sealed }
     Password { 1 salt, 2 iterations, 3 token }
     Quota { 1 pushes_per_second, 2 tasks, 3 bytes, 4 connections }
 }
@@ -148,6 +148,7 @@ one_of! {
         10 RemoveRole { 1 name }
         11 SetGrant { 1 role, 2 target, 3 verbs }
         12 NoteUses { 1 uses }
+        13 WrapKeys { 1 keys }
     }
     Target, "this target of a role is unknown" {
         1 Queues(1 pattern)

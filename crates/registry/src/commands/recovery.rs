@@ -271,6 +271,7 @@ impl Registry {
         let mut access = (*backup.access).clone();
         access.users.extend(self.access.users.clone());
         access.roles.extend(self.access.roles.clone());
+        access.wrapped_keys.extend(self.access.wrapped_keys.clone());
         access.note_uses(&self.access.last_used);
         access.version += self.access.version;
         self.access = Arc::new(access);

@@ -29,6 +29,7 @@ fn users_and_roles_keep_their_bytes() {
         sha1: vec![byte; 20],
         created_at: Millis(1 << 40),
         expires_at: None,
+        sealed: None,
     };
     let targets = [
         Target::Queues("mail/*".into()),

@@ -154,6 +154,7 @@ impl Tour {
             sha1: vec![3; 20],
             created_at: Millis(1),
             expires_at: Some(Millis(60_001)),
+            sealed: Some(vec![3; 8]),
         };
         self.apply(Command::Access(Access::CreateUser { name: "bob".into(), user: User::default() }));
         self.apply(Command::Access(Access::AddToken { user: "bob".into(), token }));
@@ -167,6 +168,7 @@ impl Tour {
             sha1: vec![byte; 20],
             created_at: Millis(1),
             expires_at: None,
+            sealed: None,
         };
         let keys = |key: &str, end: &str| Target::Keys { key: key.into(), end: end.into() };
         let targets =
