@@ -188,9 +188,12 @@ fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> Strin
         Some(Kind::Retention { .. }) => name == "age",
         Some(Kind::Retry) => matches!(name, "initial" | "cap"),
         Some(Kind::Breaker) => matches!(name, "window" | "cool_down"),
-        Some(Kind::Count { .. } | Kind::Switch | Kind::Queue | Kind::Reasons | Kind::Rate { .. }) | None => {
-            false
-        }
+        Some(Kind::Count { .. } | Kind::Switch | Kind::Text { .. } | Kind::Reasons | Kind::Rate { .. })
+        | None => false,
+        Some(_) if value.is_null() => false,
+        Some(Kind::Secret { .. }) => return format!(" {name}={}", queue_settings::HIDDEN),
+        // As JSON, because the name of a label can have any characters.
+        Some(Kind::Labels) => return format!(" {name}={value}"),
     };
     match (value, value.as_u64()) {
         (Value::Null, _) => String::new(),

@@ -109,7 +109,7 @@ impl Batches<'_> {
         for queue in once(&open.queue).chain(open.follow_ups().map(|follow_up| &follow_up.queue)) {
             self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         }
-        open.follow_ups().try_for_each(|follow_up| self.0.tasks().authorize_origin(&follow_up.task))?;
+        open.follow_ups().try_for_each(|follow_up| self.0.tasks().admit_labels(&follow_up.task))?;
         valid(open.check())?;
         self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
         self.0.session.count_push(Amount::of(open.follow_ups().map(|follow_up| &follow_up.task)))?;

@@ -68,6 +68,8 @@ pub struct Lease {
     pub bytes: u64,
     /// How long to wait for the first task.
     pub wait: Duration,
+    /// Whether the caller handles the tasks in order, and so can take several of a serial group.
+    pub in_runs: bool,
 }
 
 impl Lease {
@@ -81,6 +83,7 @@ impl Lease {
             tasks: 0,
             bytes: 0,
             wait: Duration::ZERO,
+            in_runs: false,
         }
     }
 }
@@ -153,7 +156,7 @@ pub(crate) fn offer(service: &Service) {
 impl Tasks<'_> {
     /// Leases the tasks that are due, or waits for the first one. Returns none if the wait is over, or the host stops.
     pub async fn lease(self, lease: Lease) -> Result<Vec<Delivery>, Failure> {
-        let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait }) =
+        let (call, began, Lease { queue, consumer, duration, tasks, bytes, wait, in_runs }) =
             (self.0, Instant::now(), lease);
         call.authorize(Verb::Consume, Resource::Queue(queue.as_str()))?;
         call.queues().refuse_pattern(&queue).await?;
@@ -164,12 +167,17 @@ impl Tasks<'_> {
         if call.service().is_stopping() {
             return Err(Error::Stopping.into());
         }
+        let in_runs = in_runs && call.handle().registry().has_version(z4_types::ClusterVersion::SECOND);
         let way = call.route(BucketId::of(&queue), Repeat::Unsafe);
         let name = if consumer.is_empty() { UNNAMED.to_owned() } else { consumer };
         let checked = call.checked_queue(&queue);
         let origin = Origin { user: self.user(), connected_at: call.handle().wall(), ..Origin::default() };
-        let opening =
-            Opening { queue, name, lease: duration, terms: Terms { once: true, origin, ..Terms::default() } };
+        let opening = Opening {
+            queue,
+            name,
+            lease: duration,
+            terms: Terms { once: true, origin, in_runs, ..Terms::default() },
+        };
         let bytes = if bytes == 0 { MESSAGE_BYTES_TARGET as u64 } else { bytes.min(LEASE_BYTES_MAX) };
         let arguments = || {
             (opening.clone(), tasks.max(1), bytes, call.deadline.wait_left(wait.min(LEASE_WAIT_MAX), began))
@@ -229,7 +237,7 @@ impl Tasks<'_> {
             queue,
             name: name.clone(),
             lease,
-            terms: Terms { owner, epoch, held, once: false, is_managed, origin },
+            terms: Terms { owner, epoch, held, once: false, is_managed, origin, in_runs: false },
         };
 
         // Each attempt gets its own channel, so that one that has failed cannot end the next.

@@ -7,7 +7,9 @@ mod jobs;
 mod links;
 mod moves;
 mod outgoing;
+mod queues;
 mod read_ahead;
+mod requeues;
 
 use z4_host::{Error, Leadership, applied, reply};
 use z4_registry::Registry;

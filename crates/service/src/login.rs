@@ -29,6 +29,14 @@ use crate::session::{Caller, Login, Session, no_login};
 use crate::single_sign_on::{Identity, SingleSignOn, is_jwt};
 use crate::tokens::digest_of;
 
+/// What a door needs to check a signed request.
+pub struct AccessKey {
+    /// Tells the key from all others.
+    pub number: u64,
+    /// The token with which the request must be signed. If it is, pass this to [`Service::login`].
+    pub secret: String,
+}
+
 impl Service {
     /// Lets callers log in through issuers. Call it before a door opens.
     ///
@@ -124,6 +132,35 @@ impl Service {
             Some(digest) => self.enter(remote, Credential::Token(digest), None, &what),
             None => Err(self.unknown_login(remote, what)),
         }
+    }
+
+    /// Returns the access key with this id. `None` if signatures mean nothing on this connection.
+    ///
+    /// # Errors
+    /// As [`Service::login`].
+    pub fn access_key(&self, remote: &Remote, id: &str) -> Result<Option<AccessKey>, Failure> {
+        let number = Token::number_in(id);
+        let is_made_up = number.is_none() && self.handle().tls().is_some_and(z4_net::Tls::allows_anonymous);
+        if !self.accepts_credentials(remote) || is_made_up {
+            return Ok(None);
+        }
+
+        // The number of a token is the start of its digest.
+        let table = self.0.accounts.table();
+        let found = number.and_then(|number| {
+            let (_, account) = table.by_token.range(number.to_be_bytes().to_vec()..).next()?;
+            Some((
+                number,
+                account.user.tokens.iter().find(|token| token.number() == number)?.sealed.as_ref()?,
+            ))
+        });
+        let what = "the access key is wrong, or it was revoked; an admin can make one with `z4t user token USER --access-key`";
+        let (number, sealed) = found.ok_or_else(|| self.unknown_login(remote, what))?;
+
+        let secret = self.unseal(crate::sealing::ACCESS_KEY, sealed);
+        let secret =
+            secret.map_err(|failure| self.refuse_login(remote.address, login_failed(&failure.message)))?;
+        Ok(Some(AccessKey { number, secret }))
     }
 
     /// Returns a token for [`Service::login`], if `password` is the password of the user `name` or one of the user's
@@ -226,7 +263,8 @@ impl Service {
         self.refuse_login(remote.address, login_failed(what))
     }
 
-    fn refuse_login(&self, from: SocketAddr, failure: Failure) -> Failure {
+    /// Counts and logs a failed login, and returns its failure.
+    pub fn refuse_login(&self, from: SocketAddr, failure: Failure) -> Failure {
         self.0.denials.count_login(self.uptime(), from, &failure);
         failure
     }

@@ -7,6 +7,9 @@ mod forecast;
 mod list;
 mod patterns;
 mod purge;
+mod requeue;
+mod usable;
+mod webhook;
 
 use futures_util::future::join_all;
 use z4_access::{Realm, Resource, Target, Verb};
@@ -134,7 +137,8 @@ impl Queues<'_> {
         self.read(queue, &GROUPS, (queue.clone(), after, limit)).await
     }
 
-    /// Creates a queue or changes its settings, and returns them.
+    /// Creates a queue or changes its settings, and returns them. A webhook's secret that this call has made is in
+    /// the answer, and cannot be read again.
     pub async fn set(self, mut set: SetQueue) -> Result<QueueSetup, Failure> {
         let queue = self.may_configure(&set.queue)?;
         valid(set.check())?;
@@ -145,8 +149,10 @@ impl Queues<'_> {
 
         // A caller that clears all settings must not name one that hosts of 0.1.0 cannot read.
         if !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
-            set.patch.clear = set.patch.clear.without(Fields::DEAD_LETTER_QUEUE);
+            set.patch.clear = set.patch.clear.without(Fields::ALL.without(Fields::FIRST));
         }
+        self.check_version(&set.patch.set).await?;
+        let new_secret = self.prepare_webhook(&mut set).await?;
 
         // A user above its quota may create no queue, but must be able to shorten the retention of one.
         let may_be_refused = set.mode == SetMode::Upsert && self.0.session.account()?.user.quota.bytes > 0;
@@ -168,7 +174,16 @@ impl Queues<'_> {
             )
             .await?;
         let read = self.0.ask(BucketId::of(&queue), &SETUP, queue).await;
-        Ok(read.map_err(|failure| after_change("queue", &failure))?.1)
+        let (_, mut setup) = read.map_err(|failure| after_change("queue", &failure))?;
+        if new_secret.is_some() {
+            setup.config.settings.webhook_secret = new_secret;
+        }
+        Ok(setup)
+    }
+
+    async fn check_version(self, settings: &Settings) -> Result<(), Failure> {
+        let Some(name) = settings.fields().without(Fields::FIRST).names().next() else { return Ok(()) };
+        self.0.require_version(ClusterVersion::SECOND, &format!("the setting {name}")).await
     }
 
     /// Sets the limits of a group, and returns the group. It does not need to have tasks yet.
@@ -239,11 +254,16 @@ impl Queues<'_> {
     pub async fn set_policy(self, pattern: &str, settings: Option<&Settings>) -> Result<(), Failure> {
         self.0.authorize(Verb::Configure, Resource::Queues(pattern))?;
         settings.map_or(Ok(()), |settings| valid(check_pattern(pattern).and(settings.check())))?;
-        if let Some(settings) = settings {
-            self.check_share_of_policies(pattern, &settings.encode())?;
-        }
         if let Some(to) = settings.and_then(|settings| settings.dead_letter_queue.as_ref()) {
             self.check_dead_letter_queue(Resource::Queues(pattern), to).await?;
+        }
+        if let Some(settings) = settings {
+            if settings.fields().intersects(Fields::OF_WEBHOOK.union(Fields::LABELS)) {
+                let what = "cannot have a webhook or labels; set them on each queue";
+                return Err(Failure::invalid("policy", z4_types::reason::FIELD_INVALID, what));
+            }
+            self.check_version(settings).await?;
+            self.check_share_of_policies(pattern, &settings.encode())?;
         }
 
         let (handle, settings) = (self.0.session.signed_handle(), settings.map(Settings::encode));

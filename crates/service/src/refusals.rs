@@ -139,6 +139,10 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::BatchTooWide(_) | Refusal::TooManyBatches(_) => {
             Failure::new(Kind::Conflict, reason::BATCH_LIMIT, why.to_string())
         }
+        Refusal::RequeueRunning(_) => {
+            Failure::new(Kind::AlreadyExists, reason::REQUEUE_RUNNING, why.to_string())
+        }
+        Refusal::NoRequeue(_) => Failure::new(Kind::NotFound, reason::REQUEUE_NOT_FOUND, why.to_string()),
         Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),
     }
 }

@@ -104,6 +104,12 @@ impl Schedules<'_> {
         self.existing(queue, name).await
     }
 
+    /// Returns whether a queue has schedules, for somebody who is about to delete it.
+    pub async fn exist_in(self, queue: &QueueName) -> Result<bool, Failure> {
+        self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
+        Ok(!self.0.ask(BucketId::of(queue), &LIST, (queue.clone(), None, 1)).await?.1.is_empty())
+    }
+
     /// Returns up to `limit` schedules of a queue after `after`, ordered by name, and the wall time of the answer.
     /// There are fewer if they are large.
     pub async fn list(

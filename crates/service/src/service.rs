@@ -29,6 +29,8 @@ pub(crate) struct Shared {
     handle: Handle,
     pub(crate) accounts: Accounts,
     pub(crate) passwords: Passwords,
+    pub(crate) keyring: crate::keyring::Keyring,
+    pub(crate) webhooks: watch::Sender<Option<Arc<dyn crate::webhooks::Webhooks>>>,
     pub(crate) denials: Denials,
     pub(crate) task_queues: TaskQueues,
     room: WaitingRoom,
@@ -59,6 +61,8 @@ impl Service {
         Self(Arc::new(Shared {
             accounts: Accounts::new(&handle),
             passwords: Passwords::default(),
+            keyring: Default::default(),
+            webhooks: watch::Sender::new(None),
             denials: Denials::default(),
             task_queues: TaskQueues::default(),
             room: WaitingRoom::new(handle.pools()[PoolKind::Waiting].clone(), stopping),

@@ -112,7 +112,8 @@ impl Session {
     }
 
     /// Returns whether the caller has said who it is.
-    pub(crate) fn is_named(&self) -> bool {
+    #[must_use]
+    pub fn is_named(&self) -> bool {
         !Arc::ptr_eq(&self.account, &self.service.0.accounts.anonymous)
     }
 

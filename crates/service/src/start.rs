@@ -80,6 +80,7 @@ async fn guard(service: Service) {
         () = stopped => {}
         () = users::follow(&service) => {}
         () = quotas::keep(&service) => {}
+        () = crate::sealing::keep(&service) => {}
         () = storage::measure(&service) => {}
         () = storage::compare(&service) => {}
     }

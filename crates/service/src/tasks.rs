@@ -14,6 +14,8 @@ mod stale;
 mod steps;
 mod wait;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -80,9 +82,21 @@ static EXPLAIN: Step<Which, (Millis, Option<Explained>)> = Step::new("tasks.expl
     )
 });
 
+static FIRST_DELIVERIES: Step<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
+    Step::new("tasks.first_deliveries", |here, ids| {
+        Box::pin(here.view(ids.iter().map(|id| id.bucket()).collect(), move |rows, _| {
+            let mut times = BTreeMap::new();
+            for &id in &ids {
+                times.extend(z4_tasks::attempts(rows, id)?.first().map(|first| (id, first.started_at)));
+            }
+            Ok(times)
+        }))
+    });
+
 pub(crate) fn offer(service: &Service) {
     GET.offer(service);
     EXPLAIN.offer(service);
+    FIRST_DELIVERIES.offer(service);
     followers::AWAITED.offer(service);
     followers::FOLLOWERS.offer(service);
     removal::EXPORT.offer(service);
@@ -130,6 +144,16 @@ impl Tasks<'_> {
         Ok((now, explained))
     }
 
+    /// Tells a consumer when these tasks of a queue were first delivered.
+    pub async fn first_deliveries(
+        self,
+        queue: &QueueName,
+        ids: Vec<TaskId>,
+    ) -> Result<BTreeMap<TaskId, Millis>, Failure> {
+        self.0.authorize_tasks(&[Verb::Consume], ids.clone().into_iter()).await?;
+        self.0.ask(BucketId::of(queue), &FIRST_DELIVERIES, ids).await
+    }
+
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
     pub async fn settle(self, mut settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
@@ -140,6 +164,12 @@ impl Tasks<'_> {
             if let Verdict::AckWith { result } | Verdict::AckThen { result, .. } = &settlement.verdict {
                 result_bytes += result.len();
             }
+        }
+        if settlements
+            .iter()
+            .any(|one| matches!(one.verdict, Verdict::AckIfLeased | Verdict::Withhold { .. }))
+        {
+            Box::pin(self.0.require_version(ClusterVersion::SECOND, "this report")).await?;
         }
         self.0.session.count_results(result_bytes)?;
         let refusals = self.admit_follow_ups(&mut settlements).await?;

@@ -55,7 +55,13 @@ pub(crate) fn digest_of(token: &[u8]) -> TokenDigest {
 fn stored(token: &str, created_at: Millis) -> Token {
     let sha1 = |bytes: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec();
     let token = token.as_bytes();
-    Token { sha256: digest_of(token).into(), sha1: sha1(&sha1(token)), created_at, expires_at: None }
+    Token {
+        sha256: digest_of(token).into(),
+        sha1: sha1(&sha1(token)),
+        created_at,
+        expires_at: None,
+        sealed: None,
+    }
 }
 
 pub(crate) fn random<const BYTES: usize>() -> [u8; BYTES] {

@@ -96,6 +96,18 @@ impl Users<'_> {
         Ok((token, stored))
     }
 
+    /// Makes a new token an access key, by adding a sealed copy to what is stored of it.
+    pub async fn make_access_key(self, token: &str, stored: &mut Token) -> Result<(), Failure> {
+        self.may_manage()?;
+        if !self.0.service().is_secured() {
+            let what =
+                "this cluster is not secured, so it accepts any access key; give it a cluster secret first";
+            return Err(Failure::new(z4_types::Kind::Conflict, reason::SEALING_FAILED, what));
+        }
+        stored.sealed = Some(self.0.seal(crate::sealing::ACCESS_KEY, token).await?);
+        Ok(())
+    }
+
     /// Returns what [`Users::change`] has to store of a password.
     pub async fn new_password(self, password: String) -> Result<Password, Failure> {
         self.may_manage()?;

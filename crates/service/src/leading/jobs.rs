@@ -1,4 +1,5 @@
-//! Runs two jobs for each bucket of a shard that needs them: one sends its outgoing rows, and one watches its batches.
+//! Runs three jobs for each bucket of a shard that needs them. One sends its outgoing rows, one watches its batches,
+//! and one starts the webhooks and requeues of its queues.
 //!
 //! A job sleeps when it has nothing to do, also after its bucket has left. The shard wakes it.
 
@@ -25,13 +26,13 @@ pub(super) struct Job {
     pub(super) session: Session,
     pub(super) bucket: BucketId,
     pub(super) turns: Arc<Semaphore>,
-    shard: ShardId,
+    pub(super) shard: ShardId,
     woken: watch::Receiver<()>,
 }
 
 pub(super) async fn run(session: Session, leadership: Leadership) {
     let shard = leadership.shard;
-    let [sending, watching] = [(); 2].map(|()| Arc::new(Semaphore::new(TURNS)));
+    let [sending, watching, requeueing] = [(); 3].map(|()| Arc::new(Semaphore::new(TURNS)));
     let mut jobs = JoinSet::new();
     let mut wakers = BTreeMap::new();
 
@@ -53,6 +54,7 @@ pub(super) async fn run(session: Session, leadership: Leadership) {
                     |turns| Job { session: session.clone(), bucket, turns, shard, woken: woken.clone() };
                 jobs.spawn(super::outgoing::send(job(Arc::clone(&sending))));
                 jobs.spawn(super::batches::watch(job(Arc::clone(&watching))));
+                jobs.spawn(super::queues::supervise(job(Arc::clone(&requeueing))));
                 waker
             });
             waker.send_replace(());

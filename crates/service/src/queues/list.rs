@@ -150,7 +150,7 @@ impl Queues<'_> {
         self.gather(&STATUSES, names, (shards, ""), (page_token, limit), true).await
     }
 
-    async fn gather<T: Sent>(
+    pub(super) async fn gather<T: Sent>(
         self,
         step: &PartStep<T>,
         names: Names,

@@ -163,7 +163,7 @@ impl Recovery<'_> {
             }
         }
 
-        tasks.iter().try_for_each(|(task, _)| call.tasks().authorize_origin(task))?;
+        tasks.iter().try_for_each(|(task, _)| call.tasks().admit_labels(task))?;
         call.session.count_push(Amount::of(tasks.iter().map(|(task, _)| task)))?;
         let mut made = Vec::new().into_iter();
         if !tasks.is_empty() {

@@ -8,7 +8,9 @@
 use z4_access::{Resource, Verb};
 use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{PauseSchedule, SetGroup, SetMode, SetQueue, SetSchedule};
-use z4_tasks::{GroupSettings, Schedule, SchedulePatch, Settings, Setup, SetupLine, TemplateField};
+use z4_tasks::{
+    Fields, GroupSettings, Patch, Schedule, SchedulePatch, Settings, Setup, SetupLine, TemplateField,
+};
 use z4_types::{Failure, Kind, QueueName, reason};
 
 use super::Recovery;
@@ -78,7 +80,16 @@ impl Recovery<'_> {
         }
     }
 
-    async fn import_settings(self, set: SetQueue, dry_run: bool) -> Result<ImportedSetup, Failure> {
+    async fn import_settings(self, mut set: SetQueue, dry_run: bool) -> Result<ImportedSetup, Failure> {
+        // A webhook's secret opens only for its own queue. And a copy should not call the original's receiver anyway.
+        let mut remark = "";
+        if let Err(failure) = self.0.queues().prepare_webhook(&mut set.clone()).await
+            && failure.reason == reason::SEALING_FAILED
+        {
+            set.patch.set.patch(&Patch { clear: Fields::OF_WEBHOOK, ..Patch::default() });
+            remark = ", without its webhook";
+        }
+
         let saved = &set.patch.set;
         let config = if_found(self.0.queues().setup(&set.queue).await)?.map(|setup| setup.config);
         let etag = config.as_ref().map(|config| config.etag);
@@ -91,7 +102,7 @@ impl Recovery<'_> {
             fields => format!("settings{fields}"),
         };
 
-        let answer = ImportedSetup::comparing(what, own, saved);
+        let answer = ImportedSetup::comparing(what + remark, own, saved);
         if !answer.existed && !dry_run {
             self.0.queues().set(SetQueue { etag, ..set }).await?;
         }

@@ -10,6 +10,9 @@ use super::*;
 /// The variants that were added after 0.1.0, with their cluster version: `(2, "Outcome::Archived")`. Whoever adds one
 /// promises that it is not sent before the cluster has that version.
 const LATER_VARIANTS: &[(u8, &str)] = &[
+    (2, "Outcome::Requeued"),
+    (2, "Refusal::RequeueRunning"),
+    (2, "Refusal::NoRequeue"),
     (2, "Attention::Failing"),
     (2, "Attention::Interrupted"),
     (2, "Attention::Expiring"),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
 use z4_host::{Error, PoolKind, Purpose, RETRY_AFTER, Repeat};
-use z4_tasks::command::{Due, NewTask};
+use z4_tasks::command::{Condition, Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
-use z4_tasks::{encode_create, task_of, with_standings};
+use z4_tasks::{encode_create, task_of, with_condition, with_standings};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, ClusterVersion, Failure, Millis, QueueName, RequestId, TaskId, reason};
 
@@ -61,6 +61,36 @@ impl<'a> Tasks<'a> {
         }
     }
 
+    /// Does the same as [`Tasks::push`] if the queue exists and has not changed. Otherwise all tasks are refused. They
+    /// can neither wait for others nor join a batch.
+    pub async fn push_if(
+        self,
+        queue: QueueName,
+        condition: Condition,
+        tasks: &[NewTask],
+    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        self.0.require_version(ClusterVersion::SECOND, "a conditional push").await?;
+        if tasks.iter().any(|task| !task.after.is_empty() || task.batch().is_some()) {
+            return Err(Failure::invalid(
+                "tasks",
+                reason::FIELD_INVALID,
+                "have `after` or a batch; push them without a condition",
+            ));
+        }
+
+        let bucket = BucketId::of(&queue);
+        let mut proposal = self.encode(queue, None, tasks)?;
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
+        proposal.encoded = with_condition(&proposal.encoded, condition);
+        let repeat = Repeat::safe_if(tasks.iter().all(|task| task.request.is_some()));
+        self.0
+            .propose(bucket, repeat, proposal, outcome!(Created))
+            .await
+            .inspect(|made| self.count_refused(made))
+    }
+
     /// Checks that the caller may create tasks that wait for these ids of [`NewTask::awaited`].
     pub(crate) async fn may_wait_for(self, awaited: &BTreeSet<TaskId>) -> Result<(), Failure> {
         // Whoever waits for a task learns when and how it ends.
@@ -98,7 +128,7 @@ impl<'a> Tasks<'a> {
         let (mut bytes, mut due_now, now) = (0, 0, self.0.handle().wall());
         for task in tasks {
             valid(task.check())?;
-            self.authorize_origin(task)?;
+            self.admit_labels(task)?;
             bytes += task.weight() + ITEM_OVERHEAD + AFTER_OVERHEAD * task.after.len();
             due_now += u32::from(task.after.is_empty() && is_due(task.due, now));
         }

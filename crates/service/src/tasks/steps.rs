@@ -158,7 +158,7 @@ impl Tasks<'_> {
 
     async fn may_follow_up(self, follow_ups: &[FollowUp]) -> Result<(), Failure> {
         for FollowUp { queue, task } in follow_ups {
-            self.authorize_origin(task)?;
+            self.admit_labels(task)?;
             self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         }
         self.0.require_version(ClusterVersion::SECOND, "a follow-up").await?;
@@ -168,8 +168,14 @@ impl Tasks<'_> {
         self.0.session.count_results(tasks().map(|task| task.weight() + ROW_OVERHEAD).sum())
     }
 
-    /// A new task with the labels of a dead letter may be sent "back" by an operator. So it counts as a push there.
-    pub(crate) fn authorize_origin(self, task: &NewTask) -> Result<(), Failure> {
+    /// Checks those labels of a new task that have a meaning for z4.
+    pub(crate) fn admit_labels(self, task: &NewTask) -> Result<(), Failure> {
+        if task.has_large_labels() && !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
+            let what = "large data labels need cluster version 2; see `z4t upgrade`";
+            return Err(Failure::new(Kind::Conflict, reason::UPGRADE_NEEDED, what));
+        }
+
+        // A task with the labels of a dead letter may be sent "back" by an operator. So it counts as a push there.
         let origin = labels::get(&task.metadata, labels::DEAD_QUEUE);
         origin.map_or(Ok(()), |queue| self.0.authorize(Verb::Push, Resource::Queue(queue)))
     }

@@ -1,0 +1,128 @@
+//! Carries out a requeue (`requeue.rs` in `z4-tasks`): lists the due tasks of its queue, and sends them page by page.
+//!
+//! The next page waits until the last one has arrived. So if a target is full, the other tasks stay where they are, and
+//! `status` names the queue. A new leader begins with the first page, on which the moved tasks no longer are.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, sleep_until};
+use z4_access::{Resource, Verb};
+use z4_host::Repeat;
+use z4_tasks::command::Command;
+use z4_tasks::{ListFilter, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
+use z4_types::{Failure, Kind, QueueName, TaskState, TaskStates, labels};
+
+use super::jobs::RETRY;
+use crate::refusals::accepted;
+use crate::session::Session;
+use crate::step::outcome;
+use crate::tasks::{Listing, Timing};
+
+const PAGE_MAX: u64 = 200;
+/// With a rate, so many pages go in a second.
+const PAGES_PER_SECOND: u64 = 10;
+const ARRIVAL_POLL: Duration = Duration::from_millis(10);
+
+/// Returns when the requeue has ended, or its queue is gone.
+pub(super) async fn run(session: &Session, turns: &Semaphore, queue: QueueName, id: u64) {
+    while send_all(session, turns, &queue, id).await.is_err_and(|failure| failure.kind != Kind::NotFound) {
+        sleep(RETRY).await;
+    }
+}
+
+async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u64) -> Result<(), Failure> {
+    session.call().may_hand_over().await?;
+    let requeues = session.call().queues().setup(queue).await?.config.requeues;
+    let Some(requeue) = requeues.into_iter().find(|requeue| requeue.id == id) else { return Ok(()) };
+    let rate = requeue.order.per_second;
+    let listing = Listing {
+        queue: queue.clone(),
+        bounds: ListFilter { states: TaskStates::of(&[TaskState::Waiting]), ..ListFilter::OPEN },
+        timing: Timing::Due,
+        filter: String::new(),
+        limit: rate.map_or(PAGE_MAX, |rate| (rate / PAGES_PER_SECOND).clamp(1, PAGE_MAX)) as u32,
+        newest_first: false,
+    };
+
+    let mut state = RequeueState::Done;
+    let mut configured = BTreeSet::new();
+    let mut token = String::new();
+    loop {
+        let began = Instant::now();
+        let turn = turns.acquire().await;
+        let page = session.call().tasks().list(listing.clone(), &token).await?;
+        token = page.next_page_token;
+
+        let mut tasks = Vec::new();
+        for task in page.tasks.into_iter().filter(|task| requeue.includes(task.id)) {
+            match target(session, &requeue.order, &task) {
+                Ok(to) => tasks.push((task.id, to)),
+                Err(why) => state = RequeueState::Failed(format!("task {} has stayed: {why}", task.id)),
+            }
+        }
+        drop(turn);
+
+        for to in BTreeSet::from_iter(tasks.iter().map(|(_, to)| to.clone())) {
+            if is_deleted(session, &to, &mut configured).await? {
+                tasks.retain(|(_, target)| *target != to);
+                state = RequeueState::Failed(format!("tasks have stayed, because queue {to} was deleted"));
+            }
+        }
+
+        let pause =
+            rate.map_or(Duration::ZERO, |rate| Duration::from_micros(tasks.len() as u64 * 1_000_000 / rate));
+        if !tasks.is_empty() {
+            take_step(session, queue, RequeueStep::Send { id, tasks }).await?;
+        }
+        while session.call().queues().counts(queue).await?.stats.outgoing > 0 {
+            sleep((began.elapsed() / 2).clamp(ARRIVAL_POLL, RETRY)).await;
+        }
+
+        if token.is_empty() {
+            return take_step(session, queue, RequeueStep::End { id, state }).await;
+        }
+        sleep_until(began + pause).await;
+    }
+}
+
+/// A page that is on its way when its target is deleted creates that again, without settings. To notice this too, we
+/// remember which targets were `configured`.
+async fn is_deleted(
+    session: &Session,
+    queue: &QueueName,
+    configured: &mut BTreeSet<QueueName>,
+) -> Result<bool, Failure> {
+    let has_settings = match session.call().queues().setup(queue).await {
+        Err(failure) if failure.kind == Kind::NotFound => return Ok(true),
+        setup => setup?.config.etag != 0,
+    };
+    if has_settings {
+        configured.insert(queue.clone());
+    }
+    Ok(!has_settings && configured.contains(queue))
+}
+
+/// Returns where a task goes, or why it must stay.
+fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<QueueName, String> {
+    let origin = || QueueName::new(labels::get(&task.metadata, labels::DEAD_QUEUE)?).ok();
+    let to =
+        order.to.clone().or_else(origin).ok_or("it has not come from another queue; name a destination")?;
+
+    let may_push = |user: &String| {
+        session
+            .service()
+            .session_of(user)
+            .is_ok_and(|user| user.allows(Verb::Push, Resource::Queue(to.as_str())))
+    };
+    match &order.user {
+        Some(user) if !may_push(user) => Err(format!("user {user} may not push to queue {to}")),
+        _ => Ok(to),
+    }
+}
+
+async fn take_step(session: &Session, queue: &QueueName, step: RequeueStep) -> Result<(), Failure> {
+    let command = Command::Requeue(queue.clone(), step);
+    accepted(session.call().manage(queue, Repeat::Safe, command, outcome!(Requeued)).await?).map(drop)
+}

@@ -1,0 +1,24 @@
+//! What the service knows of webhooks. `z4-webhooks` implements it, so that HTTP stays out of this crate (ADR-0066).
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use z4_tasks::Settings;
+use z4_tasks::command::SetQueue;
+use z4_types::{Failure, QueueName};
+
+/// Posts the tasks of queues to URLs.
+pub trait Webhooks: Send + Sync {
+    /// Checks a change of a queue that has the settings `before`, and seals the secrets in it. Returns the secret for
+    /// signatures if it has made one.
+    fn prepare<'a>(
+        &'a self,
+
+        before: &'a Settings,
+        set: &'a mut SetQueue,
+    ) -> BoxFuture<'a, Result<Option<String>, Failure>>;
+
+    /// Starts to work on a queue. When `stop` ends, it takes no more tasks, and finishes those that it has.
+    fn start(self: Arc<Self>, queue: QueueName, stop: oneshot::Receiver<()>);
+}
