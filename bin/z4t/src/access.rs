@@ -91,6 +91,7 @@ pub(crate) fn user_json(user: &User) -> Value {
         json!({
             "id": token.id,
             "created_at": millis(token.created_at).map(format_time),
+            "access_key_id": Some(&token.access_key_id).filter(|id| !id.is_empty()),
             "expires_at": millis(token.expires_at).map(format_time),
             "last_used_at": millis(token.last_used_at).map(format_time),
         })

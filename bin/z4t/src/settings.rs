@@ -44,7 +44,8 @@ pub(crate) fn value_json(value: SettingValue) -> Option<Value> {
     Some(match value {
         SettingValue::Duration(span) => json!(span_text(span)),
         SettingValue::Count(count) => json!(count),
-        SettingValue::Queue(name) => json!(name),
+        SettingValue::Text(text) => json!(text),
+        SettingValue::Labels(labels) => json!(labels.lines()),
         SettingValue::Switch(is_on) => json!(is_on),
         SettingValue::Reasons(list) => json!(list.reasons),
         SettingValue::Rate(rate) => json!({ "per_second": rate.per_second, "burst": rate.burst }),
@@ -68,6 +69,11 @@ pub(crate) fn retry_json(policy: impl TryInto<RetryPolicy>) -> Option<Value> {
         "multiplier_percent": multiplier_percent,
         "jitter_percent": jitter_percent,
     }))
+}
+
+/// Shows a limit of attempts. The largest one stands for none.
+pub(crate) fn attempts_text(limit: u32) -> String {
+    if limit == u32::MAX { "∞".to_owned() } else { limit.to_string() }
 }
 
 fn span_text(span: z4_proto::Duration) -> String {

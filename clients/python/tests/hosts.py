@@ -11,7 +11,9 @@ from servers import WITHIN, Server, until
 
 from z4 import Client, Error, NotFound
 from z4._calls import INFO, Call
+from z4._requests import call
 from z4.v1 import admin_pb2 as admin
+from z4.v1.queues_pb2 import GetQueueStatsRequest
 
 
 class Hosts:
@@ -65,6 +67,12 @@ class Hosts:
         """Creates a user. Returns its connection string, with the servers in their order."""
         url = self.z4t("user", "create", *arguments, "--print-url")
         return f"{url.partition('@')[0]}@{self._addresses}?{url.partition('?')[2]}"
+
+    def leader_of(self, queue: str) -> int:
+        """Returns the index of the host that leads the shard of a queue. The first host must be running."""
+        with Client(self.url.replace(self._addresses, self.servers[0].address), timeout=WITHIN) as client:
+            leader = client._cluster.call(call(GetQueueStatsRequest(queue=queue))).forwarded_to
+        return [server.port for server in self.servers].index(int(leader.rpartition(":")[2])) if leader else 0
 
     def is_complete(self) -> bool:
         """Returns whether each host is a voter of each shard, and the clients of one host can learn the others."""

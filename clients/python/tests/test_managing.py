@@ -31,6 +31,7 @@ def reject(task: z4.Task) -> None:
 def test_a_task_can_be_changed_and_run_now(client: Client, queue: str) -> None:
     id = client.push(queue, "old", key="k", delay=HOUR, metadata={"a": "1"}, time_limit=5, keep=HOUR)
     before = client.get(id, stale=True)
+    assert id in [task.id for task in client.tasks(queue, stale=True)]
     assert (before.time_limit, before.keep) == (timedelta(seconds=5), HOUR)
     etag = client.update(id, etag=before.etag, payload={"new": 1}, priority=0, metadata={})
     task = client.get(id)
@@ -178,9 +179,17 @@ def test_settings_are_read_as_they_are_written(client: Client, queue: str) -> No
         "ageing": HOUR,
         "breaker": z4.Breaker(10, 50, HOUR, HOUR),
         "events_kept": 100,
+        "retroactive": True,
+        "labels": {"team": "shop"},
+        "webhook": "http://192.0.2.1/",
+        "webhook_hosts": "*.example",
+        "webhook_timeout": HOUR / 4,
+        "webhook_secret": "whsec_" + "A" * 32,
+        "webhook_headers": "Authorization: x",
     }
     assert settings.keys() == z4.QueueSettings.__annotations__.keys()
     created = client.create_queue(queue, **settings)
+    settings["webhook_secret"] = settings["webhook_headers"] = "(hidden)"
     assert created == client.get_queue(queue) and (created.settings, created.sources["lease"]) == (settings, "queue")
     with pytest.raises(z4.AlreadyExists):
         client.create_queue(queue)

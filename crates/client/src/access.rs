@@ -98,7 +98,7 @@ impl Client {
     /// # Errors
     /// `NotFound` if there is no such user; any other kind.
     pub async fn create_token(&self, user: &str) -> Result<AccessChanged, Error> {
-        let request = v1::CreateTokenRequest { user: user.into(), expires_in: None };
+        let request = v1::CreateTokenRequest { user: user.into(), expires_in: None, access_key: false };
         let send = |c, r| async move { access(c).create_token(r).await };
         self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
@@ -116,9 +116,32 @@ impl Client {
         let request = v1::CreateTokenRequest {
             user: user.into(),
             expires_in: Some(lifetime.try_into().map_err(too_long)?),
+            access_key: false,
         };
         let send = |c, r| async move { access(c).create_token(r).await };
         require_expiry(self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?)
+    }
+
+    /// Makes a token that can also sign requests to the API of SQS. The answer has its id, and the token is its secret.
+    ///
+    /// # Errors
+    /// As [`Client::create_expiring_token`]. `Conflict` also if the cluster has no secret.
+    pub async fn create_access_key(
+        &self,
+        user: &str,
+        lifetime: Option<Duration>,
+    ) -> Result<AccessChanged, Error> {
+        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
+        let expires_in = lifetime.map(TryInto::try_into).transpose().map_err(too_long)?;
+        let request = v1::CreateTokenRequest { user: user.into(), expires_in, access_key: true };
+        let send = |c, r| async move { access(c).create_token(r).await };
+        let changed = self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?;
+        if changed.access_key_id.is_empty() {
+            let what =
+                "this host is too old for access keys, and has made a plain token; revoke that, and upgrade";
+            return Err(Error::new(Kind::Conflict, reason::UPGRADE_NEEDED, what));
+        }
+        Ok(changed)
     }
 
     /// Makes a token invalid, and ends the calls that use it. [`Client::list_users`] shows the ids of tokens.

@@ -106,6 +106,43 @@ impl QueuePatch {
         self.with("dead_letter_queue", |settings| settings.dead_letter_queue = Some(queue))
     }
 
+    /// Sets whether new limits for attempts and a longer TTL also apply to existing tasks.
+    pub fn retroactive(self, is_on: bool) -> Self {
+        self.with("retroactive", |settings| settings.retroactive = Some(is_on))
+    }
+
+    /// Replaces the labels of the queue itself.
+    pub fn labels(self, labels: impl IntoIterator<Item = (String, String)>) -> Self {
+        self.with("labels", |settings| {
+            settings.labels = Some(v1::Labels { pairs: labels.into_iter().collect() })
+        })
+    }
+
+    /// Lets z4 post each task to this URL. If the queue gets its first secret by this, the answer has it.
+    pub fn webhook(self, text: impl Into<String>) -> Self {
+        self.with("webhook", |settings| settings.webhook = Some(text.into()))
+    }
+
+    /// Sets the hosts that a task may name in its label `z4.webhook.url`, separated by commas.
+    pub fn webhook_hosts(self, text: impl Into<String>) -> Self {
+        self.with("webhook_hosts", |settings| settings.webhook_hosts = Some(text.into()))
+    }
+
+    /// Replaces the secret of the webhook: `whsec_…`, or `new`.
+    pub fn webhook_secret(self, text: impl Into<String>) -> Self {
+        self.with("webhook_secret", |settings| settings.webhook_secret = Some(text.into()))
+    }
+
+    /// Sets further headers of the webhook, with one `Name: value` on each line.
+    pub fn webhook_headers(self, text: impl Into<String>) -> Self {
+        self.with("webhook_headers", |settings| settings.webhook_headers = Some(text.into()))
+    }
+
+    /// Sets how long a request of the webhook may take.
+    pub fn webhook_timeout(self, span: Duration) -> Self {
+        self.with("webhook_timeout", |settings| settings.webhook_timeout = Some(pb_duration(span)))
+    }
+
     /// Sets how long one attempt may take, for tasks that have no limit of their own: at least 100 ms.
     pub fn time_limit(self, limit: Duration) -> Self {
         self.with("time_limit", |settings| settings.time_limit = Some(pb_duration(limit)))

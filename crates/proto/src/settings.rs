@@ -7,7 +7,7 @@ mod text;
 use z4_types::queue_settings::{SETTINGS, Setting};
 
 use crate::{Duration, v1};
-pub use text::{parse_breaker, parse_retry};
+pub use text::{parse_breaker, parse_label, parse_retry};
 
 /// The value of a setting. There is a variant for each [`Kind`](z4_types::queue_settings::Kind).
 #[derive(Debug, Clone, PartialEq)]
@@ -28,8 +28,10 @@ pub enum Value {
     Retry(v1::RetryPolicy),
     /// A circuit breaker.
     Breaker(v1::Breaker),
-    /// The name of a queue.
-    Queue(String),
+    /// A text, secret or not.
+    Text(String),
+    /// Names with a value each.
+    Labels(v1::Labels),
 }
 
 impl v1::QueueSettings {
@@ -71,6 +73,13 @@ impl v1::QueueSettings {
             "dead_letter_queue" => &mut self.dead_letter_queue,
             "events_kept" => &mut self.events_kept,
             "breaker" => &mut self.breaker,
+            "retroactive" => &mut self.retroactive,
+            "labels" => &mut self.labels,
+            "webhook" => &mut self.webhook,
+            "webhook_hosts" => &mut self.webhook_hosts,
+            "webhook_timeout" => &mut self.webhook_timeout,
+            "webhook_secret" => &mut self.webhook_secret,
+            "webhook_headers" => &mut self.webhook_headers,
             "groups.concurrency" => &mut self.groups.get_or_insert_default().concurrency,
             "groups.rate" => &mut self.groups.get_or_insert_default().rate,
             "groups.weight" => &mut self.groups.get_or_insert_default().weight,
@@ -107,7 +116,8 @@ fields! {
     u32 => Count,
     u64 => Count,
     bool => Switch,
-    String => Queue,
+    String => Text,
+    v1::Labels => Labels,
     v1::ReasonList => Reasons,
     v1::Rate => Rate,
     v1::Retention => Retention,
@@ -149,7 +159,8 @@ mod tests {
             let value = match setting.kind {
                 Kind::Duration => Value::Duration(Duration::default()),
                 Kind::Count { max } => Value::Count(max),
-                Kind::Queue => Value::Queue("dead".into()),
+                Kind::Text { .. } | Kind::Secret { .. } => Value::Text("dead".into()),
+                Kind::Labels => Value::Labels(v1::Labels::default()),
                 Kind::Switch => Value::Switch(false),
                 Kind::Reasons => Value::Reasons(v1::ReasonList::default()),
                 Kind::Rate { .. } => Value::Rate(v1::Rate::default()),

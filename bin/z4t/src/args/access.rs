@@ -68,6 +68,9 @@ it to your programs, and then revoke the old one with --revoke.")]
         /// Make the token with this ID invalid; `z4t user list` shows the IDs
         #[arg(long, value_name = "TOKEN_ID")]
         revoke: Option<String>,
+        /// Make an access key for the API of SQS, and print it as two variables
+        #[arg(long, conflicts_with_all = ["revoke", "print_url"])]
+        access_key: bool,
         /// Print the whole value for Z4_URL instead of the token
         #[arg(long, conflicts_with = "revoke")]
         print_url: bool,

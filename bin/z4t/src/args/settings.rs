@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use z4_client::{QueuePatch, QueueSettings, RetryPolicy};
 use z4_proto::convert::pb_duration;
-use z4_proto::settings::{Value, parse_breaker};
+use z4_proto::settings::{Value, parse_breaker, parse_label};
 use z4_proto::v1;
 use z4_types::queue_settings::{Kind, SETTINGS, Setting};
 
@@ -65,7 +65,13 @@ fn options(setting: &Setting) -> Vec<Arg> {
             let switch = option.num_args(0..=1).require_equals(true).default_missing_value("true");
             vec![switch.value_name("true|false").value_parser(value_parser!(bool))]
         }
-        Kind::Queue => vec![option.value_name("QUEUE")],
+        Kind::Text { value_name } => vec![option.value_name(value_name)],
+        Kind::Secret { value_name } => {
+            vec![option.value_name(value_name).action(ArgAction::Append).value_parser(parse_line)]
+        }
+        Kind::Labels => {
+            vec![option.value_name("NAME=VALUE").action(ArgAction::Append).value_parser(parse_label)]
+        }
         Kind::Reasons => vec![option.value_name("REASON").action(ArgAction::Append)],
         Kind::Rate { burst_flag } => {
             let help =
@@ -91,7 +97,12 @@ fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
     Some(match setting.kind {
         Kind::Duration => Value::Duration(*matches.get_one(flag)?),
         Kind::Count { .. } => Value::Count(*matches.get_one(flag)?),
-        Kind::Queue => Value::Queue(matches.get_one::<String>(flag)?.clone()),
+        Kind::Text { .. } | Kind::Secret { .. } => {
+            Value::Text(Vec::from_iter(matches.get_many::<String>(flag)?.cloned()).join("\n"))
+        }
+        Kind::Labels => Value::Labels(v1::Labels {
+            pairs: matches.get_many::<(String, String)>(flag)?.cloned().collect(),
+        }),
         Kind::Switch => Value::Switch(*matches.get_one(flag)?),
         Kind::Reasons => {
             Value::Reasons(v1::ReasonList { reasons: matches.get_many::<String>(flag)?.cloned().collect() })
@@ -112,6 +123,11 @@ fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
 /// Parses a retry policy, written as `FIRST[:LONGEST[:GROWTH[:JITTER]]]`, such as `5s:10m`.
 pub(super) fn parse_retry(text: &str) -> Result<RetryPolicy, String> {
     RetryPolicy::try_from(z4_proto::settings::parse_retry(text)?).map_err(|why| why.to_string())
+}
+
+/// The values are joined by line breaks, so one that has any would become two.
+fn parse_line(text: &str) -> Result<String, &'static str> {
+    if text.contains(['\r', '\n']) { Err("leave out the line break") } else { Ok(text.to_owned()) }
 }
 
 fn parse_pb_span(text: &str) -> Result<z4_proto::Duration, String> {

@@ -1,7 +1,8 @@
 //! `queue set QUEUE`: changes settings, and shows all that are set now.
 
 use z4_client::{Kind, QueueConfig, QueueSettings};
-use z4_proto::v1::Retention;
+use z4_proto::v1::{Labels, Retention};
+use z4_types::queue_settings::HIDDEN;
 
 use crate::args::QueueSet;
 use crate::ask::{Preview, some_of};
@@ -11,7 +12,11 @@ use crate::session::Session;
 use crate::settings::{config_json, field_of, fields, option_of, text};
 
 pub(super) async fn run(z4: &Session, set: QueueSet) -> Result<(), Failure> {
-    let QueueSet { queue, settings, unset, if_etag, create, consent } = set;
+    let QueueSet { queue, mut settings, unset, mut if_etag, create, consent } = set;
+    if let Some(labels) = &mut settings.0.labels {
+        if_etag = if_etag.or(add_present_labels(z4, &queue, labels).await?);
+    }
+
     let new = settings.0.clone();
     let unset = Vec::from_iter(unset.iter().map(|name| field_of(name)));
     let mut patch = unset.iter().fold(settings.patch(), |patch, field| patch.unset(field));
@@ -40,6 +45,27 @@ pub(super) async fn run(z4: &Session, set: QueueSet) -> Result<(), Failure> {
         }
     }
     show(z4, &z4.client.update_queue(&queue, patch).await?)
+}
+
+/// The API replaces all labels, but `--label` changes one, and removes it if it has no value. Returns the queue's etag.
+async fn add_present_labels(
+    z4: &Session,
+    queue: &str,
+    given: &mut Labels,
+) -> Result<Option<String>, Failure> {
+    let config = match z4.client.queue_config(queue).await {
+        Err(error) if error.kind() == Kind::NotFound => return Ok(None),
+        config => config?,
+    };
+    let present = config.settings.and_then(|settings| settings.labels).unwrap_or_default();
+    for (name, value) in std::mem::replace(given, present).pairs {
+        if value.is_empty() {
+            given.pairs.remove(&name);
+        } else {
+            given.pairs.insert(name, value);
+        }
+    }
+    Ok(Some(config.etag))
 }
 
 /// Returns what a queue may lose by a change. Only two settings delete what is stored already.
@@ -92,7 +118,15 @@ pub(super) fn show(z4: &Session, config: &QueueConfig) -> Result<(), Failure> {
     let mut pairs: Vec<(String, Text)> =
         vec![("queue".into(), config.queue.as_str().into()), ("etag".into(), config.etag.as_str().into())];
     pairs.extend(settings(config.settings.as_ref()));
-    output::fields(&pairs.iter().map(|(name, text)| (name.as_str(), text.clone())).collect::<Vec<_>>())
+    output::fields(&pairs.iter().map(|(name, text)| (name.as_str(), text.clone())).collect::<Vec<_>>())?;
+
+    let secret = config.settings.as_ref().and_then(|settings| settings.webhook_secret.as_deref());
+    if secret.is_some_and(|secret| secret != HIDDEN) {
+        output::talk(format_args!(
+            "\nSave the secret now: it cannot be shown again. Receivers check signatures with it."
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the settings, each with the name of the option that sets it.

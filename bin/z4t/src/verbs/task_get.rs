@@ -61,7 +61,10 @@ async fn show(z4: &Session, task: &StoredTask, freshness: Option<&Freshness>) ->
             time(task.expire_at),
         ),
         ("deliveries", u64::from(task.deliveries).into()),
-        ("failures", format!("{} of {}", task.failures, task.max_attempts).into()),
+        (
+            "failures",
+            format!("{} of {}", task.failures, crate::settings::attempts_text(task.max_attempts)).into(),
+        ),
         (
             "interrupted",
             (task.interruptions > 0).then(|| output::things(task.interruptions.into(), "time")).into(),

@@ -173,7 +173,8 @@ pub(super) fn row(task: &StoredTask, clock: Clock, wide: bool) -> [Text; 13] {
         state => task.run_time.filter(|_| wide || state == TaskState::Done),
     };
     let priority = (wide || task.priority != PRIORITY_USUAL).then_some(u64::from(task.priority));
-    let failures = (task.failures > 0).then(|| format!("{}/{}", task.failures, task.max_attempts));
+    let failures = (task.failures > 0)
+        .then(|| format!("{}/{}", task.failures, crate::settings::attempts_text(task.max_attempts)));
     let labels: Vec<String> = task.metadata.iter().map(|(key, value)| format!("{key}={value}")).collect();
     [
         task.id.to_string().into(),

@@ -66,10 +66,11 @@ pub(super) async fn run(z4: &Session, verb: UserVerb) -> Result<(), Failure> {
         UserVerb::Token { consent, .. } if consent.dry_run => {
             Err(Failure::Usage("--dry-run goes with --revoke".to_owned()))
         }
-        UserVerb::Token { user, revoke: None, print_url, expires, .. } => {
+        UserVerb::Token { user, revoke: None, print_url, expires, access_key, .. } => {
             let said = format!("made a token for user {user}");
             let change = async {
                 match expires {
+                    _ if access_key => client.create_access_key(&user, expires).await,
                     Some(lifetime) => client.create_expiring_token(&user, lifetime).await,
                     None => client.create_token(&user).await,
                 }
@@ -176,17 +177,22 @@ async fn hand_out(
     let token = Some(changed.token.clone()).filter(|token| !token.is_empty());
     let url = url.map(|url| Url { token: token.clone(), ..url }.reveal());
     let expires_at = millis(changed.token_expires_at).map(format_time);
+    let key_id = Some(&changed.access_key_id).filter(|id| !id.is_empty());
     let printed = match (z4.is_json(), if print_url { &url } else { &token }) {
         (true, _) => output::json(&json!({
             "user": user, "token": token, "expires_at": expires_at, "url": url,
-            "unconfirmed_hosts": changed.unconfirmed_hosts,
+            "access_key_id": key_id, "unconfirmed_hosts": changed.unconfirmed_hosts,
         })),
         (false, Some(line)) => {
             output::talk(format_args!("{said}"));
             if let Some(at) = &expires_at {
                 output::talk(format_args!("the token expires at {at}"));
             }
-            output::line(line)
+            match key_id {
+                Some(id) => output::line(format!("AWS_ACCESS_KEY_ID={id}"))
+                    .and_then(|()| output::line(format!("AWS_SECRET_ACCESS_KEY={line}"))),
+                None => output::line(line),
+            }
         }
         (false, None) => output::line(said),
     };
@@ -203,6 +209,7 @@ async fn hand_out(
         Some(_) if token.is_none() => {
             output::talk(format_args!("next: z4t user certificate {user} --out {user}"))
         }
+        Some(_) if key_id.is_some() => output::talk(format_args!("\nSave it now: it cannot be shown again.")),
         Some(_) if print_url => {
             output::talk(format_args!("\nSave it now: it cannot be shown again. Clients take it in Z4_URL."))
         }

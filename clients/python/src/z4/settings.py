@@ -94,6 +94,13 @@ class QueueSettings(TypedDict, total=False):
     * `ageing`: a waiting task becomes one step more urgent each time that this has passed.
     * `breaker`: a `Breaker`, which pauses the queue if nearly all deliveries fail.
     * `events_kept`: how many events are kept. By default none.
+    * `retroactive`: whether a new `max_attempts` and a longer `default_ttl` also apply to existing tasks.
+    * `labels`: labels of the queue itself. They are replaced as a whole.
+    * `webhook`: the URL to which z4 posts each task.
+    * `webhook_hosts`: the hosts that a task may name in its label `z4.webhook.url`, separated by commas.
+    * `webhook_timeout`: how long a request may take. By default 30 seconds.
+    * `webhook_secret`: `whsec_…`, or `new`. Only the call that makes a secret returns it; others show `(hidden)`.
+    * `webhook_headers`: further headers, with one `Name: value` on each line. They are hidden too.
     """
 
     lease: Optional[Seconds]
@@ -113,6 +120,13 @@ class QueueSettings(TypedDict, total=False):
     ageing: Optional[Seconds]
     breaker: Optional[Breaker]
     events_kept: Optional[int]
+    retroactive: Optional[bool]
+    labels: Optional[Mapping[str, str]]
+    webhook: Optional[str]
+    webhook_hosts: Optional[str]
+    webhook_timeout: Optional[Seconds]
+    webhook_secret: Optional[str]
+    webhook_headers: Optional[str]
 
 
 _Kind = Tuple[Callable[[str, Any], Any], Callable[[Any], Any]]
@@ -213,5 +227,12 @@ QUEUE: _Table[QueueSettings] = _Table(
         "ageing": _SPAN,
         "breaker": (_breaker, _read_breaker),
         "events_kept": (partial(_count, which="from 0 to 100,000,000"), int),
+        "retroactive": (check.flag, bool),
+        "labels": (lambda name, value: pb.Labels(pairs=check.labels(name, value)), lambda labels: dict(labels.pairs)),
+        "webhook": (check.text, str),
+        "webhook_hosts": (check.text, str),
+        "webhook_timeout": _SPAN,
+        "webhook_secret": (check.text, str),
+        "webhook_headers": (check.text, str),
     },
 )

@@ -108,8 +108,12 @@ async fn revoke_role(call: Call<'_>, request: v1::RevokeRoleRequest) -> Result<A
 }
 
 async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result<AccessChanged, Failure> {
-    let (token, stored) = new_token(call, request.expires_in).await?;
+    let (token, mut stored) = new_token(call, request.expires_in).await?;
+    if request.access_key {
+        call.users().make_access_key(&token, &mut stored).await?;
+    }
     Ok(AccessChanged {
+        access_key_id: access_key_id(&stored),
         token,
         token_expires_at: stored.expires_at.map(timestamp),
         ..change(call, || Ok(Command::AddToken { user: request.user, token: stored })).await?
@@ -204,6 +208,10 @@ fn quota(given: Option<v1::Quota>) -> Quota {
     Quota { pushes_per_second, tasks, bytes, connections }
 }
 
+fn access_key_id(token: &Token) -> String {
+    if token.sealed.is_some() { token.access_key_id() } else { String::new() }
+}
+
 fn pb_user(name: &str, user: &User, last_used: &BTreeMap<u64, Millis>) -> v1::User {
     let Quota { pushes_per_second, tasks, bytes, connections } = user.quota;
     let role = |(role, scope): (&String, &Scope)| v1::UserRole {
@@ -212,6 +220,7 @@ fn pb_user(name: &str, user: &User, last_used: &BTreeMap<u64, Millis>) -> v1::Us
     };
     let token = |token: &Token| v1::TokenInfo {
         id: token.id(),
+        access_key_id: access_key_id(token),
         created_at: Some(timestamp(token.created_at)),
         expires_at: token.expires_at.map(timestamp),
         last_used_at: last_used.get(&token.number()).copied().map(timestamp),

@@ -189,7 +189,7 @@ pub(crate) fn queue_config(name: &str, setup: &QueueSetup) -> v1::QueueConfig {
     v1::QueueConfig {
         queue: name.to_owned(),
         settings: Some(pb_settings(&config.settings)),
-        effective: Some(pb_effective(&config.effective)),
+        effective: Some(pb_effective(&config.effective, &config.settings)),
         sources: sources.iter().map(|(field, of)| (field_path(*field).to_owned(), source(of))).collect(),
         etag: etag_text(config.etag),
         pause: pause(setup),

@@ -71,6 +71,7 @@ async fn lease(call: Call<'_>, request: v1::LeaseTasksRequest) -> Result<v1::Lea
     consumer_name(&request.consumer, "consumer")?;
     let duration = lease_wish(request.lease_duration, "lease_duration")?;
     let lease = Lease {
+        in_runs: false,
         queue,
         consumer: request.consumer,
         duration,

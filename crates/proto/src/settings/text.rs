@@ -12,6 +12,25 @@ use crate::{Duration, v1};
 /// The longest wait between two attempts, if a retry policy gives only the first wait.
 const LONGEST_WAIT: Duration = Duration { seconds: 3_600, nanos: 0 };
 
+/// Reads `NAME=VALUE`.
+///
+/// # Errors
+/// If there is no `=`.
+pub fn parse_label(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE, or NAME= to remove a label")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+impl v1::Labels {
+    /// Returns each label as `NAME=VALUE`, sorted.
+    #[must_use]
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::from_iter(self.pairs.iter().map(|(name, value)| format!("{name}={value}")));
+        lines.sort();
+        lines
+    }
+}
+
 impl Value {
     /// Reads a value of this kind. Reasons are on a line each.
     ///
@@ -23,7 +42,10 @@ impl Value {
             Kind::Duration => Self::Duration(span(text)?),
             Kind::Count { max } => Self::Count(count(text, max)?),
             Kind::Switch => Self::Switch(text.parse().map_err(|_| "write true or false")?),
-            Kind::Queue => Self::Queue(text.to_owned()),
+            Kind::Text { .. } | Kind::Secret { .. } => Self::Text(text.to_owned()),
+            Kind::Labels => {
+                Self::Labels(v1::Labels { pairs: text.lines().map(parse_label).collect::<Result<_, _>>()? })
+            }
             Kind::Reasons => {
                 let reasons = text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
                 Self::Reasons(v1::ReasonList { reasons })
@@ -51,7 +73,8 @@ impl Value {
             Self::Duration(duration) => span(Some(*duration)),
             Self::Count(count) => count.to_string(),
             Self::Switch(is_on) => is_on.to_string(),
-            Self::Queue(name) => name.clone(),
+            Self::Text(text) => text.clone(),
+            Self::Labels(labels) => labels.lines().join("\n"),
             Self::Reasons(list) => list.reasons.join("\n"),
             Self::Rate(rate) => rate_text(rate.per_second),
             Self::Retention(kept) => span(kept.age),

@@ -12,7 +12,7 @@ use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Sett
 
 use super::{duration, pb_duration, pb_retry, retry};
 use z4_proto::{FieldMask, reason, v1};
-use z4_types::queue_settings::SETTINGS;
+use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX, SETTINGS};
 use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
 
 /// The default settings of a circuit breaker.
@@ -215,6 +215,13 @@ fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
             .transpose()?,
         breaker: pb.breaker.map(breaker).transpose()?,
         events: pb.events_kept,
+        retroactive: pb.retroactive,
+        labels: pb.labels.map(|labels| labels.pairs.into_iter().collect()),
+        webhook: pb.webhook,
+        webhook_hosts: pb.webhook_hosts,
+        webhook_timeout: span(pb.webhook_timeout, "webhook_timeout")?,
+        webhook_secret: pb.webhook_secret,
+        webhook_headers: pb.webhook_headers,
     })
 }
 
@@ -280,6 +287,8 @@ fn below_settings(mut failure: Failure) -> Failure {
 
 /// Converts settings to a message of the API.
 pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
+    // Only the call that has made a secret has it unsealed.
+    let shown = |secret: &str| if secret.starts_with(SEALED_PREFIX) { HIDDEN } else { secret }.to_owned();
     let groups = v1::GroupSettings {
         concurrency: settings.group_concurrency,
         rate: settings.group_rate.map(pb_rate),
@@ -304,11 +313,18 @@ pub(crate) fn pb_settings(settings: &Settings) -> v1::QueueSettings {
         dead_letter_queue: settings.dead_letter_queue.as_ref().map(ToString::to_string),
         breaker: settings.breaker.map(pb_breaker),
         events_kept: settings.events,
+        retroactive: settings.retroactive,
+        labels: settings.labels.clone().map(|labels| v1::Labels { pairs: labels.into_iter().collect() }),
+        webhook: settings.webhook.clone(),
+        webhook_hosts: settings.webhook_hosts.clone(),
+        webhook_timeout: settings.webhook_timeout.map(pb_duration),
+        webhook_secret: settings.webhook_secret.as_deref().map(shown),
+        webhook_headers: settings.webhook_headers.as_deref().map(shown),
     }
 }
 
 /// Converts the settings that apply to a queue. Every field that has a value is set.
-pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
+pub(crate) fn pb_effective(effective: &Effective, own: &Settings) -> v1::QueueSettings {
     let reasons = &effective.non_retryable;
     pb_settings(&Settings {
         lease_duration: Some(effective.lease_duration),
@@ -331,6 +347,10 @@ pub(crate) fn pb_effective(effective: &Effective) -> v1::QueueSettings {
         dead_letter_queue: effective.dead_letter_queue.clone(),
         breaker: effective.breaker,
         events: Some(effective.events),
+        retroactive: own.retroactive.or(effective.retroactive.then_some(true)),
+        webhook_timeout: effective.webhook_timeout,
+        // Labels and webhooks have neither policies nor defaults.
+        ..own.clone()
     })
 }
 
@@ -390,6 +410,13 @@ mod tests {
             dead_letter_queue: Some("dead".into()),
             breaker: Some(v1::Breaker::default()),
             events_kept: Some(0),
+            retroactive: Some(true),
+            labels: Some(v1::Labels { pairs: [("team".into(), "shop".into())].into() }),
+            webhook: Some("http://a".into()),
+            webhook_hosts: Some("b".into()),
+            webhook_timeout: span(4),
+            webhook_secret: Some("new".into()),
+            webhook_headers: Some("a: b".into()),
         }
     }
 
@@ -410,7 +437,7 @@ mod tests {
         let all = all_paths().fold(Fields::default(), |all, (_, field)| all.union(field));
         assert_eq!(all, Fields::ALL);
         assert_eq!(field_path(Fields::GROUP_WEIGHT), "groups.weight");
-        let effective = pb_effective(&Effective::from(Settings::default()));
+        let effective = pb_effective(&Effective::from(Settings::default()), &Settings::default());
         assert_eq!((effective.max_attempts, effective.default_priority), (Some(20), Some(128)));
         assert_eq!((effective.rate, effective.non_retryable_reasons), (None, None));
         assert_eq!(effective.groups.expect("a weight").weight, Some(1));

@@ -15,11 +15,12 @@ use crate::parts::{Field, paragraph, stack};
 use crate::visit::{Called as _, Visit};
 use crate::words::{Command, sentence};
 
-const SECTIONS: [(Section, &str); 4] = [
+const SECTIONS: [(Section, &str); 5] = [
     (Section::Delivery, "Delivery"),
     (Section::Failures, "Failures"),
     (Section::Keeping, "What is kept"),
     (Section::EachGroup, "Each group"),
+    (Section::Webhook, "Webhook"),
 ];
 const SWITCH: &[(&str, &str)] = &[("", "Not set"), ("true", "On"), ("false", "Off")];
 
@@ -28,7 +29,7 @@ pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
     let mut link = visit.link.clone().or("etag", &config.etag);
     let mut fields = Vec::new();
     for (section, mut heading) in SECTIONS {
-        for setting in SETTINGS.iter().filter(|setting| setting.shown.section == section) {
+        for setting in editable().filter(|setting| setting.shown.section == section) {
             let [text, second] = texts(config.settings.as_ref(), setting);
             link = link.or(setting.flag, text);
             fields.push(field(&config, setting).heading(std::mem::take(&mut heading)));
@@ -81,6 +82,11 @@ async fn read(visit: &Visit) -> Result<QueueConfig, Failure> {
     Ok(visit.queues().get_queue_settings(request).await.answer()?.config.unwrap_or_default())
 }
 
+/// A form is repeated in links, where a secret must not be. And the value of a label can have several lines.
+fn editable() -> impl Iterator<Item = &'static Setting> {
+    SETTINGS.iter().filter(|setting| !matches!(setting.kind, Kind::Secret { .. } | Kind::Labels))
+}
+
 fn back(visit: &Visit) -> Link {
     Link::to("settings").with("name", visit.get("queue"))
 }
@@ -99,7 +105,7 @@ fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static Setting, [Strin
         let texts = [new.unwrap_or(old), second.unwrap_or(old_second)].map(|text| text.trim().to_owned());
         is_changed.then_some((setting, texts))
     };
-    SETTINGS.iter().filter_map(change).collect()
+    editable().filter_map(change).collect()
 }
 
 fn field(config: &QueueConfig, setting: &Setting) -> Field {

@@ -175,7 +175,9 @@ impl UserChange {
             Self::RevokeRole => {
                 access.revoke_role(v1::RevokeRoleRequest { user, role: role(visit).role }).await
             }
-            Self::NewToken => access.create_token(v1::CreateTokenRequest { user, expires_in }).await,
+            Self::NewToken => {
+                access.create_token(v1::CreateTokenRequest { access_key: false, user, expires_in }).await
+            }
             Self::RevokeToken => {
                 let token_id = visit.get("token-id").to_owned();
                 access.revoke_token(v1::RevokeTokenRequest { user, token_id }).await

@@ -15,7 +15,11 @@ use crate::words::{count, exactly, span, things};
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let queue = Queue::read(visit, visit.get("name")).await?;
     let card = |title, section| Card::new(title).add(facts(&queue.config, section)).into();
-    let left = stack([card("Delivery", Section::Delivery), card("Each group", Section::EachGroup)]);
+    let left = stack([
+        card("Delivery", Section::Delivery),
+        card("Each group", Section::EachGroup),
+        card("Webhook", Section::Webhook),
+    ]);
     let right = stack([card("What is kept", Section::Keeping), card("Failures", Section::Failures)]);
 
     Ok(queue.page(visit).live().add(beside(left, right)).add(remark("Settings without a mark are defaults.")))
@@ -51,7 +55,8 @@ fn phrase(shown: &Shown, value: Option<Value>) -> String {
 fn is_off(value: &Value) -> bool {
     match value {
         Value::Count(number) => *number == 0,
-        Value::Queue(name) => name.is_empty(),
+        Value::Text(text) => text.is_empty(),
+        Value::Labels(labels) => labels.pairs.is_empty(),
         Value::Switch(is_on) => !is_on,
         Value::Reasons(list) => list.reasons.is_empty(),
         Value::Retention(kept) => span(kept.age).0 == 0,
@@ -65,7 +70,8 @@ fn text(value: Value) -> String {
         Value::Count(number) => count(number),
         Value::Switch(is_on) => if is_on { "yes" } else { "no" }.to_owned(),
         Value::Reasons(list) => list.reasons.join(", "),
-        Value::Queue(name) => name,
+        Value::Text(text) => text,
+        Value::Labels(labels) => labels.lines().join(", "),
         Value::Rate(limit) => rate(limit),
         Value::Retention(kept) => retention(kept),
         Value::Retry(policy) => retry(policy),

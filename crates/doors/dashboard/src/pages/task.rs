@@ -131,7 +131,10 @@ fn offers(state: TaskState) -> &'static [(&'static str, &'static str)] {
 fn details(task: &Task) -> Card {
     let text = |text: &str| (!text.is_empty()).then(|| Span::from(text));
     let group = Link::tasks(&task.queue, "").with("filter", format!("group = {}", quote(&task.group)));
-    let failures = format!("{} of {} allowed", count(task.failures.into()), count(task.max_attempts.into()));
+    let failures = match task.max_attempts {
+        u32::MAX => count(task.failures.into()),
+        limit => format!("{} of {} allowed", count(task.failures.into()), count(limit.into())),
+    };
     let facts = Facts::default()
         .add("Queue", Span::queue(&task.queue))
         .maybe("Type", text(&task.r#type).map(|name| name.to(&Link::task_type(&task.queue, &task.r#type))))

@@ -121,7 +121,7 @@ fn setting_cells(settings: &Effective, page: &Builder<'_>) -> Vec<(&'static str,
             let whole = &by_name[setting.name];
             let value = column.part.map_or(whole, |part| &whole[part]);
             let cell: Box<dyn Cell> = match setting.kind {
-                Kind::Queue => Box::new(value.as_str().map(str::to_owned)),
+                Kind::Text { .. } => Box::new(value.as_str().map(str::to_owned)),
                 Kind::Switch => Box::new(value.as_bool()),
                 Kind::Rate { .. } => Box::new(value.as_u64().map(per_second)),
                 _ => Box::new(value.as_u64()),
