@@ -173,7 +173,7 @@ static QUEUES: LazyLock<Vec<(&str, Type)>> = LazyLock::new(|| {
     for setting in SETTINGS {
         let ty = match setting.kind {
             Kind::Rate { .. } => Double,
-            Kind::Queue => Text,
+            Kind::Text { .. } => Text,
             _ => Int,
         };
         of_settings.extend(setting.columns.iter().map(|column| (column, ty)));

@@ -37,6 +37,8 @@ enum Basis {
 }
 
 pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
+    let left = beside(&right, left);
+    let right = beside(&left, right);
     let basis = compared_as(&left, &right)?;
     let implied = implied_match(&left, &right).or_else(|| implied_match(&right, &left));
     let implied = implied.filter(|_| operator == "=").unwrap_or_default();
@@ -48,6 +50,13 @@ pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed
     }
     let bounds = day_bounds(&left, operator, &right);
     Ok(condition(format!("{implied}{} {operator} {}{bounds}", left.sql, right.sql)))
+}
+
+/// Beside the id of a task, a constant can have the form of a UUID, as it can in every other place that takes an id.
+fn beside(column: &Typed, value: Typed) -> Typed {
+    let text = value.constant_text().filter(|text| column.is_task_id && text.contains('-'));
+    let id = text.and_then(|text| text.parse::<z4_types::TaskId>().ok());
+    id.map_or(value, |id| Typed::text(&id.to_string()))
 }
 
 fn compared_as(left: &Typed, right: &Typed) -> Result<Basis> {
@@ -101,6 +110,7 @@ pub(super) fn no_json(value: &Typed, place: &str) -> Result<()> {
 pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Result<(Typed, Vec<Typed>)> {
     use Basis::{Collated, Digits, Plain};
     use Type::{Decimal, Double, Int, Text};
+    let others = Vec::from_iter(others.into_iter().map(|other| beside(&value, other)));
     let mut common = None;
     if place != "IN" {
         others.iter().chain([&value]).try_for_each(|each| no_json(each, place))?;

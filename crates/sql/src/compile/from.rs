@@ -149,7 +149,8 @@ impl Compiler<'_> {
                 at
             };
             let sql = self.task_keys.column(name, (number, at));
-            let value = Typed { origin: Some((number, at)), ..Typed::new(sql, ty) };
+            let is_task_id = matches!(name, "id" | "task_id") && ty == Type::Text;
+            let value = Typed { origin: Some((number, at)), is_task_id, ..Typed::new(sql, ty) };
             Field { table: alias.to_owned(), name: name.to_owned(), value }
         };
         let sql = match definition {

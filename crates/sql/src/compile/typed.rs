@@ -32,11 +32,22 @@ pub(super) struct Typed {
     pub(super) collation: Option<Collation>,
     /// Whether this integer is TRUE, FALSE or a condition. As JSON, it is then `true` or `false`.
     pub(super) is_boolean: bool,
+    /// Whether this is a column with the ids of tasks.
+    pub(super) is_task_id: bool,
 }
 
 impl Typed {
     pub(super) fn new(sql: String, ty: Type) -> Self {
-        Self { sql, ty, kept: scale(ty), constant: None, origin: None, collation: None, is_boolean: false }
+        Self {
+            sql,
+            ty,
+            kept: scale(ty),
+            constant: None,
+            origin: None,
+            collation: None,
+            is_boolean: false,
+            is_task_id: false,
+        }
     }
 
     /// Returns another expression whose values are taken from those of this one.
