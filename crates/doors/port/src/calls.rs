@@ -43,6 +43,7 @@ use crate::long::LongAnswer;
 use crate::meter::{MESSAGE_MAX, Meter};
 use crate::plain::Plain;
 use crate::schema::{Method, Schema};
+use crate::signed::{self, SignedApi};
 
 /// A call is ended after this time if its method does not end by itself. A request can take `MESSAGE_MAX` to
 /// arrive, and a method can take `CALL_MAX`.
@@ -59,6 +60,7 @@ pub(crate) struct Calls {
     pub(crate) services: Vec<Arc<dyn Serve>>,
     pub(crate) plain: Plain,
     pub(crate) connect: Option<Connect>,
+    pub(crate) signed: Option<Box<dyn SignedApi>>,
 }
 
 /// A gRPC method that is served on the port.
@@ -120,6 +122,11 @@ impl Calls {
     /// Answers a request. `link` is the connection that it came over.
     pub(crate) async fn answer(&self, link: Link, mut request: Request<Body>) -> Response<AnswerBody> {
         if !is_grpc(&request) {
+            if let Some(api) = &self.signed
+                && api.claims(request.method(), request.uri(), request.headers())
+            {
+                return Box::pin(signed::answer(&**api, self, link, request)).await;
+            }
             return match self.connect.as_ref().filter(|connect| connect.claims(request.uri().path())) {
                 // In boxes, so that gRPC calls do not need their memory.
                 Some(connect) => Box::pin(connect.answer(self, link, request)).await,

@@ -27,6 +27,11 @@ impl End {
         Self { handle: handle.clone(), method: method.map(Arc::clone), counted: false }
     }
 
+    /// Names the method, once it is known.
+    pub(crate) fn name(&mut self, method: &str) {
+        self.method = Some(method.into());
+    }
+
     /// Looks for the status of a gRPC call in these headers. A server can send it before the messages (headers) or
     /// after them (trailers).
     pub(crate) fn see(&mut self, headers: &HeaderMap) {

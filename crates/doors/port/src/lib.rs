@@ -91,6 +91,7 @@ mod plain;
 mod port;
 mod rounds;
 mod schema;
+mod signed;
 mod socket;
 
 pub use budget::{REQUEST_BYTES_MAX, Share};
@@ -105,6 +106,7 @@ pub use long::LongAnswer;
 pub use messages::{Messages, Next, protocol};
 pub use meter::Broken;
 pub use openapi::openapi;
-pub use origin::{HostNames, ReadOnly};
+pub use origin::{HostNames, ReadOnly, WEBHOOK_HEADER};
 pub use plain::http_error;
 pub use port::Port;
+pub use signed::{Exchange, Operation, SignedApi};

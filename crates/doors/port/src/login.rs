@@ -128,7 +128,7 @@ pub fn token(headers: &HeaderMap) -> Option<&[u8]> {
     Some(bare.map_or(value, |(_, token)| token).trim_ascii()).filter(|token| !token.is_empty())
 }
 
-async fn read_short(mut body: Body) -> Result<BytesMut, Failure> {
+pub(crate) async fn read_short(mut body: Body) -> Result<BytesMut, Failure> {
     let mut all = BytesMut::new();
     while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
         let data = frame

@@ -25,6 +25,9 @@ use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{Method, Request};
 use z4_net::{Proof, Remote};
 
+/// A header that every webhook has. A webhook must not call z4, and behind a proxy its sender cannot know that it does.
+pub const WEBHOOK_HEADER: &str = "z4-lease-token";
+
 /// In the extensions of a request that came as a GET. A method that only sometimes changes something must look for it.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadOnly;
@@ -47,6 +50,9 @@ impl HostNames {
     pub fn admit<B>(&self, remote: &Remote, request: &Request<B>) -> Result<(), String> {
         let (uri, headers) = (request.uri(), request.headers());
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+        if headers.contains_key(WEBHOOK_HEADER) {
+            return Err("this is a port of z4, which webhooks may not call".to_owned());
+        }
         // Only HTTP/1.0 may name no host, and no browser speaks that.
         let host = uri.authority().map(Authority::as_str).or(text(HOST.as_str())).unwrap_or("localhost");
         if remote.proof == Proof::Plaintext

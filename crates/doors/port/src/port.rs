@@ -39,6 +39,7 @@ use crate::login::{Logins, Needs};
 use crate::origin::HostNames;
 use crate::plain::Plain;
 use crate::schema::Schema;
+use crate::signed::SignedApi;
 use crate::socket::Socket;
 
 /// How many bytes a client can send ahead on an HTTP/1 connection.
@@ -69,6 +70,7 @@ pub struct Port {
     exempt: BTreeMap<String, Needs>,
     statuses: Vec<(&'static str, ToStatus)>,
     connect: Option<ConnectConfig>,
+    signed: Option<Box<dyn SignedApi>>,
 }
 
 impl Port {
@@ -85,6 +87,7 @@ impl Port {
             exempt: BTreeMap::new(),
             statuses: Vec::new(),
             connect: None,
+            signed: None,
         }
     }
 
@@ -107,6 +110,11 @@ impl Port {
     /// Also serves the methods of one API over plain HTTP, by the Connect protocol, unless they have streams.
     pub fn offer_connect(&mut self, config: ConnectConfig) {
         self.connect = Some(config);
+    }
+
+    /// Serves an API that logs its callers in itself. It is asked before all routes whether a request is its own.
+    pub fn offer_signed(&mut self, api: Box<dyn SignedApi>) {
+        self.signed = Some(api);
     }
 
     /// Adds routes for plain HTTP, without a fallback. They have the same limits as gRPC calls, and get complete
@@ -235,6 +243,7 @@ impl Port {
             connect: self
                 .connect
                 .map(|config| Connect::new(config, self.service.pool(PoolKind::Conversions).clone())),
+            signed: self.signed,
             plain: Plain {
                 routes: self.routes,
                 streams: self.streams,
