@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Uri};
 use z4_net::{Proof, Remote};
+use z4_sqs::{Protocol, Signature};
 use z4_types::{ClusterId, HostId};
 
 macro_rules! include_modules {
@@ -55,7 +56,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 11] = [
     Target { name: "mysql", run: mysql, examples: mysql_examples },
     Target { name: "hello", run: peer_hello, examples: hello_examples },
     Target { name: "frames", run: http2_frames, examples: frames_examples },
@@ -72,7 +73,51 @@ pub const TARGETS: [Target; 8] = [
         run: client_certificate,
         examples: || SIGNED.all().map(|each| each.to_vec()).into(),
     },
+    Target {
+        name: "sqs-json",
+        run: |bytes| sqs_request(Protocol::Json, bytes),
+        examples: || vec![SQS_JSON.into()],
+    },
+    Target {
+        name: "sqs-query",
+        run: |bytes| sqs_request(Protocol::Query, bytes),
+        examples: || vec![SQS_FORM.into()],
+    },
+    Target { name: "sqs-signature", run: sqs_signature, examples: || SQS_SIGNED.map(Vec::from).into() },
 ];
+
+const SQS_JSON: &str =
+    r#"{"Entries":[{"Id":"a","DelaySeconds":1,"MessageAttributes":{"b":{"DataType":"\u00e9"}}}]}"#;
+const SQS_FORM: &str = "Action=SendMessageBatch&SendMessageBatchRequestEntry.1.MessageAttribute.1.Name=a+%C3%A9&\
+                        SendMessageBatchRequestEntry.1.MessageAttribute.1.Value.DataType=b&TagKey.2=c&Tag.Key=d";
+/// A path, and a header on each further line.
+const SQS_SIGNED: [&str; 2] = [
+    "/1/q?a=b\nx-amz-date:19700101T000000Z\nauthorization:AWS4-HMAC-SHA256 Credential=k/19700101/r/sqs/aws4_request, \
+     SignedHeaders=host;x-amz-date, Signature=00",
+    "/?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=k%2F19700101%2Fr%2Fsqs%2Faws4_request&X-Amz-Expires=9&\
+     X-Amz-Date=19700101T000000Z&X-Amz-SignedHeaders=host&X-Amz-Signature=00\nhost:h",
+];
+
+fn sqs_request(protocol: Protocol, body: &[u8]) {
+    drop(protocol.read(&Request::new(()).into_parts().0, body));
+}
+
+fn sqs_signature(bytes: &[u8]) {
+    let mut lines = bytes.split(|byte| *byte == b'\n');
+    let mut request = Request::post(lines.next().unwrap_or_default());
+    for line in lines {
+        let mut halves = line.splitn(2, |byte| *byte == b':');
+        request = request.header(halves.next().unwrap_or_default(), halves.next().unwrap_or_default());
+    }
+
+    let Ok((head, ())) = request.body(()).map(Request::into_parts) else { return };
+    if let Some(signature) = Signature::of(&head)
+        && signature.check(&head, z4_types::Millis(0)).is_ok()
+    {
+        // The signature is a part of the body here, so not even a fuzzer that watches comparisons can find it.
+        assert!(!signature.is_made_with("secret", &head, bytes), "a signature was forged");
+    }
+}
 
 const ETCD: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd.bin"));
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";

@@ -1,0 +1,121 @@
+//! DeleteMessage, ChangeMessageVisibility, and their batches.
+
+use serde_json::Value;
+use z4_service::{Resource, Verb, refused};
+use z4_tasks::command::{Settlement, Verdict};
+use z4_tasks::outcome::{Refusal, Settled};
+use z4_types::{Duration, Kind, QueueName};
+
+use super::{Output, batch};
+use crate::attributes::VISIBILITY_MAX;
+use crate::context::Context;
+use crate::error::{Error, Shape, invalid, missing};
+use crate::input::Input;
+use crate::receipt::Receipt;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Delete,
+    ChangeVisibility,
+}
+
+/// What should happen to one message.
+struct Entry {
+    receipt: Receipt,
+    /// `None`: it is deleted.
+    visibility: Option<Duration>,
+}
+
+pub(super) async fn delete(context: &Context<'_>, input: Input) -> Output {
+    one(context, input, Change::Delete).await
+}
+
+pub(super) async fn delete_batch(context: &Context<'_>, input: Input) -> Output {
+    many(context, input, Change::Delete).await
+}
+
+pub(super) async fn change_visibility(context: &Context<'_>, input: Input) -> Output {
+    one(context, input, Change::ChangeVisibility).await
+}
+
+pub(super) async fn change_visibility_batch(context: &Context<'_>, input: Input) -> Output {
+    many(context, input, Change::ChangeVisibility).await
+}
+
+async fn one(context: &Context<'_>, mut input: Input, change: Change) -> Output {
+    let name = context.queue_name(&mut input)?;
+    settle(context, &name, vec![input], change).await?.remove(0)
+}
+
+async fn many(context: &Context<'_>, mut input: Input, change: Change) -> Output {
+    let name = context.queue_name(&mut input)?;
+    let (ids, entries) = batch::entries(&mut input)?;
+    batch::answer(ids, settle(context, &name, entries, change).await?)
+}
+
+async fn settle(
+    context: &Context<'_>,
+    name: &QueueName,
+    entries: Vec<Input>,
+    change: Change,
+) -> Result<Vec<Output>, Error> {
+    context.call.session.authorize(Verb::Consume, Resource::Queue(name.as_str()))?;
+    let entries = Vec::from_iter(entries.into_iter().map(|input| Entry::read(input, name, change)));
+
+    let attempt = || context.call.tasks().settle(entries.iter().flatten().map(Entry::settlement).collect());
+    let answers = match attempt().await {
+        Err(failure) if failure.kind == Kind::OutcomeUnknown => attempt().await,
+        answers => answers,
+    };
+
+    // A message that was found shows that its queue exists. Otherwise that may be the real error.
+    if !answers.iter().flatten().any(Result::is_ok) {
+        Box::pin(context.config(name)).await?;
+    }
+    let mut answers = answers?.into_iter();
+    Ok(entries
+        .into_iter()
+        .map(|entry| entry?.output(answers.next().expect("each settlement has an answer")))
+        .collect())
+}
+
+impl Entry {
+    fn read(mut input: Input, queue: &QueueName, change: Change) -> Result<Self, Error> {
+        let handle: String = input.required("ReceiptHandle")?;
+        let mut visibility = None;
+        if change == Change::ChangeVisibility {
+            let seconds = input.number("VisibilityTimeout", 0..=VISIBILITY_MAX)?;
+            visibility =
+                Some(Duration::from_secs(seconds.ok_or_else(|| missing("VisibilityTimeout"))?.into()));
+        }
+        Ok(Self { receipt: Receipt::read(&handle, queue)?, visibility })
+    }
+
+    fn settlement(&self) -> Settlement {
+        let verdict = match self.visibility {
+            Some(span) => Verdict::Withhold { span },
+            None if self.receipt.is_fifo => Verdict::AckIfLeased,
+            None => Verdict::Ack,
+        };
+        Settlement::new(self.receipt.task, self.receipt.token, verdict)
+    }
+
+    fn output(&self, answer: Result<Settled, Refusal>) -> Output {
+        match answer {
+            Ok(_) => Ok(Value::Null),
+            Err(Refusal::LeaseLost { .. }) if self.receipt.is_fifo => {
+                Err(invalid("ReceiptHandle", "The receipt handle has expired"))
+            }
+            Err(Refusal::LeaseLost { .. } | Refusal::NotFound(_)) if self.visibility.is_none() => {
+                Ok(Value::Null)
+            }
+            Err(Refusal::LeaseLost { .. }) => Err(Shape::MessageNotInflight
+                .because("The message was received again, or is moving to its dead-letter queue.")),
+            Err(Refusal::NotFound(_)) => Err(invalid(
+                "ReceiptHandle",
+                "Message does not exist or is not available for visibility timeout change",
+            )),
+            Err(why) => Err(refused(&why).into()),
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! What every action works with: the call, and the ways to name, read and change a queue.
+
+use axum::http::request::Parts;
+use z4_service::{Call, Pauses};
+use z4_tasks::command::{SetMode, SetQueue};
+use z4_tasks::{Patch, QueueConfig, Settings};
+use z4_types::{Millis, QueueName, reason};
+
+use crate::error::{Error, missing};
+use crate::input::Input;
+use crate::names;
+use crate::queue::{Cache, Queue};
+use crate::wire::{header, host};
+
+/// One request that is being answered.
+pub(crate) struct Context<'a> {
+    pub(crate) call: Call<'a>,
+    pub(crate) head: &'a Parts,
+    pub(crate) cache: &'a Cache,
+    /// The region that the client believes it is calling.
+    pub(crate) region: &'a str,
+    /// Different for each request.
+    pub(crate) request_id: &'a str,
+    pub(crate) has_tls: bool,
+    pub(crate) client: std::net::IpAddr,
+}
+
+impl Context<'_> {
+    pub(crate) fn now(&self) -> Millis {
+        self.call.service().handle().wall()
+    }
+
+    /// Returns the URL of a queue at the address that the client has used.
+    pub(crate) fn url(&self, queue: &QueueName) -> String {
+        let is_secure = self.has_tls || header(&self.head.headers, "x-forwarded-proto") == "https";
+        names::url(&format!("{}://{:.300}", if is_secure { "https" } else { "http" }, host(self.head)), queue)
+    }
+
+    /// Returns the queue in `QueueUrl`. Older clients send their request to that URL instead.
+    pub(crate) fn queue_name(&self, input: &mut Input) -> Result<QueueName, Error> {
+        match (input.or_empty::<String>("QueueUrl")?.as_str(), self.head.uri.path()) {
+            ("", "/") => Err(missing("QueueUrl")),
+            ("", url) | (url, _) => names::from_url(url),
+        }
+    }
+
+    /// Reads the settings of a queue from its leader.
+    pub(crate) async fn config(&self, name: &QueueName) -> Result<QueueConfig, Error> {
+        Ok(self.call.queues().config_for_use(name).await?)
+    }
+
+    /// Does the same, and renews the cache.
+    pub(crate) async fn fresh_queue(&self, name: &QueueName) -> Result<Queue, Error> {
+        let queue = Queue::new(name, &self.config(name).await?);
+        self.cache.insert(name.clone(), queue);
+        Ok(queue)
+    }
+
+    /// Changes a queue. `edit` gets a patch with the present labels, and is called again if somebody else was faster.
+    pub(crate) async fn change(
+        &self,
+        name: &QueueName,
+        edit: impl Fn(&QueueConfig, &mut Patch) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut pauses = Pauses::default();
+        loop {
+            let config = self.config(name).await?;
+            let set = Settings { labels: config.settings.labels.clone(), ..Settings::default() };
+            let mut patch = Patch { set, ..Patch::default() };
+            edit(&config, &mut patch)?;
+
+            let set = SetQueue { queue: name.clone(), mode: SetMode::Update, etag: Some(config.etag), patch };
+            let changed = self.call.queues().set(set).await;
+            self.cache.remove(name);
+            match changed {
+                Err(failure) if failure.reason == reason::ETAG_MISMATCH => {
+                    self.call.pause(&mut pauses, failure).await?
+                }
+                changed => return Ok(changed.map(drop)?),
+            }
+        }
+    }
+}
