@@ -1,0 +1,40 @@
+//! Connects webhooks to the service of a host.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use z4_service::{Caller, Service, Session, Webhooks};
+use z4_tasks::Settings;
+use z4_tasks::command::SetQueue;
+use z4_types::{Failure, QueueName};
+
+use crate::addresses::{Allowed, Guard};
+use crate::http::Dialer;
+use crate::worker::Worker;
+
+struct Door {
+    session: Session,
+    dialer: Arc<Dialer>,
+}
+
+/// Lets queues have webhooks, and serves those that this host leads. `own_ports` are all on which it listens.
+pub fn start(service: &Service, allowed: Allowed, own_ports: Vec<u16>) {
+    let dialer = Arc::new(Dialer::new(Guard::new(service.clone(), allowed, own_ports)));
+    service.set_webhooks(Arc::new(Door { session: service.session(Caller::Host), dialer }));
+}
+
+impl Webhooks for Door {
+    fn prepare<'a>(
+        &'a self,
+
+        before: &'a Settings,
+        set: &'a mut SetQueue,
+    ) -> BoxFuture<'a, Result<Option<String>, Failure>> {
+        Box::pin(crate::settings::prepare(self.session.call(), &self.dialer.guard, before, set))
+    }
+
+    fn start(self: Arc<Self>, queue: QueueName, stop: oneshot::Receiver<()>) {
+        tokio::spawn(Worker::new(self.session.clone(), Arc::clone(&self.dialer), queue).run(stop));
+    }
+}

@@ -1,0 +1,83 @@
+//! What the answer of a receiver means for its task.
+//!
+//! A status of 4xx is not final, because a bad deployment answers 404 or 401 for some minutes.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use hyper::header::RETRY_AFTER;
+use hyper::{Response, StatusCode};
+use z4_tasks::command::Verdict;
+use z4_types::Duration;
+use z4_types::limits::SLOW_GROUP_MS_MAX;
+
+/// How much of an answer is in the error of its task, and in the log of its attempt, in bytes.
+const REASON_BYTES: usize = 200;
+const LOG_BYTES: usize = 1_024;
+/// With `Retry-After: 0`, a task would use up its attempts in a moment.
+const DELAY_MS_MIN: u64 = 1_000;
+
+pub(crate) struct Outcome {
+    pub(crate) verdict: Verdict,
+    pub(crate) log: String,
+    pub(crate) pauses_queue: bool,
+}
+
+impl Outcome {
+    pub(crate) fn failed(reason: String) -> Self {
+        Self {
+            verdict: Verdict::Nack { delay: None, slow_group: None, reason },
+            log: String::new(),
+            pauses_queue: false,
+        }
+    }
+
+    /// If the task `has_own_url`, its receiver has no say about the other tasks.
+    pub(crate) fn of(answer: &Response<Bytes>, has_own_url: bool) -> Self {
+        let status = answer.status();
+        let line = format!("HTTP {} {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
+        let line = line.trim_end();
+        let reason = || match Vec::from_iter(start(answer.body(), REASON_BYTES).split_whitespace()).join(" ")
+        {
+            text if text.is_empty() => line.to_owned(),
+            text => format!("{line}: {text}"),
+        };
+
+        let is_gone = status == StatusCode::GONE;
+        let aborts = answer.headers().get("webhook-delivery").is_some_and(|value| value == "abort-message");
+        let verdict = if status.is_success() && answer.body().is_empty() {
+            Verdict::Ack
+        } else if status.is_success() {
+            Verdict::AckWith { result: answer.body().clone() }
+        } else if aborts || (is_gone && has_own_url) {
+            Verdict::NackDead { reason: reason() }
+        } else {
+            let delay = retry_after(answer);
+            Verdict::Nack { delay, slow_group: delay, reason: reason() }
+        };
+
+        let log = format!("{line}\n{}", start(answer.body(), LOG_BYTES)).trim_end().to_owned();
+        Self { verdict, log, pauses_queue: is_gone && !has_own_url }
+    }
+}
+
+fn retry_after(answer: &Response<Bytes>) -> Option<Duration> {
+    let is_busy = matches!(answer.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+    let text = answer.headers().get(RETRY_AFTER).filter(|_| is_busy)?.to_str().ok()?;
+    let ms = match text.parse::<u64>() {
+        Ok(seconds) => seconds.saturating_mul(1_000),
+        Err(_) => {
+            Duration::from(
+                httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).unwrap_or_default(),
+            )
+            .0
+        }
+    };
+    Some(Duration(ms.clamp(DELAY_MS_MIN, SLOW_GROUP_MS_MAX)))
+}
+
+/// A stranger has written the body, and it will be shown in terminals.
+fn start(body: &[u8], bytes: usize) -> String {
+    String::from_utf8_lossy(&body[..body.len().min(bytes)])
+        .replace(|one: char| one.is_control() && one != '\n', " ")
+}

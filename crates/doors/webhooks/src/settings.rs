@@ -1,0 +1,116 @@
+//! Checks a change of a queue's webhook, and seals its secrets before they get into the log.
+//!
+//! A secret can come in three forms: as it is, as `(hidden)` from a caller who writes back what it has read, and sealed
+//! from an export.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use z4_service::Call;
+use z4_tasks::Settings;
+use z4_tasks::command::SetQueue;
+use z4_types::limits::WEBHOOK_TEXT_BYTES_MAX;
+use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX};
+use z4_types::{Failure, QueueName, reason};
+
+use crate::addresses::{Guard, Unreachable};
+use crate::secrets::{Purpose, Secrets, parse_headers};
+use crate::url::{Hosts, Url};
+
+/// The lookup only gives an early warning, so a slow one is not waited for.
+const LOOKUP_MAX: Duration = Duration::from_secs(1);
+
+/// See `z4_service::Webhooks::prepare`.
+pub(crate) async fn prepare(
+    call: Call<'_>,
+    guard: &Guard,
+    before: &Settings,
+    set: &mut SetQueue,
+) -> Result<Option<String>, Failure> {
+    let SetQueue { queue, patch, .. } = set;
+    for (field, given, stored) in [
+        ("webhook_secret", &mut patch.set.webhook_secret, &before.webhook_secret),
+        ("webhook_headers", &mut patch.set.webhook_headers, &before.webhook_headers),
+    ] {
+        let Some(text) = given else { continue };
+        let limit = WEBHOOK_TEXT_BYTES_MAX * if text.starts_with(SEALED_PREFIX) { 2 } else { 1 };
+        if text.len() > limit {
+            return Err(invalid(field)("is longer than 4 KiB; shorten it"));
+        }
+        if text == HIDDEN {
+            given.clone_from(stored);
+        }
+    }
+    let mut after = before.clone();
+    after.patch(patch);
+
+    let mut made = None;
+    match patch.set.webhook_secret.as_deref() {
+        Some(sealed) if sealed.starts_with(SEALED_PREFIX) => {
+            drop(Secrets::open(call.service(), queue, Some(sealed))?)
+        }
+        None if after.webhook_secret.is_some() || !after.has_webhook() => {}
+        given => {
+            made = matches!(given, None | Some("new")).then(Secrets::generate);
+            // A secret that is unset ends at once.
+            let stored = given.and(before.webhook_secret.as_deref());
+            let new = made.as_deref().or(given).unwrap_or_default();
+            patch.set.webhook_secret = Some(replace_secret(call, queue, stored, new).await?);
+        }
+    }
+
+    after.webhook_hosts.as_deref().map(Hosts::parse).transpose().map_err(invalid("webhook_hosts"))?;
+    let url = after.webhook.as_deref().map(Url::parse).transpose().map_err(invalid("webhook"))?;
+    if let Some(url) = url.as_ref().filter(|_| after.webhook != before.webhook)
+        && let Ok(Err(Unreachable::Forbidden(why))) = timeout(LOOKUP_MAX, guard.addresses(&url.origin)).await
+    {
+        return Err(invalid("webhook")(&why));
+    }
+
+    if let Some(headers) = &after.webhook_headers {
+        patch.set.webhook_headers = Some(seal_headers(call, queue, url, headers).await?);
+    }
+    Ok(made)
+}
+
+async fn replace_secret(
+    call: Call<'_>,
+    queue: &QueueName,
+    stored: Option<&str>,
+    new: &str,
+) -> Result<String, Failure> {
+    // A secret that cannot be opened any more is a good reason to replace it.
+    let mut secrets = Secrets::open(call.service(), queue, stored).unwrap_or_default();
+    let has_changed =
+        secrets.replace(new, call.service().handle().wall()).map_err(invalid("webhook_secret"))?;
+    match stored {
+        Some(stored) if !has_changed => Ok(stored.to_owned()),
+        _ => Purpose::signing(queue).seal(call, &serde_json::json!(secrets).to_string()).await,
+    }
+}
+
+async fn seal_headers(
+    call: Call<'_>,
+    queue: &QueueName,
+    url: Option<Url>,
+    headers: &str,
+) -> Result<String, Failure> {
+    let invalid = invalid("webhook_headers");
+    let purpose = url.map(|url| Purpose::headers(queue, &url.origin));
+    if headers.starts_with(SEALED_PREFIX) {
+        if purpose.is_some_and(|purpose| purpose.open(call.service(), headers).is_err()) {
+            return Err(invalid("were sealed for another host or cluster; give them again, or unset them"));
+        }
+        return Ok(headers.to_owned());
+    }
+
+    parse_headers(headers).map_err(&invalid)?;
+    purpose
+        .ok_or_else(|| invalid("are sent only to the queue's own URL; set a webhook too"))?
+        .seal(call, headers)
+        .await
+}
+
+fn invalid(field: &'static str) -> impl Fn(&str) -> Failure {
+    move |what| Failure::invalid(field, reason::FIELD_INVALID, what)
+}

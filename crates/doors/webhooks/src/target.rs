@@ -1,0 +1,108 @@
+//! The webhook of a queue, with its secrets opened. It turns tasks into signed requests.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use axum::body::Body;
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use hyper::{HeaderMap, Request};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
+use z4_service::{Delivery, Service};
+use z4_tasks::QueueConfig;
+use z4_types::{Millis, QueueName, labels};
+
+use crate::secrets::{Purpose, Secrets, parse_headers};
+use crate::url::{Hosts, Url};
+
+pub(crate) struct Target {
+    /// That of the settings from which this was made.
+    pub(crate) etag: u64,
+    pub(crate) timeout: Duration,
+    queue: QueueName,
+    url: Option<Url>,
+    hosts: Hosts,
+    secrets: Secrets,
+    headers: HeaderMap,
+}
+
+impl Target {
+    /// Fails if a secret cannot be opened.
+    pub(crate) fn open(service: &Service, queue: &QueueName, config: &QueueConfig) -> Result<Self, String> {
+        let settings = &config.settings;
+        let url = settings.webhook.as_deref().map(Url::parse).transpose()?;
+        let mut headers = String::new();
+        if let Some((url, sealed)) = url.as_ref().zip(settings.webhook_headers.as_ref()) {
+            headers = Purpose::headers(queue, &url.origin)
+                .open(service, sealed)
+                .map_err(|failure| failure.message)?;
+        }
+        Ok(Self {
+            etag: config.etag,
+            timeout: Duration::from_millis(config.effective.webhook_timeout.unwrap_or_default().0),
+            queue: queue.clone(),
+            url,
+            hosts: settings.webhook_hosts.as_deref().map(Hosts::parse).transpose()?.unwrap_or_default(),
+            secrets: Secrets::open(service, queue, settings.webhook_secret.as_deref())
+                .map_err(|failure| failure.message)?,
+            headers: parse_headers(&headers)?,
+        })
+    }
+
+    /// Returns where a task goes, or why it can go nowhere.
+    pub(crate) fn url_of(&self, task: &Delivery) -> Result<Url, String> {
+        let label = labels::WEBHOOK_URL;
+        let Some(text) = own_url(task) else {
+            return self
+                .url
+                .clone()
+                .ok_or_else(|| format!("the queue has no URL, so the task needs the label {label}"));
+        };
+        let url = Url::parse(text).map_err(|what| format!("the label {label} {what}"))?;
+        if !self.hosts.contains(&url.origin) {
+            return Err(format!(
+                "the queue does not allow {}; add it to --webhook-hosts, and redrive the task",
+                url.origin
+            ));
+        }
+        Ok(url)
+    }
+
+    pub(crate) fn request(&self, task: &Delivery, url: &Url, now: Millis) -> Request<Body> {
+        // Receivers compare this with their clocks, so it is the real time even if that of `z4 dev` was moved.
+        let timestamp = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let id = task.pick.id.to_string();
+        let payload = &task.body.payload;
+        let query = url.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+
+        let mut request = Request::post([url.uri.path(), &query].concat())
+            .header(HOST, url.uri.authority().map_or("", |authority| authority.as_str()))
+            .header(USER_AGENT, concat!("z4/", env!("CARGO_PKG_VERSION")))
+            .header(CONTENT_TYPE, content_type(task))
+            .header(CONTENT_LENGTH, payload.len())
+            .header("webhook-signature", self.secrets.sign(&id, timestamp, payload, now))
+            .header("webhook-id", id)
+            .header("webhook-timestamp", timestamp)
+            .header("z4-queue", utf8_percent_encode(self.queue.as_str(), CONTROLS).to_string())
+            .header("z4-attempt", task.pick.failures.saturating_add(1))
+            .header(z4_port::WEBHOOK_HEADER, task.pick.token.0)
+            .body(Body::from(payload.clone()))
+            .expect("all parts were checked or encoded");
+        if self.url.as_ref().is_some_and(|own| own.origin == url.origin) {
+            request.headers_mut().extend(self.headers.clone());
+        }
+        request
+    }
+}
+
+pub(crate) fn own_url(task: &Delivery) -> Option<&str> {
+    // A dead letter is for the receiver of its new queue.
+    let label = |name| labels::get(&task.body.metadata, name);
+    label(labels::WEBHOOK_URL).filter(|_| label(labels::DEAD_QUEUE).is_none())
+}
+
+fn content_type(task: &Delivery) -> HeaderValue {
+    let given = labels::get(&task.body.metadata, CONTENT_TYPE.as_str()).and_then(|text| text.parse().ok());
+    given.unwrap_or_else(|| {
+        let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&task.body.payload).is_ok();
+        HeaderValue::from_static(if is_json { "application/json" } else { "application/octet-stream" })
+    })
+}

@@ -1,0 +1,230 @@
+//! The worker of one queue: takes its tasks, and starts an attempt for each.
+//!
+//! It is a managed consumer (ADR-0032). So the leader renews its leases, tells it of cancelled tasks, and counts no
+//! failure if its host dies. When another host becomes the leader, it connects there to finish what it has begun.
+//!
+//! # Invariants
+//! - The settings are read after a task has arrived. So one that is pushed after a change never goes to the old URL.
+//! - Credit limits nothing. The queue's concurrency does, which a queue with a webhook always has.
+
+mod attempt;
+mod places;
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use z4_service::{Arrival, Arrivals, Consumer, Delivery, Recall, Session, Subscription};
+use z4_tasks::command::{Settlement, Verdict};
+use z4_types::{Failure, QueueName, Token};
+
+use crate::http::Dialer;
+use crate::lanes::Lanes;
+use crate::outcome::Outcome;
+use crate::target::Target;
+use attempt::{Attempt, LEASE, Shared};
+use places::{Place, Places};
+
+const CREDIT_TASKS: u32 = 1_000;
+const CREDIT_BYTES: u64 = 16 << 20;
+/// How often a worker looks at what waits: tasks, idle connections, or its way to the leader.
+const TICK: Duration = Duration::from_millis(100);
+
+pub(crate) struct Worker {
+    shared: Arc<Shared>,
+    subscription: Subscription,
+    consumer: Option<(Consumer, Arrivals)>,
+    is_stopping: bool,
+    target: Option<Arc<Target>>,
+    lanes: Lanes<crate::url::Origin, Attempt>,
+    places: Places,
+    running: JoinSet<(Token, Place)>,
+    /// Dropping one of these cancels the attempt with that lease.
+    leases: BTreeMap<Token, oneshot::Sender<()>>,
+}
+
+impl Worker {
+    pub(crate) fn new(session: Session, dialer: Arc<Dialer>, queue: QueueName) -> Self {
+        let subscription = Subscription {
+            queue: queue.clone(),
+            name: format!("webhook@{}", session.service().handle().identity().host),
+            id: String::new(),
+            lease: LEASE,
+            epoch: 0,
+            keep_leases: false,
+            held: None,
+            is_managed: true,
+            origin: Default::default(),
+        };
+        Self {
+            places: Places::new(session.service(), &queue),
+            shared: Arc::new(Shared { session, dialer, queue }),
+            subscription,
+            consumer: None,
+            is_stopping: false,
+            target: None,
+            lanes: Lanes::new(),
+            running: JoinSet::new(),
+            leases: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
+        while !self.is_stopping || !self.running.is_empty() {
+            if self.consumer.is_none() {
+                self.consumer = self.connect().await.ok();
+            }
+            self.start_attempts();
+
+            let must_look_again =
+                self.consumer.is_none() || self.lanes.has_waiting() || self.places.has_idle();
+            tokio::select! {
+                biased;
+                _ = &mut stop, if !self.is_stopping => self.stop(),
+                Some(finished) = self.running.join_next() => {
+                    let (token, place) = finished.expect("an attempt does not panic");
+                    self.leases.remove(&token);
+                    self.lanes.finished(&place.origin);
+                    self.places.give_back(place);
+                }
+                arrival = next_arrival(&mut self.consumer) => self.handle(arrival).await,
+                () = sleep(TICK), if must_look_again => {}
+            }
+        }
+
+        if let Some((consumer, _)) = self.consumer {
+            consumer.leave();
+        }
+    }
+
+    async fn connect(&mut self) -> Result<(Consumer, Arrivals), Failure> {
+        self.subscription.epoch += 1;
+        self.subscription.held =
+            (!self.subscription.id.is_empty()).then(|| self.leases.keys().copied().collect());
+        let (consumer, arrivals) =
+            self.shared.session.call().tasks().consume(self.subscription.clone()).await?;
+        self.subscription.id.clone_from(&consumer.id);
+        if !self.is_stopping {
+            consumer.credit(CREDIT_TASKS, CREDIT_BYTES)?;
+        }
+        Ok((consumer, arrivals))
+    }
+
+    fn stop(&mut self) {
+        self.is_stopping = true;
+        if let Some((consumer, _)) = &self.consumer {
+            consumer.close();
+        }
+        self.give_back_waiting();
+    }
+
+    async fn handle(&mut self, arrival: Option<Arrival>) {
+        match arrival {
+            Some(Arrival::Tasks(tasks)) => self.accept(tasks).await,
+            Some(Arrival::Recall(Recall::Paused)) => self.give_back_waiting(),
+            Some(Arrival::Recall(Recall::Revoked(leases))) => {
+                for (token, _) in leases {
+                    self.leases.remove(&token);
+                }
+            }
+            None => {
+                self.consumer = None;
+                self.give_back_waiting();
+                sleep(TICK).await;
+            }
+        }
+    }
+
+    async fn accept(&mut self, tasks: Vec<Delivery>) {
+        if let Some((consumer, _)) = &self.consumer {
+            let bytes = tasks.iter().map(|task| task.body.payload.len() as u64).sum();
+            drop(consumer.credit(tasks.len() as u32, bytes));
+        }
+
+        let target = match self.present_target().await {
+            Ok(target) => target,
+            Err(verdict) => {
+                // They may come straight back.
+                sleep(TICK).await;
+                return self.settle(tasks.iter().map(|task| (task, verdict.clone())));
+            }
+        };
+        for task in tasks {
+            match target.url_of(&task) {
+                Err(reason) => self.settle([(&task, Verdict::NackDead { reason })]),
+                Ok(url) => {
+                    let (cancel, cancelled) = oneshot::channel();
+                    self.leases.insert(task.pick.token, cancel);
+                    let origin = url.origin.clone();
+                    self.lanes.add(
+                        origin,
+                        Attempt { task, url, target: Arc::clone(&target), cancelled },
+                        Instant::now(),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns the queue's webhook as it is now, or what to do with tasks instead of posting them.
+    async fn present_target(&mut self) -> Result<Arc<Target>, Verdict> {
+        let Shared { session, queue, .. } = &*self.shared;
+        let config = session.call().queues().config_for_use(queue).await.ok();
+        let config = config
+            .filter(|config| config.settings.has_webhook() && !self.is_stopping)
+            .ok_or(Verdict::Unsent)?;
+
+        let shared_places = config.settings.webhook_hosts.as_ref().and(config.effective.concurrency);
+        self.lanes.places = shared_places.map(|places| places as usize);
+        if let Some(target) = self.target.clone().filter(|target| target.etag == config.etag) {
+            return Ok(target);
+        }
+        let target =
+            Target::open(session.service(), queue, &config).map_err(|why| Outcome::failed(why).verdict)?;
+        Ok(Arc::clone(self.target.insert(Arc::new(target))))
+    }
+
+    fn start_attempts(&mut self) {
+        self.places.close_old();
+        let put_off = self.lanes.advance(Instant::now(), |attempt| {
+            let Some(place) = self.places.take(&attempt.url.origin, attempt.task.size()) else {
+                return Some(attempt);
+            };
+            self.running.spawn(attempt.run(Arc::clone(&self.shared), place));
+            None
+        });
+        self.settle(
+            put_off
+                .iter()
+                .map(|(attempt, delay)| (&attempt.task, Verdict::Release { delay: (*delay).into() })),
+        );
+    }
+
+    fn give_back_waiting(&mut self) {
+        let waiting = self.lanes.take_waiting();
+        self.settle(waiting.iter().map(|attempt| (&attempt.task, Verdict::Unsent)));
+    }
+
+    /// Ends the leases of tasks that were not posted.
+    fn settle<'a>(&mut self, tasks: impl IntoIterator<Item = (&'a Delivery, Verdict)>) {
+        let mut settlements = Vec::new();
+        for (task, verdict) in tasks {
+            self.leases.remove(&task.pick.token);
+            settlements.push(Settlement::new(task.pick.id, task.pick.token, verdict));
+        }
+        if !settlements.is_empty() {
+            let shared = Arc::clone(&self.shared);
+            tokio::spawn(async move { shared.settle(settlements).await });
+        }
+    }
+}
+
+/// Returns `None` when the consumer was closed. Without one, it waits for ever.
+async fn next_arrival(consumer: &mut Option<(Consumer, Arrivals)>) -> Option<Arrival> {
+    let Some((_, arrivals)) = consumer else { return std::future::pending().await };
+    poll_fn(|cx| arrivals.poll_next(cx)).await?.ok()
+}

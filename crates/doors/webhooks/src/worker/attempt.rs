@@ -1,0 +1,96 @@
+//! One attempt: posts a task, and reports what became of it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use z4_service::{Delivery, Session};
+use z4_tasks::command::{Output, Pause, Report, Settlement, Verdict};
+use z4_tasks::outcome::Refusal;
+use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
+use z4_types::{QueueName, Token};
+
+use super::places::Place;
+use crate::http::Dialer;
+use crate::outcome::Outcome;
+use crate::target::{Target, own_url};
+use crate::url::Url;
+
+/// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
+pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
+const SETTLE_RETRY: Duration = Duration::from_millis(200);
+
+/// What all attempts of a queue need.
+pub(super) struct Shared {
+    pub(super) session: Session,
+    pub(super) dialer: Arc<Dialer>,
+    pub(super) queue: QueueName,
+}
+
+pub(super) struct Attempt {
+    pub(super) task: Delivery,
+    pub(super) url: Url,
+    pub(super) target: Arc<Target>,
+    /// Ends when the lease does, for example because the task was cancelled.
+    pub(super) cancelled: oneshot::Receiver<()>,
+}
+
+impl Attempt {
+    pub(super) async fn run(mut self, shared: Arc<Shared>, mut place: Place) -> (Token, Place) {
+        // From here on the place counts the task. A receiver that hangs must not keep the memory for deliveries.
+        self.task.held = None;
+        let pick = self.task.pick;
+
+        // A time limit counts only once we have said that the task has begun, and after two interruptions only if it
+        // runs alone. We take that back at once, because a task is never to blame if our host dies.
+        if pick.has_time_limit || pick.interruptions >= INTERRUPTIONS_TO_ISOLATE {
+            let say =
+                |is_alone| Settlement::new(pick.id, pick.token, Verdict::Alone { ttl: LEASE, is_alone });
+            shared.settle(vec![say(true), say(false)]).await;
+        }
+
+        let began = Instant::now();
+        let request = || self.target.request(&self.task, &self.url, shared.session.service().handle().wall());
+        let answer = tokio::select! {
+            biased;
+            _ = self.cancelled => return (pick.token, place),
+            answer = shared.dialer.post(&self.url.origin, &mut place.connection, request, self.target.timeout) => answer,
+        };
+        let run_micros = began.elapsed().as_micros() as u64;
+
+        let Outcome { verdict, log, pauses_queue } =
+            answer.map_or_else(Outcome::failed, |answer| Outcome::of(&answer, own_url(&self.task).is_some()));
+        if pauses_queue {
+            shared.pause().await;
+        }
+        let report = Report { run_micros, output: Some(Box::new(Output { log, ..Output::default() })) };
+        shared.settle(vec![Settlement { id: pick.id, token: pick.token, verdict, report }]).await;
+        (pick.token, place)
+    }
+}
+
+impl Shared {
+    /// Tries until the shard has answered, however long an outage takes. The leader would renew a forgotten lease for
+    /// ever, and a late ack saves the receiver a repeat.
+    pub(super) async fn settle(&self, mut settlements: Vec<Settlement>) {
+        while !self.session.service().handle().is_stopping() {
+            match self.session.call().tasks().settle(settlements.clone()).await.as_deref() {
+                Ok([Err(Refusal::NoRoomForResult(_))]) => settlements[0].verdict = Verdict::Ack,
+                Ok(answers)
+                    if !answers.iter().any(|answer| matches!(answer, Err(Refusal::BucketMoved(_)))) =>
+                {
+                    return;
+                }
+                _ => sleep(SETTLE_RETRY).await,
+            }
+        }
+    }
+
+    /// If this fails, the next attempt does it.
+    async fn pause(&self) {
+        let note = "its receiver has answered 410 Gone".to_owned();
+        let pause = Pause { queue: self.queue.clone(), paused: true, note, author: "webhook".to_owned() };
+        drop(self.session.call().queues().pause(pause).await);
+    }
+}
