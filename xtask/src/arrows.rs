@@ -135,6 +135,8 @@ const ARROWS: &[(&str, Allowed)] = &[
     ),
     // The options of a row are in the JSON of the API.
     ("z4-outbox", Only(&["z4db-types", "z4-api", "z4-net", "z4-proto", "z4-service", "z4-tasks"])),
+    ("z4-sqs", Only(&["z4db-types", "z4-port", "z4-service", "z4-tasks"])),
+    ("z4-webhooks", Only(&["z4db-types", "z4-net", "z4-port", "z4-service", "z4-tasks"])),
     // It gets its data from the API, so it knows neither the host nor the state machines.
     (
         "z4-dashboard",
@@ -145,7 +147,10 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
     ("z4-golden", Only(&["z4db-types", "z4-machine"])),
     ("z4-workspace-hack", Only(&[])),
-    ("z4-fuzz", Only(&["z4db-types", "z4-host", "z4-net", "z4-proto", "z4-port", "z4-workspace-hack"])),
+    (
+        "z4-fuzz",
+        Only(&["z4db-types", "z4-host", "z4-net", "z4-proto", "z4-port", "z4-sqs", "z4-workspace-hack"]),
+    ),
     ("z4-sim", AnythingBut(&["z4", "z4t", "xtask"])),
     ("z4", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4t", "xtask"])),
     ("z4-bench", AnythingBut(&["z4-sim", "z4-workspace-hack", "z4", "z4t", "xtask"])),

@@ -475,6 +475,18 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Name)
     },
     Key {
+        name: "webhook_allow",
+        help: "The private addresses that webhooks may call, such as 10.0.0.0/8,fd00::/8. Give all hosts the same",
+        value_name: "RANGES",
+        ..required(Kind::Text)
+    },
+    Key {
+        name: "sealing_secret_file",
+        help: "For hosts with your own certificates and no cluster secret: a file from `z4 secret new` that seals access keys and the secrets of webhooks",
+        value_name: "FILE",
+        ..required(Kind::Path)
+    },
+    Key {
         name: "scrub_rate",
         default: || Some(size_text(model().sizes.scrub_rate)),
         help: "How much data is read in a second to find damage early; 0 turns that off",

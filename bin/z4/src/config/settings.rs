@@ -44,6 +44,9 @@ pub(crate) struct Settings {
     /// The outbox in PostgreSQL, if any.
     #[cfg(feature = "outbox")]
     pub(crate) outbox: Option<z4_outbox::Config>,
+    /// The private addresses that webhooks may call.
+    #[cfg(feature = "webhooks")]
+    pub(crate) webhook_allow: z4_webhooks::Allowed,
     /// More names under which HTTP requests are answered, separated by commas.
     http_names: Option<String>,
     /// Port for other hosts.
@@ -142,6 +145,12 @@ impl Settings {
             oidc: oidc::config(&read)?,
             #[cfg(feature = "outbox")]
             outbox: outbox(&read)?,
+            #[cfg(feature = "webhooks")]
+            webhook_allow: read
+                .optional("webhook_allow")
+                .unwrap_or_default()
+                .parse()
+                .map_err(|why| Error::Together(format!("Z4_WEBHOOK_ALLOW: {why}")))?,
             http_names: read.optional("http_names"),
             peer_port: read.port("peer_port")?,
             sql_port: read.port("sql_port")?,
@@ -233,6 +242,7 @@ impl Settings {
         let config = TlsConfig {
             host: host.host.0.clone(),
             secrets,
+            sealing_secrets: file("sealing_secret_file"),
             names: [own, bound, list("http_names")].concat(),
             files,
             peer_names: [peers, list("tls_peer_names")].concat(),

@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Peers,
     /// A list of queues: name,…
     Queues,
+    /// Any text. Whoever uses it checks it.
+    Text,
     /// A cron expression or an interval.
     Cron,
     /// A list of tags: key=value,…

@@ -1,7 +1,7 @@
 //! `z4 dev`: one host in memory, for development and tests.
 //!
 //! It is the ordinary server with another disk and another clock. It reads no file, and no variables but those that
-//! name an outbox, so a test gets the same server on every machine.
+//! name an outbox or the receivers of webhooks, so a test gets the same server on every machine.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -33,7 +33,8 @@ const SETTINGS: [(&str, &str); 5] = [
   z4 dev --port 0 --print-ports    on free ports, for a test
 
 Nothing is written to disk, so all data is gone when it stops. Only this machine can reach it, and it needs no login.
-Variables such as Z4_SERVICE_PORT have no effect, except for Z4_OUTBOX_URL and Z4_OUTBOX_PASSWORD_FILE.")]
+Variables such as Z4_SERVICE_PORT have no effect, except for Z4_OUTBOX_URL, Z4_OUTBOX_PASSWORD_FILE and
+Z4_WEBHOOK_ALLOW. Webhooks may always call this machine.")]
 pub(crate) struct Arguments {
     /// Port for clients; 0 chooses a free one. With this option, SQL and metrics get free ports too [default: 6355]
     #[arg(long)]
@@ -57,6 +58,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         flags.extend(ports.map(|(name, port)| (name.to_owned(), port.to_string())));
     }
     let variable = |name: &str| Some((name.to_owned(), std::env::var(name).ok()?));
+    let allowed = std::env::var("Z4_WEBHOOK_ALLOW").unwrap_or_default();
+    flags.insert("webhook_allow".into(), format!("127.0.0.0/8,::1,{allowed}"));
     let environment = ["Z4_OUTBOX_URL", "Z4_OUTBOX_PASSWORD_FILE"].into_iter().filter_map(variable).collect();
     let mut settings = Settings::new(&resolve(&flags, &environment, None)?)?;
     settings.host.sizes.segment_bytes = SEGMENT_BYTES;

@@ -32,6 +32,8 @@ pub(super) struct Doors {
 pub(super) fn open(service: &Service, sql: z4_mysql::Config, retention: Retention) -> Doors {
     let mut port = Port::new(service.clone());
     z4_api::open(&mut port);
+    #[cfg(feature = "sqs")]
+    z4_sqs::open(&mut port, service);
     let store = z4_etcd::open(&mut port);
     store.retain(retention);
     let sql = z4_mysql::open(&mut port, sql);

@@ -121,6 +121,15 @@ async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Re
         outbox.is_dev = purpose == Purpose::Dev;
         z4_outbox::start(outbox, &calls, Arc::clone(&doors::OUTBOX));
     }
+    #[cfg(feature = "webhooks")]
+    {
+        let own = [service_address, metrics_address, peer_address].into_iter().chain(sql_address);
+        z4_webhooks::start(
+            &calls,
+            settings.webhook_allow.clone(),
+            own.map(|address| address.port()).collect(),
+        );
+    }
     // The very first task must have its attempts too. Other hosts may come much later, so nobody waits for those.
     if is_founder {
         calls.until_founded().await;

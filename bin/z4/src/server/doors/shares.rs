@@ -167,11 +167,11 @@ impl User<'_> {
                 sql("SELECT id FROM all_tasks").await
             }
 
-            // These two would need an election and a MySQL client with TLS, so they are asked below the doors.
+            // These would need an election, a MySQL client with TLS and a receiver, so they are asked below the doors.
             Waiting => {
                 Ok(self.session.call().pause(&mut Pauses::default(), z4_service::defect("too late")).await?)
             }
-            SqlPrepared => Ok(self.session.take(kind, 1).map(drop)?),
+            SqlPrepared | Webhooks => Ok(self.session.take(kind, 1).map(drop)?),
         }
     }
 
