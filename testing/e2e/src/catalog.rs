@@ -52,6 +52,10 @@ pub(crate) enum Test {
     Upgrade,
     /// Relay an outbox from PostgreSQL behind PgBouncer. With --long: 200,000 rows under faults, and its speed.
     Outbox,
+    /// Use all of Amazon SQS with boto3, in both protocols. With --long: kill leaders under 100,000 messages.
+    Sqs,
+    /// Send webhooks to good and bad receivers, and try forbidden addresses. With --long: 100,000 under faults.
+    Webhooks,
     /// Test the backend for Django's tasks.
     Django,
     /// Test the clients for TypeScript and Go, and run their guides from their packages.
@@ -89,6 +93,8 @@ pub(crate) enum Test {
     SqlCorpus,
     /// Use etcd's libraries for Go, Rust and Python while the leader is killed.
     EtcdClients,
+    /// Use SQS with the aws command, Celery, Dramatiq, Symfony Messenger, the Go SDK and OpenTofu.
+    SqsClients,
     /// Run 10,000 Celery tasks on three hosts while workers and leaders are killed, and chords across long outages.
     CeleryFaults,
     /// Run our tests of Celery with its older versions.
@@ -110,6 +116,10 @@ pub(crate) enum Test {
     Compose,
     /// Measure what the scrub costs pushes. Use it with a release build.
     Scrub,
+    /// Compare sends over SQS with pushes, and measure 10,000 idle long polls. Use it with a release build.
+    SqsSpeed,
+    /// Compare the rate of webhooks to nginx with that of single pushes. Use it with a release build.
+    WebhooksSpeed,
     /// The report card: count changes of leader at full load, beside a busy core and with slow disks.
     Steady,
     /// Record the data and a backup of this release.
@@ -136,13 +146,12 @@ impl Test {
         match self {
             Conformance | Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives
             | Report | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
-            | Neighbours | Upgrade | Outbox | Django | Clients | Coredns | Crash | Costs | Fleet
-            | Releases | Sql => Some(Suite::Quick),
+            | Neighbours | Upgrade | Outbox | Sqs | Webhooks | Django | Clients | Coredns | Crash | Costs
+            | Fleet | Releases | Sql => Some(Suite::Quick),
             Mixed | Json | Million | Accounts | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
-            | EtcdClients | CeleryFaults | CeleryVersions | CelerySuite | Airflow | Batch | Walk | Starts => {
-                Some(Suite::Slow)
-            }
-            Helm | Compose | Scrub | Steady | Record => None,
+            | EtcdClients | SqsClients | CeleryFaults | CeleryVersions | CelerySuite | Airflow | Batch
+            | Walk | Starts => Some(Suite::Slow),
+            Helm | Compose | Scrub | SqsSpeed | WebhooksSpeed | Steady | Record => None,
         }
     }
 

@@ -18,6 +18,13 @@ pub(crate) const DJANGO: &str = r#""$DJANGO_PYTHON" -m pytest --quiet clients/py
 pub(crate) const OUTBOX: &str = r#"with pgbouncer pytest --quiet testing/e2e/outbox/test_quick.py "$@""#;
 pub(crate) const OUTBOX_LONG: &str =
     r#"with pgbouncer with promtool pytest --quiet -s testing/e2e/outbox "$@""#;
+pub(crate) const WEBHOOKS: &str = r#"with webhooks pytest --quiet testing/e2e/webhooks "$@""#;
+pub(crate) const WEBHOOKS_SPEED: &str =
+    r#"with webhooks with nginx with wrk pytest --quiet -s testing/e2e/webhooks/speed.py "$@""#;
+pub(crate) const SQS: &str = r#"with boto3 pytest --quiet testing/e2e/sqs "$@""#;
+pub(crate) const SQS_CLIENTS: &str =
+    r#"with sqs-debian with opentofu with sqs-python pytest --quiet testing/e2e/sqs/with_clients.py "$@""#;
+pub(crate) const SQS_SPEED: &str = r#"with wrk with boto3 pytest --quiet -s testing/e2e/sqs/speed.py "$@""#;
 pub(crate) const CLIENTS: &str = "clients/check.sh test guides";
 pub(crate) const CELERY_FAULTS: &str = r#"python clients/python/tests/celery_faults.py "$@"
     for seconds in 15 300; do OUTAGE_SECONDS=$seconds pytest --quiet clients/python -k outlast_an_outage; done"#;

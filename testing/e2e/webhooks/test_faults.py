@@ -1,0 +1,75 @@
+"""Each webhook arrives while leaders die and queues move, and a repeat has the same id."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+from hooks import Hook, z4t
+from receivers import OK, Gate, Receiver, hang
+from servers import WITHIN, until
+
+
+def assert_arrived(hook: Hook, receiver: Receiver, ids: list[str]) -> None:
+    """Checks the tasks whose payloads are their places in `ids`."""
+    hook.drain()
+    requests = [each for each in receiver.requests if each.headers["z4-queue"] == hook.queue]
+    assert {(int(each.body), each.id) for each in requests} == set(enumerate(ids))
+
+
+def test_leaders_are_killed(start, receiver, pytestconfig):
+    kills, per_kill = (10, 10_000) if pytestconfig.getoption("long") else (2, 300)
+    hosts, create = start(count=3, is_secured=True)
+    hook = create(receiver.url(), retry="100ms")
+    ids = []
+    for _ in range(kills):
+        # One request stays open, so that each kill causes a repeat. The others go on at full speed.
+        before = len(receiver.requests)
+        receiver.answers = (*[OK] * (before + per_kill // 3), hang, OK)
+        ids += hook.client.push_many(hook.queue, range(len(ids), len(ids) + per_kill))
+        leader = hosts.leader_of(hook.queue)
+        receiver.wait(before + per_kill // 2)
+        hosts.servers[leader].kill()
+
+        hook.drain(4 * WITHIN)
+        # The library accepts a request for only five minutes.
+        assert all(request.is_signed_by(hook.secret) for request in receiver.requests[before:])
+        hosts.restart(leader)
+        until(hosts.is_complete, "three voters")
+
+    assert_arrived(hook, receiver, ids)
+    repeats = len(receiver.requests) - len(ids)
+    assert repeats >= kills
+    print(f"\n{len(ids):,} webhooks, {kills} leaders killed: all arrived, and {repeats} repeats had the same id")
+
+
+def test_a_shard_is_split(start):
+    gate = Gate()
+    receiver = Receiver(gate)
+    hosts, create = start()
+    hooks = [create(receiver.url(), retry="100ms") for _ in range(8)]
+    ids = {hook: [] for hook in hooks}
+
+    def push_to_each() -> None:
+        for hook in hooks:
+            ids[hook].append(hook.push(len(ids[hook])))
+
+    def shards() -> set[int]:
+        return {hook.client.queue_counts(hook.queue).shard for hook in hooks}
+
+    # Each queue has one request that is open during the whole split.
+    push_to_each()
+    receiver.wait(len(hooks))
+    receiver.answers = (OK,)
+    [shard] = shards()
+    with ThreadPoolExecutor() as pool:
+        split = pool.submit(z4t, hosts.url, "shard", "split", str(shard), "--name", "second-half")
+        until(lambda: push_to_each() or split.done(), "the split", 4 * WITHIN)
+        split.result()
+    assert len(shards()) == 2
+
+    gate.set()
+    push_to_each()
+    for hook in hooks:
+        assert_arrived(hook, receiver, ids[hook])
+    secrets = {hook.queue: hook.secret for hook in hooks}
+    assert all(each.is_signed_by(secrets[each.headers["z4-queue"]]) for each in receiver.requests)
