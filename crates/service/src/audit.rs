@@ -197,6 +197,7 @@ fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> Strin
     };
     match (value, value.as_u64()) {
         (Value::Null, _) => String::new(),
+        (Value::String(url), _) if name == "webhook" => format!(" {name}={}", queue_settings::hide_path(url)),
         (Value::Object(parts), _) => {
             let parts: String = parts.iter().map(|(name, part)| field(kind, name, part)).collect();
             format!(" {name}=({})", parts.trim_start())

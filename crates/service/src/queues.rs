@@ -11,6 +11,8 @@ mod requeue;
 mod usable;
 mod webhook;
 
+pub(crate) use webhook::names_a_receiver;
+
 use futures_util::future::join_all;
 use z4_access::{Realm, Resource, Target, Verb};
 use z4_host::{Error, Repeat};
@@ -109,7 +111,9 @@ impl<'a> Call<'a> {
 impl Queues<'_> {
     /// Returns the settings of a queue, the values that result from them, and where each comes from.
     pub async fn setup(self, queue: &QueueName) -> Result<QueueSetup, Failure> {
-        self.read(queue, &SETUP, queue.clone()).await
+        let mut setup = self.read(queue, &SETUP, queue.clone()).await?;
+        self.hide_webhook(queue, &mut setup.config.settings);
+        Ok(setup)
     }
 
     /// Returns the counters of a queue. This takes the same time for any backlog.

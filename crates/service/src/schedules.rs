@@ -14,9 +14,9 @@ use std::sync::Arc;
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
-use z4_tasks::command::{Command, RunSchedule, check_schedule_name};
+use z4_tasks::command::{Command, RunSchedule, SetMode, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
-use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, Tenant};
+use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, TemplateField, Tenant};
 use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, Millis, QueueName, RequestId, reason};
 
 use crate::call::Call;
@@ -148,6 +148,13 @@ impl Schedules<'_> {
         let (queue, name) = (&change.queue, &change.name);
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
         self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
+        let keeps_payload =
+            change.mode != SetMode::Create && !change.patch.template_fields.contains(&TemplateField::Payload);
+        let labels = change.patch.template.as_ref().map(|task| &task.metadata[..]);
+        if keeps_payload && crate::queues::names_a_receiver(labels) {
+            self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
+        }
+
         let command = |found: Option<&_>, now| {
             Ok(change.worked_out(found, now)?.map(|set| Command::SetSchedule(Box::new(set))))
         };

@@ -51,8 +51,11 @@ impl Session {
         self.count_within(1, area, bytes)
     }
 
-    /// Does the same for the results of tasks.
-    pub(crate) fn count_results(&self, bytes: usize) -> Result<(), Failure> {
+    /// Counts the results of tasks.
+    ///
+    /// # Errors
+    /// `Overloaded` if the user is far above its quota.
+    pub fn count_results(&self, bytes: usize) -> Result<(), Failure> {
         if bytes == 0 { Ok(()) } else { self.count_within(HARD_LIMIT_FACTOR, Area::Queues, bytes) }
     }
 

@@ -251,6 +251,10 @@ impl Tasks<'_> {
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
     pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
+        if updates.iter().any(|update| crate::queues::names_a_receiver(update.metadata.as_deref())) {
+            self.may(Verb::ReadPayloads, Vec::from_iter(updates.iter().map(|update| &update.target.which)))
+                .await?;
+        }
         self.begin_change(("tasks-updated", "update"), updates.iter().map(|update| &update.target).collect())
             .await?;
         // An update contains a payload, so each is a command of its own. They still share a log entry.

@@ -11,12 +11,12 @@ use z4_types::{Failure, QueueName};
 /// Posts the tasks of queues to URLs.
 pub trait Webhooks: Send + Sync {
     /// Checks a change of a queue that has the settings `before`, and seals the secrets in it. Returns the secret for
-    /// signatures if it has made one.
+    /// signatures if it has made one. `payer` is the caller, unless it is an admin of the cluster.
     fn prepare<'a>(
         &'a self,
-
         before: &'a Settings,
         set: &'a mut SetQueue,
+        payer: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Option<String>, Failure>>;
 
     /// Starts to work on a queue. When `stop` ends, it takes no more tasks, and finishes those that it has.

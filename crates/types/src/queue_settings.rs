@@ -119,6 +119,13 @@ pub const HIDDEN: &str = "(hidden)";
 /// What the stored form of a secret begins with.
 pub const SEALED_PREFIX: &str = "sealed:";
 
+/// Returns a URL without its path and query, which are often the key to a webhook.
+#[must_use]
+pub fn hide_path(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    format!("{scheme}://{}/{HIDDEN}", rest.split(['/', '?', '#']).next().unwrap_or_default())
+}
+
 const COUNT_32: Kind = Kind::Count { max: u32::MAX as u64 };
 const COUNT_64: Kind = Kind::Count { max: u64::MAX };
 

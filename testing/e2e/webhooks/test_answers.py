@@ -42,7 +42,7 @@ def test_2xx_is_an_ack_with_a_result(create, answer, result):
 @pytest.mark.parametrize("status", [301, 302, 303, 307, 308, 400, 401, 404, 429, 500, 503])
 def test_another_status_is_a_failure_and_no_redirect_is_followed(create, receiver, status):
     task = create(Receiver(reply(status, b"not now", f"location: {receiver.url()}")).url()).attempt()
-    assert task.last_error == f"HTTP {status} {HTTPStatus(status).phrase}: not now"
+    assert task.last_error == f"HTTP {status} {HTTPStatus(status).phrase}"
     assert_waits(task)
     assert not receiver.called
 
@@ -107,7 +107,7 @@ def test_abort_message_makes_the_task_dead(create, status):
     answer = reply(status, b"never", "webhook-delivery: abort-message", "retry-after: 5")
     task = create(Receiver(answer).url()).attempt()
     assert task.state == "dead"
-    assert "never" in task.last_error
+    assert task.last_error.startswith(f"HTTP {status}")
 
 
 def test_each_attempt_shows_its_status_its_duration_and_the_answer(create):

@@ -17,7 +17,7 @@ def assert_arrived(hook: Hook, receiver: Receiver, ids: list[str]) -> None:
 
 
 def test_leaders_are_killed(start, receiver, pytestconfig):
-    kills, per_kill = (10, 10_000) if pytestconfig.getoption("long") else (2, 300)
+    kills, per_kill = (10, 10_000) if pytestconfig.getoption("long") else (1, 1000)
     hosts, create = start(count=3, is_secured=True)
     hook = create(receiver.url(), retry="100ms")
     ids = []
@@ -25,8 +25,12 @@ def test_leaders_are_killed(start, receiver, pytestconfig):
         # One request stays open, so that each kill causes a repeat. The others go on at full speed.
         before = len(receiver.requests)
         receiver.answers = (*[OK] * (before + per_kill // 3), hang, OK)
+
+        # Without the pause, z4 would keep up with the pushes, and be idle when it is killed.
+        hook.client.pause_queue(hook.queue, "to be filled")
         ids += hook.client.push_many(hook.queue, range(len(ids), len(ids) + per_kill))
         leader = hosts.leader_of(hook.queue)
+        hook.client.resume_queue(hook.queue)
         receiver.wait(before + per_kill // 2)
         hosts.servers[leader].kill()
 

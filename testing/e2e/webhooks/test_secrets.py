@@ -78,6 +78,7 @@ def test_a_webhook_needs_the_rights_to_configure_and_to_consume(start, receiver)
 
     webhook = f"--webhook={receiver.url('127.0.0.2')}"
     changes = [webhook, "--webhook-hosts=*", "--webhook-secret=new", "--webhook-header=a: b"]
+    changes += ["--unset=webhook-secret"]
     lacking = {"consume": user("configure"), "configure": user("consume")}
     for verb, url in lacking.items():
         for command in [("create", "hooks/new", webhook), *(("set", hook.queue, each) for each in changes)]:
@@ -86,7 +87,7 @@ def test_a_webhook_needs_the_rights_to_configure_and_to_consume(start, receiver)
 
     z4t(lacking["consume"], "queue", "set", hook.queue, "--max-attempts=3")
     assert_delivers(hook, receiver)
-    z4t(user("configure", "consume"), "queue", "set", hook.queue, *changes)
+    z4t(user("configure", "consume"), "queue", "set", hook.queue, *changes[:-1])
 
 
 def test_secrets_survive_a_new_cluster_secret(start, receiver, tmp_path):

@@ -27,11 +27,11 @@ pub fn start(service: &Service, allowed: Allowed, own_ports: Vec<u16>) {
 impl Webhooks for Door {
     fn prepare<'a>(
         &'a self,
-
         before: &'a Settings,
         set: &'a mut SetQueue,
+        payer: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Option<String>, Failure>> {
-        Box::pin(crate::settings::prepare(self.session.call(), &self.dialer.guard, before, set))
+        Box::pin(crate::settings::prepare(self.session.call(), &self.dialer.guard, before, set, payer))
     }
 
     fn start(self: Arc<Self>, queue: QueueName, stop: oneshot::Receiver<()>) {

@@ -11,8 +11,7 @@ use z4_tasks::command::Verdict;
 use z4_types::Duration;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
-/// How much of an answer is in the error of its task, and in the log of its attempt, in bytes.
-const REASON_BYTES: usize = 200;
+/// How much of an answer is in the log of its attempt, in bytes. None is in the task's error, which more people may see.
 const LOG_BYTES: usize = 1_024;
 /// With `Retry-After: 0`, a task would use up its attempts in a moment.
 const DELAY_MS_MIN: u64 = 1_000;
@@ -37,11 +36,6 @@ impl Outcome {
         let status = answer.status();
         let line = format!("HTTP {} {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
         let line = line.trim_end();
-        let reason = || match Vec::from_iter(start(answer.body(), REASON_BYTES).split_whitespace()).join(" ")
-        {
-            text if text.is_empty() => line.to_owned(),
-            text => format!("{line}: {text}"),
-        };
 
         let is_gone = status == StatusCode::GONE;
         let aborts = answer.headers().get("webhook-delivery").is_some_and(|value| value == "abort-message");
@@ -50,13 +44,13 @@ impl Outcome {
         } else if status.is_success() {
             Verdict::AckWith { result: answer.body().clone() }
         } else if aborts || (is_gone && has_own_url) {
-            Verdict::NackDead { reason: reason() }
+            Verdict::NackDead { reason: line.to_owned() }
         } else {
             let delay = retry_after(answer);
-            Verdict::Nack { delay, slow_group: delay, reason: reason() }
+            Verdict::Nack { delay, slow_group: delay, reason: line.to_owned() }
         };
 
-        let log = format!("{line}\n{}", start(answer.body(), LOG_BYTES)).trim_end().to_owned();
+        let log = format!("{line}\n{}", start(answer.body())).trim_end().to_owned();
         Self { verdict, log, pauses_queue: is_gone && !has_own_url }
     }
 }
@@ -77,7 +71,7 @@ fn retry_after(answer: &Response<Bytes>) -> Option<Duration> {
 }
 
 /// A stranger has written the body, and it will be shown in terminals.
-fn start(body: &[u8], bytes: usize) -> String {
-    String::from_utf8_lossy(&body[..body.len().min(bytes)])
+fn start(body: &[u8]) -> String {
+    String::from_utf8_lossy(&body[..body.len().min(LOG_BYTES)])
         .replace(|one: char| one.is_control() && one != '\n', " ")
 }

@@ -20,11 +20,13 @@ const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "transfer-encoding", "upgrade", "webhook-", "z4-"];
 
 /// What signs the requests of a queue.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Secrets {
     current: String,
     /// The secret before, and until when it signs too.
     previous: Option<(String, Millis)>,
+    /// The user whose quota and share the webhook uses. It is sealed with the secret, so that nobody can name another.
+    pub(crate) payer: Option<String>,
 }
 
 /// What a secret is for. Its sealed form is useless for anything else, so a copy of it gives nothing away.
@@ -64,14 +66,13 @@ impl Secrets {
         Ok(serde_json::from_str(&text).unwrap_or_default())
     }
 
-    /// Returns whether anything has changed. Setting the same secret again does not end the previous one.
-    pub(crate) fn replace(&mut self, new: &str, now: Millis) -> Result<bool, &'static str> {
+    /// Setting the same secret again does not end the previous one.
+    pub(crate) fn replace(&mut self, new: &str, now: Millis) -> Result<(), &'static str> {
         key(new).ok_or("must be `new`, or whsec_ and 24 to 64 bytes in base64")?;
-        let is_new = new != self.current;
-        if is_new {
+        if new != self.current {
             self.previous = Some((std::mem::replace(&mut self.current, new.to_owned()), now + OVERLAP));
         }
-        Ok(is_new)
+        Ok(())
     }
 
     /// Returns the header `webhook-signature`.
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(sign(&secrets, 0), expected);
 
         let new = Secrets::generate();
-        assert_eq!([0, 1].map(|now| secrets.replace(&new, Millis(now))), [Ok(true), Ok(false)]);
+        assert_eq!([0, 1].map(|now| secrets.replace(&new, Millis(now))), [Ok(()); 2]);
         assert!(sign(&secrets, OVERLAP.0 - 1).ends_with(&format!(" {expected}")));
         assert!(!sign(&secrets, OVERLAP.0).contains(' '));
     }

@@ -26,6 +26,7 @@ pub(crate) async fn prepare(
     guard: &Guard,
     before: &Settings,
     set: &mut SetQueue,
+    payer: Option<&str>,
 ) -> Result<Option<String>, Failure> {
     let SetQueue { queue, patch, .. } = set;
     for (field, given, stored) in [
@@ -45,20 +46,33 @@ pub(crate) async fn prepare(
     after.patch(patch);
 
     let mut made = None;
-    match patch.set.webhook_secret.as_deref() {
-        Some(sealed) if sealed.starts_with(SEALED_PREFIX) => {
-            drop(Secrets::open(call.service(), queue, Some(sealed))?)
-        }
-        None if after.webhook_secret.is_some() || !after.has_webhook() => {}
-        given => {
-            made = matches!(given, None | Some("new")).then(Secrets::generate);
-            // A secret that is unset ends at once.
-            let stored = given.and(before.webhook_secret.as_deref());
-            let new = made.as_deref().or(given).unwrap_or_default();
-            patch.set.webhook_secret = Some(replace_secret(call, queue, stored, new).await?);
-        }
+    if after.has_webhook() || patch.set.webhook_secret.is_some() {
+        let open = |sealed: Option<&str>| Secrets::open(call.service(), queue, sealed);
+        let stored = open(before.webhook_secret.as_deref()).ok();
+        let mut secrets = match after.webhook_secret.as_deref() {
+            Some(sealed) if sealed.starts_with(SEALED_PREFIX) => open(Some(sealed))?,
+            given => {
+                made = matches!(given, None | Some("new")).then(Secrets::generate);
+                // A secret that is unset ends at once.
+                let mut secrets = given.and(stored.clone()).unwrap_or_default();
+                let new = made.as_deref().or(given).unwrap_or_default();
+                secrets.replace(new, call.service().handle().wall()).map_err(invalid("webhook_secret"))?;
+                secrets
+            }
+        };
+        // An admin who helps a user, or restores its queue, does not take over the bill.
+        secrets.payer = payer.map(str::to_owned).or(secrets.payer);
+
+        patch.set.webhook_secret = if stored.as_ref() == Some(&secrets) {
+            before.webhook_secret.clone()
+        } else {
+            Some(Purpose::signing(queue).seal(call, &serde_json::json!(secrets).to_string()).await?)
+        };
     }
 
+    if after.webhook.as_ref().is_some_and(|url| url.ends_with(HIDDEN)) {
+        return Err(invalid("webhook")("was read by somebody who may not see it; give the whole URL"));
+    }
     after.webhook_hosts.as_deref().map(Hosts::parse).transpose().map_err(invalid("webhook_hosts"))?;
     let url = after.webhook.as_deref().map(Url::parse).transpose().map_err(invalid("webhook"))?;
     if let Some(url) = url.as_ref().filter(|_| after.webhook != before.webhook)
@@ -71,22 +85,6 @@ pub(crate) async fn prepare(
         patch.set.webhook_headers = Some(seal_headers(call, queue, url, headers).await?);
     }
     Ok(made)
-}
-
-async fn replace_secret(
-    call: Call<'_>,
-    queue: &QueueName,
-    stored: Option<&str>,
-    new: &str,
-) -> Result<String, Failure> {
-    // A secret that cannot be opened any more is a good reason to replace it.
-    let mut secrets = Secrets::open(call.service(), queue, stored).unwrap_or_default();
-    let has_changed =
-        secrets.replace(new, call.service().handle().wall()).map_err(invalid("webhook_secret"))?;
-    match stored {
-        Some(stored) if !has_changed => Ok(stored.to_owned()),
-        _ => Purpose::signing(queue).seal(call, &serde_json::json!(secrets).to_string()).await,
-    }
 }
 
 async fn seal_headers(

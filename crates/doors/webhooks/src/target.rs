@@ -47,6 +47,10 @@ impl Target {
         })
     }
 
+    pub(crate) fn payer(&self) -> Option<&str> {
+        self.secrets.payer.as_deref()
+    }
+
     /// Returns where a task goes, or why it can go nowhere.
     pub(crate) fn url_of(&self, task: &Delivery) -> Result<Url, String> {
         let label = labels::WEBHOOK_URL;

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use z4_service::{Arrival, Arrivals, Consumer, Delivery, Recall, Session, Subscription};
-use z4_tasks::command::{Settlement, Verdict};
+use z4_tasks::command::{Output, Settlement, Verdict};
 use z4_types::{Failure, QueueName, Token};
 
 use crate::http::Dialer;
@@ -33,6 +33,8 @@ const CREDIT_TASKS: u32 = 1_000;
 const CREDIT_BYTES: u64 = 16 << 20;
 /// How often a worker looks at what waits: tasks, idle connections, or its way to the leader.
 const TICK: Duration = Duration::from_millis(100);
+const PUT_OFF: &str =
+    "not posted: slow requests fill the share of its receiver, or of the pool webhook_bytes";
 
 pub(crate) struct Worker {
     shared: Arc<Shared>,
@@ -191,7 +193,9 @@ impl Worker {
     fn start_attempts(&mut self) {
         self.places.close_old();
         let put_off = self.lanes.advance(Instant::now(), |attempt| {
-            let Some(place) = self.places.take(&attempt.url.origin, attempt.task.size()) else {
+            let Some(place) =
+                self.places.take(&attempt.url.origin, attempt.target.payer(), attempt.task.size())
+            else {
                 return Some(attempt);
             };
             self.running.spawn(attempt.run(Arc::clone(&self.shared), place));
@@ -214,7 +218,12 @@ impl Worker {
         let mut settlements = Vec::new();
         for (task, verdict) in tasks {
             self.leases.remove(&task.pick.token);
-            settlements.push(Settlement::new(task.pick.id, task.pick.token, verdict));
+            let mut settlement = Settlement::new(task.pick.id, task.pick.token, verdict);
+            if matches!(settlement.verdict, Verdict::Release { .. }) {
+                settlement.report.output =
+                    Some(Box::new(Output { log: PUT_OFF.to_owned(), ..Output::default() }));
+            }
+            settlements.push(settlement);
         }
         if !settlements.is_empty() {
             let shared = Arc::clone(&self.shared);

@@ -147,7 +147,11 @@ impl Queues<'_> {
         limit: usize,
     ) -> Result<QueuePage<QueueStatus>, Failure> {
         let names = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
-        self.gather(&STATUSES, names, (shards, ""), (page_token, limit), true).await
+        let mut page = self.gather(&STATUSES, names, (shards, ""), (page_token, limit), true).await?;
+        for (queue, _, status) in &mut page.queues {
+            self.hide_webhook(queue, &mut status.setup.config.settings);
+        }
+        Ok(page)
     }
 
     pub(super) async fn gather<T: Sent>(

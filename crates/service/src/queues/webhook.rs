@@ -1,11 +1,12 @@
-//! Who may give a queue a webhook (ADR-0066).
+//! Who may give a queue a webhook, see it, or send tasks elsewhere (ADR-0066).
 
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{Fields, Settings};
-use z4_types::{Failure, Kind, reason};
+use z4_types::queue_settings::hide_path;
+use z4_types::{Failure, Kind, QueueName, labels, reason};
 
 use super::Queues;
 use crate::service::Service;
@@ -27,8 +28,8 @@ impl Queues<'_> {
             return Ok(None);
         }
 
-        // The receiver gets the payloads, and decides what becomes of the tasks.
-        if sets_some {
+        // The receiver gets the payloads, and decides what becomes of the tasks. Clearing the secret shows a new one.
+        if sets_some || set.patch.clear.contains(Fields::WEBHOOK_SECRET) {
             self.0.authorize(Verb::Consume, Resource::Queue(set.queue.as_str()))?;
         }
         let webhooks = self.0.service().0.webhooks.borrow().clone().ok_or_else(|| {
@@ -45,6 +46,23 @@ impl Queues<'_> {
         if set.mode != SetMode::Create {
             set.etag.get_or_insert(etag);
         }
-        webhooks.prepare(&before, set).await
+
+        let claim = self.0.session.claim();
+        let payer = (claim.user != 0 && !claim.is_admin).then(|| self.0.session.name());
+        webhooks.prepare(&before, set, payer).await
     }
+
+    /// Hides the end of the URL from a caller who may not change it.
+    pub(super) fn hide_webhook(self, queue: &QueueName, settings: &mut Settings) {
+        if let Some(url) = &mut settings.webhook
+            && !self.0.session.allows(Verb::Configure, Resource::Queue(queue.as_str()))
+        {
+            *url = hide_path(url);
+        }
+    }
+}
+
+/// Returns whether these new labels can send a stored payload to their author, who then needs `read-payloads`.
+pub(crate) fn names_a_receiver(new: Option<&[(String, String)]>) -> bool {
+    new.is_some_and(|new| labels::get(new, labels::WEBHOOK_URL).is_some())
 }

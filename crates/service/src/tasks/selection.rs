@@ -135,7 +135,9 @@ impl Tasks<'_> {
             // Counts of matches would tell all about the tasks, one guess at a time.
             self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         }
-        if let Action::Update(Change { payload: Some(_), .. }) = action {
+        if let Action::Update(change) = &action
+            && (change.payload.is_some() || crate::queues::names_a_receiver(change.metadata.as_deref()))
+        {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
         }

@@ -59,11 +59,19 @@ impl Attempt {
         };
         let run_micros = began.elapsed().as_micros() as u64;
 
-        let Outcome { verdict, log, pauses_queue } =
+        let Outcome { mut verdict, mut log, pauses_queue } =
             answer.map_or_else(Outcome::failed, |answer| Outcome::of(&answer, own_url(&self.task).is_some()));
         if pauses_queue {
             shared.pause().await;
         }
+        if let Verdict::AckWith { result } = &verdict
+            && let Some(Ok(payer)) = self.target.payer().map(|user| shared.session.service().session_of(user))
+            && let Err(failure) = payer.count_results(result.len())
+        {
+            verdict = Verdict::Ack;
+            log = format!("the answer was not kept: {}", failure.message);
+        }
+
         let report = Report { run_micros, output: Some(Box::new(Output { log, ..Output::default() })) };
         shared.settle(vec![Settlement { id: pick.id, token: pick.token, verdict, report }]).await;
         (pick.token, place)

@@ -14,10 +14,14 @@ use crate::url::Origin;
 const IDLE_MAX: Duration = Duration::from_secs(4);
 /// A connection that is always busy must still follow a change in DNS.
 const AGE_MAX: Duration = Duration::from_secs(60);
+/// For each so many bytes that a queue uses, it leaves one to the other queues of its user.
+const USED_PER_FREE: usize = 3;
 
 pub(super) struct Places {
     pool: Pool,
-    claim: Claim,
+    queue: QueueName,
+    /// The bytes of the places that are not idle.
+    in_use: usize,
     /// Each with the time since when it is idle, the oldest first.
     idle: VecDeque<(Instant, Place)>,
 }
@@ -31,13 +35,16 @@ pub(super) struct Place {
 
 impl Places {
     pub(super) fn new(service: &Service, queue: &QueueName) -> Self {
-        let user = xxhash_rust::xxh3::xxh3_64(queue.as_str().as_bytes()).max(1);
-        let claim = Claim { user, is_admin: false, purpose: Purpose::Load };
-        Self { pool: service.pool(PoolKind::Webhooks).clone(), claim, idle: VecDeque::new() }
+        let pool = service.pool(PoolKind::Webhooks).clone();
+        Self { pool, queue: queue.clone(), in_use: 0, idle: VecDeque::new() }
     }
 
     /// Returns a place for a task of this size, if possible with a connection. `None` if the queue has its share.
-    pub(super) fn take(&mut self, origin: &Origin, task_bytes: usize) -> Option<Place> {
+    pub(super) fn take(&mut self, origin: &Origin, payer: Option<&str>, task_bytes: usize) -> Option<Place> {
+        let owner = payer.unwrap_or(self.queue.as_str());
+        let user = xxhash_rust::xxh3::xxh3_64_with_seed(owner.as_bytes(), payer.is_some().into()).max(1);
+        let claim = Claim { user, is_admin: false, purpose: Purpose::Load };
+
         let position = self.idle.iter().rposition(|(_, place)| place.origin == *origin);
         let mut place = match position.and_then(|position| self.idle.remove(position)) {
             Some((_, place)) => place,
@@ -45,16 +52,24 @@ impl Places {
                 origin: origin.clone(),
                 connection: None,
                 taken_at: Instant::now(),
-                held: self.pool.nothing(self.claim),
+                held: self.pool.nothing(claim),
             },
         };
 
         let missing = WEBHOOK_CONNECTION_BYTES + task_bytes - place.held.amount();
-        while !self.pool.has_room(self.claim, missing) && self.idle.pop_front().is_some() {}
-        place.held.grow(missing).ok().map(|()| place)
+        let has_room = || self.pool.has_room(claim, missing + self.in_use / USED_PER_FREE);
+        while !has_room() && self.idle.pop_front().is_some() {}
+        if payer.is_some() && self.in_use > 0 && !has_room() {
+            return None;
+        }
+
+        place.held.grow(missing).ok()?;
+        self.in_use += place.held.amount();
+        Some(place)
     }
 
     pub(super) fn give_back(&mut self, mut place: Place) {
+        self.in_use -= place.held.amount();
         if place.connection.is_some() && place.taken_at.elapsed() < AGE_MAX {
             place.held.shrink(place.held.amount() - WEBHOOK_CONNECTION_BYTES);
             self.idle.push_back((Instant::now(), place));

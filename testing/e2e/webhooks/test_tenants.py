@@ -1,0 +1,66 @@
+"""What the users of one cluster can do to each other with webhooks."""
+
+import pytest
+from hooks import OWN_URL, Hook, Refused, z4t
+from receivers import Receiver, hang, reply
+from servers import WITHIN, until
+from z4 import Client
+
+
+def test_the_queues_of_a_user_have_one_share(start, receiver):
+    hosts, create = start(is_secured=True, Z4_MEMORY="256MiB")
+    url, hanging = hosts.add_user("greedy", "--role", "admin", "--queues", "hooks/*"), Receiver(hang)
+
+    def fill(client: Client, tasks: int) -> None:
+        hook = Hook(url, client, hanging.url(), webhook_timeout="30m", concurrency=1000)
+        last = [hook.push(bytes(256 << 10)) for _ in range(tasks)][-1]
+        until(lambda: client.get(last).deliveries > 1, "a task that is put off")
+
+    with Client(url, timeout=WITHIN) as client:
+        fill(client, 120)
+        assert Hook(url, client, receiver.url()).attempt().state == "done"
+        for tasks in [40, 10, 5, 5]:
+            fill(client, tasks)
+    assert create(receiver.url()).attempt(bytes(512 << 10)).state == "done"
+
+
+def test_results_stop_at_twice_the_quota(start):
+    hosts, _ = start(is_secured=True)
+    url = hosts.add_user("small", "--role", "admin", "--queues", "hooks/*")
+    hosts.z4t("user", "quota", "small", "--bytes", "200KiB")
+    with Client(url, timeout=WITHIN) as client:
+        hook = Hook(url, client, Receiver(reply(200, bytes(65_000))).url(), retention="1d")
+        hosts.z4t("queue", "pause", hook.queue)
+        ids = [hook.push() for _ in range(40)]
+        hosts.z4t("queue", "resume", hook.queue)
+        assert 0 < sum(bool(hook.after(id).result) for id in ids) < 20
+
+
+def test_only_who_may_read_a_payload_may_send_it_elsewhere(start, receiver):
+    hosts, create = start(is_secured=True)
+    hook = create(webhook_hosts="*")
+    id = hook.push(delay=3600)
+    hosts.z4t("schedule", "create", hook.queue, "daily", "--cron", "@yearly", "--payload", "private")
+    hosts.z4t("role", "create", "blind", "--verbs", "read,change,configure,push", "--queues", "hooks/*")
+    url = hosts.add_user("blind", "--role", "blind")
+
+    for change in [
+        ("task", "update", id),
+        ("task", "update", hook.queue, "--filter", "state = waiting", "--yes"),
+        ("schedule", "set", hook.queue, "daily"),
+    ]:
+        z4t(url, *change, "--meta", "colour=blue")
+        with pytest.raises(Refused, match="read-payloads"):
+            z4t(url, *change, "--meta", f"{OWN_URL}={receiver.url()}")
+
+
+def test_a_viewer_sees_neither_the_path_nor_the_answer(start):
+    hosts, create = start(is_secured=True)
+    hook = create(Receiver(reply(500, b"private")).url() + "?key=private")
+    id = hook.attempt().id
+    viewer = hosts.add_user("guest", "--role", "viewer")
+
+    for command in [("queue", "get", hook.queue), ("task", "get", id)]:
+        assert "private" in hosts.z4t(*command, "-o", "json")
+        assert "private" not in z4t(viewer, *command, "-o", "json")
+    assert "private" not in z4t(viewer, "queue", "list", "-o", "json") + hosts.z4t("audit", "-o", "json")
