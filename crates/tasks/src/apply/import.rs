@@ -119,7 +119,7 @@ impl Bucket {
         (stats.pushed, stats.bytes) = (stats.pushed + 1, stats.bytes + u64::from(state.payload_bytes));
         self.emit(store, queue, id, EventKind::Created, || Facts::placed(&state, item.group))?;
         if blockers.is_empty() {
-            self.resume(store, id, state, past)?;
+            self.resume(store, id, state, item.group, past)?;
         } else {
             (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
             self.block(store, id, &state, &blockers, task.on_failure)?;
@@ -190,6 +190,7 @@ impl Bucket {
         store: &mut dyn Store,
         id: TaskId,
         mut state: State,
+        group: Option<&str>,
         past: &Past,
     ) -> Result<(), Fault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
@@ -202,7 +203,21 @@ impl Bucket {
             self.write_state(store, id, None, &state, texts);
             return self.count_dead(store, id, &state);
         }
-        self.wait_again(store, id, None, &mut state, past.at, texts)?;
+
+        // In a serial group, a task that has failed stays ahead of those that came after it.
+        let queue = self.queue(state.queue)?;
+        let is_retry = past.state == TaskState::Waiting && past.deliveries > 0;
+        let keeps_place = is_retry
+            && self.version >= ClusterVersion::SECOND
+            && group.is_some_and(|name| queue.limits_of(name).serial);
+        let hold = queue.groups.as_ref().and_then(|groups| groups.get(groups.number(group?)?)?.hold());
+        if keeps_place && hold.is_none() && past.at > self.time().wall {
+            self.hold_up(store, id, None, &mut state, past.at, texts)?;
+        } else {
+            let due = if keeps_place { state.next_try } else { past.at };
+            self.wait_again(store, id, None, &mut state, due, texts)?;
+        }
+
         let stats = &mut self.queue_mut(state.queue)?.stats;
         match past.state {
             TaskState::Done => stats.acked += 1,
