@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use z4_access::{Resource, Verb};
@@ -150,9 +151,9 @@ async fn send(call: Call<'_>, offer: Offer) -> Result<Taken, Failure> {
     let tasks = || offer.rows.iter().map(|(_, task)| task);
     call.session.count_push(Amount::of(tasks()))?;
     let batches = BTreeSet::from_iter(tasks().filter_map(|task| task.batch()));
-    for batch in batches {
-        call.batches().admit_follow_ups(batch, &queue).await?;
-    }
+    let admissions =
+        Vec::from_iter(batches.into_iter().map(|batch| call.batches().admit_follow_ups(batch, &queue)));
+    Result::<(), _>::from_iter(join_all(admissions).await)?;
 
     let due_now = tasks().filter(|task| task.due == Due::Now).count() as u32;
     let is_from_bucket = matches!(offer.source, Source::Bucket(_));

@@ -19,6 +19,8 @@ use crate::outcome::Taken;
 const BACK_OFF: Duration = Duration(250);
 /// When such a queue is forgotten, because it has no rows any more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+/// The queue must join each batch before an offer is sent, and that must fit into the offer's timeout.
+const BATCHES_PER_OFFER: usize = 64;
 
 /// Hands the rows of one source to their queues. See the documentation of the module.
 #[derive(Debug)]
@@ -152,8 +154,10 @@ impl Sender {
             Some(_) => ENTRY_BYTES_TARGET,
         };
         let mut offered = Vec::new();
+        let mut batches = BTreeSet::new();
         for row in rows {
-            if row.queue == queue && room > 0 {
+            if row.queue == queue && room > 0 && batches.len() < BATCHES_PER_OFFER {
+                batches.extend(row.task.batch());
                 room = room.saturating_sub(row.task.weight() + 1);
                 offered.push((row.id, row.task));
             }
@@ -170,5 +174,29 @@ impl Sender {
         );
         rows.sort_by_key(|row| row.id);
         rows.dedup_by_key(|row| row.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_types::{TaskId, labels};
+
+    use super::*;
+    use crate::command::NewTask;
+
+    #[test]
+    fn a_backlog_of_many_batches_goes_in_several_offers() {
+        let queue = QueueName::new("packs").expect("is valid");
+        let mut sender = Sender::new(Source::Outbox(1));
+        sender.buckets.insert(BucketId::of(&queue), Phase::Ready(1));
+        let row = |number| {
+            let metadata = vec![(labels::BATCH.to_owned(), TaskId::new(Millis(1), 1, number).to_string())];
+            SourceRow {
+                id: RowId { number, tag: 0 },
+                queue: queue.clone(),
+                task: NewTask { metadata, ..NewTask::empty() },
+            }
+        };
+        assert_eq!(sender.selected((1..1_000).map(row).collect())[0].rows.len(), BATCHES_PER_OFFER);
     }
 }
