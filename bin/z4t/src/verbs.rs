@@ -121,9 +121,9 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     if let Verb::Context(verb) = verb {
         return context::run(&cli.all, verb);
     }
-    let z4 = Session::new(&cli.all)?;
+    let mut z4 = Session::new(&cli.all)?;
     let done = match verb {
-        Verb::Status => status::run(&z4).await,
+        Verb::Status => status::run(&mut z4).await,
         Verb::Sql { statement, stale } => sql::run(&z4, &statement, stale).await,
         Verb::User(verb) => user::run(&z4, verb).await,
         Verb::Role(verb) => role::run(&z4, verb).await,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::{Error, Kind, Member, ScheduleStatus, ShardPlacement};
+use z4_client::{Client, Error, Kind, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
 
 use super::attention::{self, Concerns};
@@ -55,7 +55,34 @@ impl Problem {
     }
 }
 
-pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
+pub(super) async fn run(z4: &mut Session) -> Result<(), Failure> {
+    if let Some(client) = better_informed(z4).await {
+        z4.client = client;
+    }
+    report(z4).await
+}
+
+/// A host that is cut off takes all others for lost. So this looks for a given address that knows more leaders.
+async fn better_informed(z4: &Session) -> Option<Client> {
+    let leaderless = async |client: &Client| {
+        let shards = tokio::time::timeout(IMPAIRED_TIMEOUT, client.list_shards()).await.ok()?.ok()?;
+        (!shards.is_empty()).then(|| shards.iter().filter(|shard| shard.state == "leaderless").count())
+    };
+    let others = z4.connection.url.addresses.get(1..).filter(|others| !others.is_empty())?;
+    let at_first = leaderless(&z4.client).await.filter(|count| *count > 0)?;
+
+    for address in others {
+        let mut connection = z4.connection.clone();
+        connection.url.addresses = vec![address.clone()];
+        let client = connection.builder().ok()?.timeout(z4.timeout).fail_fast(true).build().ok()?;
+        if leaderless(&client).await.is_some_and(|count| count < at_first) {
+            return Some(client);
+        }
+    }
+    None
+}
+
+async fn report(z4: &Session) -> Result<(), Failure> {
     let client = &z4.client;
     let (ping, cluster) =
         tokio::join!(client.ping(), async { tokio::try_join!(client.cluster_info(), client.list_shards()) });
