@@ -2,7 +2,7 @@
 //
 // Each run has an empty folder with only the package in it, and a new server. A block of code whose first line names a
 // file is written to that file. A block of `sh` is run, and must print the block of `text` that follows it. Other
-// blocks need libraries that we do not have, and are left out.
+// blocks need libraries that we do not have, and are left out. The example application then runs in the same folder.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
@@ -28,18 +28,35 @@ const MORE_FOR_NODE = `
     const worker = new (require("z4db").Client)().consume("none", () => {});
     worker.ready.then(() => worker.close())'`;
 
+interface Guide {
+  page: string;
+  archive: RegExp;
+  /** The commands that install and run the example application. */
+  installCart: string;
+  cart: string;
+}
+
 const packages = process.argv[2]!;
 
-await follow("Node", "typescript", /^z4db-.*tgz$/, (script) => script, MORE_FOR_NODE);
-await follow("Deno", "typescript", /^z4db-.*tgz$/, withRuntime("deno run -A", "deno test -A --no-check"));
-await follow("Bun", "typescript", /^z4db-.*tgz$/, withRuntime("bun", "bun test --timeout 60000"));
-await follow("Go", "go", /^z4-go-/, (script) => script, "go vet ./... && gofmt -d .");
+const TYPESCRIPT = {
+  page: "typescript",
+  archive: /^z4db-.*tgz$/,
+  installCart: `cp "${import.meta.dirname}/typescript/examples/cart.ts" .`,
+  cart: "node cart.ts",
+};
+const GO = { page: "go", archive: /^z4-go-/, installCart: "go build z4/examples/cart", cart: "./cart" };
+
+await follow("Node", TYPESCRIPT, (script) => script, MORE_FOR_NODE);
+await follow("Deno", TYPESCRIPT, withRuntime("deno run -A", "deno test -A --no-check"));
+await follow("Bun", TYPESCRIPT, withRuntime("bun", "bun test --timeout 60000"));
+await follow("Go", GO, (script) => script, "go vet ./... && gofmt -d .");
 
 function withRuntime(run: string, test: string): (script: string) => string {
   return (script) => script.replace(/^node --test/gm, test).replace(/^node/gm, run);
 }
 
-async function follow(name: string, page: string, archive: RegExp, adapt: (script: string) => string, more = "") {
+async function follow(name: string, guide: Guide, adapt: (script: string) => string, more = "") {
+  const { page, archive, installCart, cart } = guide;
   await using server = await DevServer.start();
   const folder = mkdtempSync(join(tmpdir(), "z4-guide-"));
   for (const file of readdirSync(packages).filter((file) => archive.test(file))) {
@@ -61,8 +78,28 @@ async function follow(name: string, page: string, archive: RegExp, adapt: (scrip
   }
 
   await shell(more, folder, server.address);
+  await shell(installCart, folder, server.address);
+  await checkCart(adapt(cart), folder, server);
   rmSync(folder, { recursive: true });
-  console.log(`${name}: ${page}.md works`);
+  console.log(`${name}: ${page}.md and the example work`);
+}
+
+/** Ben pays in time, and Ann only after her one reminder. */
+async function checkCart(cart: string, folder: string, server: DevServer) {
+  const run = (script: string) => shell(script, folder, server.address);
+  await run(`${cart} add ben; ${cart} add ann; ${cart} add ann; ${cart} pay ben`);
+  await server.advance("3d");
+
+  const printed = await run(`
+    mkfifo sent
+    ${cart} work > sent &
+    exec < sent
+    next() { read -r line; echo "$line"; }
+    next; next
+    ${cart} pay ann
+    next
+    kill $!; wait $!; cat`);
+  assert.equal(printed, "to ben: here is your receipt\nto ann: your cart is waiting\nto ann: here is your receipt\n");
 }
 
 /** Runs a script, and returns what it has printed. Nothing that it has started outlives it. */

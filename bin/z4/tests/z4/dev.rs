@@ -1,5 +1,9 @@
 //! `z4 dev`, and the helper of the client library that starts it.
 
+#[path = "../../../../crates/client/examples/cart.rs"]
+#[allow(dead_code, reason = "its `main` uses the default port")]
+mod cart;
+
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -101,4 +105,21 @@ fn it_ignores_variables_writes_no_file_and_ends_with_its_input() {
     until_blocking("the server ends", || server.try_wait().expect("is our child").is_some());
     assert!(server.wait().expect("has ended").success());
     assert_eq!(dir.path().read_dir().expect("is there").count(), 0);
+}
+
+#[tokio::test]
+async fn the_example_reminds_only_who_has_not_paid() {
+    let (_server, client) = start().await;
+    for command in ["add ann", "add ann", "add ben", "pay ben"] {
+        cart::run(&client, command).await.expect("works");
+    }
+    client.advance_clock(3 * DAY + HOUR).await.expect("moves");
+    let mails = Vec::from_iter(due(&client, "cart/mail").await.into_iter().map(|task| task.payload));
+    assert_eq!(mails, ["to ben: here is your receipt", "to ann: your cart is waiting"]);
+
+    let id = client.create("cart/mail", NewTask::new("hello").keep(HOUR)).await.expect("pushes");
+    tokio::select! {
+        ended = cart::run(&client, "work") => panic!("the worker has ended: {ended:?}"),
+        waited = client.wait(id, Some(TIMEOUT)) => assert_eq!(waited, Ok(Waited::Done("".into()))),
+    }
 }
