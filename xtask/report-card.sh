@@ -22,6 +22,10 @@ stalls() {
   cargo xtask e2e steady --minutes "${MINUTES:-30}" --programs "$programs"
 }
 
+shop() {
+  cargo xtask e2e shop --minutes "${MINUTES:-60}" --programs "$programs"
+}
+
 simulation() {
   printf '| simulation | seeds | simulated hours | violations |\n|---|--:|--:|--:|\n'
   for scenario in run cluster moves workers disasters; do
@@ -53,7 +57,7 @@ overload() {
 }
 
 shift
-for part in ${*:-faults stalls simulation bugs fuzz overload}; do
+for part in ${*:-faults stalls shop simulation bugs fuzz overload}; do
   $part
   echo
 done

@@ -66,6 +66,7 @@ def prompt(port):
     for method in ["mysql_native_password", "caching_sha2_password"]:
         assert "tasks" in run("mariadb", *login, f"--default-auth={method}", "-e", r"USE z4; SHOW TABLES; \s")
     assert "('welcome_emails'," in run("mariadb-dump", *login, "z4", "queues")
+    assert "INSERT INTO `tasks`" in run("mariadb-dump", *login, "--hex-blob", "z4")
     assert "deliver_at" in run("mariadb-show", *login, "z4", "tasks")
     assert "ann" in run("mariadb-admin", *login, "ping", "processlist")
 

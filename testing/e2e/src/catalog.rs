@@ -73,8 +73,12 @@ pub(crate) enum Test {
     /// Use the SQL port with mariadb and PyMySQL.
     Sql,
 
+    /// The report card: a shop that uses everything at once, while faults overlap. Needs root.
+    Shop,
     /// Run the previous release beside this build, and make every call between hosts in both directions.
     Mixed,
+    /// Upgrade from the previous release to this build under load, go back, upgrade again, and restore its backup.
+    RealUpgrade,
     /// Give kube-apiserver many large objects, kill the leader meanwhile, and restart the apiserver.
     Kubernetes,
     /// Use JSON over HTTP with connectrpc, schemathesis and the workers of the guide.
@@ -148,9 +152,9 @@ impl Test {
             | Report | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
             | Neighbours | Upgrade | Outbox | Sqs | Webhooks | Django | Clients | Coredns | Crash | Costs
             | Fleet | Releases | Sql => Some(Suite::Quick),
-            Mixed | Json | Million | Accounts | Kubernetes | Migration | Patroni | SqlClients | SqlCorpus
-            | EtcdClients | SqsClients | CeleryFaults | CeleryVersions | CelerySuite | Airflow | Batch
-            | Walk | Starts => Some(Suite::Slow),
+            Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
+            | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
+            | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),
             Helm | Compose | Scrub | SqsSpeed | WebhooksSpeed | Steady | Record => None,
         }
     }

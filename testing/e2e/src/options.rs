@@ -37,13 +37,14 @@ pub struct Arguments {
     /// For crash (default: 1) and walk (default: 3): the number of hosts.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub(crate) hosts: Option<u8>,
-    /// For crash, costs and starts: the seed of their random choices. Default: a new one.
+    /// For crash, costs, shop and starts: the seed of their random choices. Default: a new one.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// For report: how long to make faults. For steady: the length of each phase. For costs: how long to search.
+    /// For report and shop: how long to make faults. For steady: the length of each phase. For costs: how long to
+    /// search.
     #[arg(long, default_value_t = 1)]
     pub(crate) minutes: u64,
-    /// For report: plant a bug, to see the report fail. The hosts skip fsync.
+    /// For report and shop: plant a bug, to see the report fail. The hosts skip fsync.
     #[arg(long)]
     pub(crate) skip_fsync: bool,
     /// Says that this process already has namespaces of its own.

@@ -75,7 +75,9 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Standby => block_on(recovery::standby(programs, long)),
         Test::Scrub => block_on(recovery::scrub(programs)),
         Test::Steady => block_on(report::steady::run(programs, arguments.minutes, more)),
-        Test::Upgrade => block_on(upgrade::run(programs, long)),
+        Test::Upgrade if long => block_on(upgrade::run(programs, upgrade::Route::ToNextRelease)),
+        Test::Upgrade => block_on(upgrade::run(programs, upgrade::Route::Restart)),
+        Test::RealUpgrade => block_on(upgrade::run(programs, upgrade::Route::ToThisBuild)),
         Test::Neighbours => block_on(neighbours::run(programs, long, more)),
         Test::Mixed => block_on(mixed::run(programs)),
         Test::Releases => block_on(recovery::releases(programs)),
@@ -105,6 +107,12 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Sqs => scripts::run(scripts::SQS, programs, more),
         Test::SqsClients => scripts::run(scripts::SQS_CLIENTS, programs, more),
         Test::SqsSpeed => scripts::run(scripts::SQS_SPEED, programs, more),
+        Test::Shop => {
+            let mut options = vec![format!("--minutes={}", arguments.minutes)];
+            options.extend(seed.map(|seed| format!("--seed={seed}")));
+            options.extend(arguments.skip_fsync.then(|| "--skip-fsync".to_owned()));
+            scripts::run(scripts::SHOP, programs, &options)
+        }
         Test::Python => scripts::run(scripts::PYTHON, programs, more),
         Test::Clients => scripts::run(scripts::CLIENTS, programs, more),
         Test::Django => scripts::run(scripts::DJANGO, programs, more),

@@ -1,7 +1,6 @@
 //! Upgrades three hosts under load, goes back, and upgrades them for good (P15).
 //!
-//! The long test starts with the real previous release. It goes to this build, on to a next release that it makes from
-//! `testing/e2e/next-release.patch`, all the way back, and forward again. The short one restarts a single program.
+//! The load comes from this build's client, and from the `z4t` of the release that the hosts have begun with.
 
 use std::cell::Cell;
 use std::os::unix::fs::symlink;
@@ -12,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use z4_client::{Client, NewTask};
 use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{Servers, TIMEOUT, say};
+use z4_testkit::{Server, Servers, TIMEOUT, say};
 
 use super::pushers::Pushers;
 use super::recovery::places;
@@ -23,18 +22,37 @@ use crate::{previous_release, workspace};
 /// How long each mix of programs runs.
 const MIXED: Duration = Duration::from_secs(2);
 
-pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
-    let own = programs.join("z4");
-    let mut old = own.clone();
-    let mut stages = vec![("this build", own)];
-    if is_long {
-        old = previous_release::DEBUG.folder()?.join("z4");
-        let next = build_next().await?;
-        stages.extend([
-            ("the next release", next.clone()),
-            ("the previous release", old.clone()),
-            ("the next release again", next),
-        ]);
+/// What the previous release does not have. These work on an open cluster.
+const NEW_FEATURES: [&str; 6] = [
+    "batch open new",
+    "queue create new/letters --dead-letter-queue new",
+    "queue create new/hooks --webhook https://192.0.2.1/",
+    "queue create new/labels --label team=mail",
+    "queue create new/rules --retroactive",
+    "task search cause=error",
+];
+
+/// Which programs the hosts run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// Only this build, which is restarted.
+    Restart,
+    /// The real previous release, this build, and both once more.
+    ToThisBuild,
+    /// The same, but on to a release that is made from `testing/e2e/next-release.patch`.
+    ToNextRelease,
+}
+
+pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
+    let first =
+        if route == Route::Restart { programs.to_owned() } else { previous_release::DEBUG.folder()? };
+    let old = first.join("z4");
+    let mut stages = vec![("this build", programs.join("z4"))];
+    if route == Route::ToNextRelease {
+        stages.push(("the next release", build_next().await?));
+    }
+    if route != Route::Restart {
+        stages.extend([("the previous release", old.clone()), stages[stages.len() - 1].clone()]);
     }
 
     let links = tempfile::tempdir()?;
@@ -49,7 +67,13 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
     let (command, folder) =
         (tools::z4t(programs, ("Z4_TARGET", servers.addresses().join(","))), servers.folder().to_owned());
     let z4t = async |words: &str| tools::with_words(command(), words).await;
-    let pushers = Pushers::start(Client::connect(servers.addresses())?, command.clone());
+    let old_z4t = tools::z4t(&first, ("Z4_TARGET", servers.addresses().join(",")));
+    let backup = folder.join("saved").display().to_string();
+    for words in ["task push early letter", "kv set early bird", &format!("backup create {backup}")] {
+        tools::with_words(old_z4t(), words).await?;
+    }
+
+    let pushers = Pushers::start(Client::connect(servers.addresses())?, old_z4t);
     let mut test = CrashTest::start(&mut servers, Load::light(1))?;
 
     for (what, program) in &stages {
@@ -66,6 +90,13 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
             test.servers[host].serving(TIMEOUT).await?;
             test.outage_ends();
             check_new_field(test.servers, None).await?;
+            if *program != old {
+                for answer in try_new_features(programs, &test.servers[host]).await {
+                    let says_why =
+                        answer.as_ref().is_err_and(|error| error.to_string().contains("cluster version"));
+                    ensure!(says_why, "before the end of the upgrade: {answer:?}");
+                }
+            }
             test.watch(MIXED, |_| false).await?;
         }
         WAIT.until("the replicas agree", async || z4t("shard verify").await.map(|_| true)).await?;
@@ -81,21 +112,61 @@ pub(super) async fn run(programs: &Path, is_long: bool) -> Result<()> {
     test.watch(MIXED, |_| false).await?;
     pushers.finish(test).await?;
     say!("{}", z4t("shard verify --deep").await?);
-    if is_long {
-        check_new_field(&servers, Some("blue")).await?;
-        servers[0].stop()?;
-        ensure!(has_new_bytes() == [true; 2], "the new formats are not used");
-        let files = || shell(&folder, "find peer1 -type f | sort | xargs cksum");
-        let before = files().await?;
+    Result::<Vec<_>>::from_iter(try_new_features(programs, &servers[0]).await)?;
+    check_new_field(&servers, (route == Route::ToNextRelease).then_some("blue")).await?;
+
+    servers[0].stop()?;
+    ensure!(has_new_bytes() == [route == Route::ToNextRelease; 2], "the new formats are not used");
+    if route != Route::Restart {
         install(0, &old)?;
-        servers[0].start()?;
-        ensure!(
-            !servers[0].wait()?.success() && files().await? == before,
-            "the old program has not left the data alone"
-        );
-        ensure!(servers[0].log_tail().contains("needs z4 0.2.999 or later"), "{}", servers[0].log_tail());
-        say!("{}", servers[0].log().lines().last().unwrap_or_default());
+        check_no_way_back(&mut servers).await?;
     }
+    drop(servers);
+    check_restore(programs, &backup).await
+}
+
+async fn try_new_features(programs: &Path, server: &Server) -> Vec<Result<String>> {
+    let address = server.service.address();
+    let sqs = format!("curl -s --fail-with-body {address} -d Action=CreateQueue -d QueueName=messages");
+    let mut answers = vec![shell(programs, &sqs).await];
+    let z4t = tools::z4t(programs, ("Z4_TARGET", address));
+    for words in NEW_FEATURES {
+        answers.push(tools::with_words(z4t(), words).await);
+    }
+    answers
+}
+
+/// Starts the first host, which has the old program again.
+async fn check_no_way_back(servers: &mut Servers) -> Result<()> {
+    let folder = servers.folder().to_owned();
+    let files = || shell(&folder, "find peer1 -type f | sort | xargs cksum");
+    let before = files().await?;
+
+    servers[0].start()?;
+    ensure!(
+        !servers[0].wait()?.success() && files().await? == before,
+        "the old program has not left the data alone"
+    );
+    ensure!(servers[0].log_tail().contains("needs z4 0.2."), "{}", servers[0].log_tail());
+    say!("{}", servers[0].log().lines().last().unwrap_or_default());
+    Ok(())
+}
+
+/// Fills a new cluster of this build from the backup that was made first.
+async fn check_restore(programs: &Path, backup: &str) -> Result<()> {
+    let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
+    servers.start().await?;
+    let z4t = tools::z4t(programs, ("Z4_TARGET", servers.addresses().join(",")));
+    for (words, expected) in [
+        (&*format!("restore {backup} --yes"), ""),
+        ("restore --release --yes", ""),
+        ("consume early --count 1", "letter"),
+        ("kv get early", "bird"),
+    ] {
+        let printed = tools::with_words(z4t(), words).await?;
+        ensure!(printed.contains(expected), "`{words}` prints {printed}");
+    }
+    say!("the first backup is restored");
     Ok(())
 }
 
