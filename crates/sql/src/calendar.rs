@@ -251,3 +251,27 @@ pub(crate) fn parse_time(text: &str) -> Result<i64> {
 fn digits(text: &str, length_max: usize) -> Option<i64> {
     (text.len() <= length_max && text.bytes().all(|byte| byte.is_ascii_digit())).then(|| text.parse().ok())?
 }
+
+/// The parts of units such as `HOUR_MINUTE`, each with how many of it make the one before. Days make no month.
+pub(crate) const UNIT_PARTS: [(&str, i64); 7] = [
+    ("year", 0),
+    ("month", 12),
+    ("day", 0),
+    ("hour", 24),
+    ("minute", 60),
+    ("second", 60),
+    ("microsecond", SECOND),
+];
+
+/// Reads an interval such as `1:30`, and returns it in the last of its `parts`. The first ones may be missing.
+pub(crate) fn parse_interval(text: &str, parts: &[(&str, i64)]) -> Option<i64> {
+    let runs = text.split(|one: char| !one.is_ascii_digit()).filter(|digits| !digits.is_empty());
+    let numbers = Vec::from_iter(runs.take(parts.len() + 1));
+
+    let mut sum = 0_i64;
+    for (digits, &(_, radix)) in numbers.iter().zip(&parts[parts.len().checked_sub(numbers.len())?..]) {
+        let number = if radix == SECOND { format!("{digits:0<6}").parse() } else { digits.parse() };
+        sum = sum.checked_mul(radix)?.checked_add(number.ok()?)?;
+    }
+    Some(if text.trim_start().starts_with('-') { -sum } else { sum })
+}

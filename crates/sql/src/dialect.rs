@@ -7,7 +7,7 @@
 use std::any::TypeId;
 use std::ops::Range;
 
-use sqlparser::ast::{CastKind, DataType, Expr, Query, Select, UnaryOperator};
+use sqlparser::ast::{CastKind, DataType, Expr, Interval, Query, Select, UnaryOperator};
 use sqlparser::dialect::{Dialect, MySqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -329,6 +329,10 @@ impl Dialect for Z4Dialect {
         STOCK.dialect()
     }
 
+    fn allow_extract_custom(&self) -> bool {
+        true
+    }
+
     fn is_identifier_start(&self, character: char) -> bool {
         STOCK.is_identifier_start(character)
     }
@@ -371,6 +375,7 @@ impl Dialect for Z4Dialect {
                 (Some(UnaryOperator::Not), self.prec_value(Precedence::UnaryNot))
             }
             Token::Word(word) if word.keyword == Keyword::BINARY => (None, PREFIX),
+            Token::Word(word) if word.keyword == Keyword::INTERVAL => return Some(parse_interval(parser)),
             _ => return None,
         };
         parser.advance_token();
@@ -385,4 +390,16 @@ impl Dialect for Z4Dialect {
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, precedence: u8) -> Parsed<Expr> {
         STOCK.parse_infix(parser, left, precedence)
     }
+}
+
+/// sqlparser does not know units such as `HOUR_MINUTE`.
+fn parse_interval(parser: &mut Parser) -> std::result::Result<Expr, ParserError> {
+    parser.advance_token();
+    Ok(Expr::Interval(Interval {
+        value: Box::new(parser.parse_expr()?),
+        leading_field: Some(parser.parse_date_time_field()?),
+        leading_precision: None,
+        last_field: None,
+        fractional_seconds_precision: None,
+    }))
 }

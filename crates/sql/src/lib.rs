@@ -15,7 +15,7 @@
 //! # Invariants
 //! - An answer equals MySQL 8's, apart from the differences listed in docs/guide/sql-dialect.md. The tests compare
 //!   the two on a corpus of statements.
-//! - `tasks` is read without bounds only for a preview or a count. Anything else must ask for `all_tasks`.
+//! - `tasks` is read without bounds only for a preview, a dump or a count. Anything else must ask for `all_tasks`.
 //! # Not here
 //! - The wire protocol, threads, clocks and shards. The SQL door has them, and passes a [`Source`] in.
 

@@ -98,6 +98,14 @@ fn one_row(words: &mut Words<'_>, session: &Session) -> Result<String> {
     let items = if words.take("CREATE TABLE") {
         let table = table(words, session)?;
         format!("'{}' AS `Table`, {} AS `Create Table`", table.name(), quote(&table.create_statement()))
+    } else if words.take("CREATE VIEW") {
+        // Tools ask this to tell a view from a table, and expect this error for a table.
+        let table = table(words, session)?;
+        return Err(Error::new(
+            1347,
+            "HY000",
+            format!("'{}.{}' is not VIEW", table.database(), table.name()),
+        ));
     } else if words.take("CREATE DATABASE|CREATE SCHEMA") {
         let unless = if words.take("IF NOT EXISTS") { "IF NOT EXISTS " } else { "" };
         let name = session::database(words.name()?)?;

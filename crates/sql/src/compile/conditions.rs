@@ -10,7 +10,7 @@
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
-use super::pushdown::{as_match, day_bounds, implied_match};
+use super::pushdown::{as_match, day_bounds, implied_match, without_cast};
 use super::query::{Block, bare};
 use super::scope::{Compiler, Condition};
 use super::typed::{Origin, Typed, call, list};
@@ -39,6 +39,7 @@ enum Basis {
 pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed> {
     let left = beside(&right, left);
     let right = beside(&left, right);
+    let (left, right) = without_cast(&left).zip(without_cast(&right)).unwrap_or((left, right));
     let basis = compared_as(&left, &right)?;
     let implied = implied_match(&left, &right).or_else(|| implied_match(&right, &left));
     let implied = implied.filter(|_| operator == "=").unwrap_or_default();
@@ -111,6 +112,9 @@ pub(super) fn comparable(value: Typed, others: Vec<Typed>, place: &str) -> Resul
     use Basis::{Collated, Digits, Plain};
     use Type::{Decimal, Double, Int, Text};
     let others = Vec::from_iter(others.into_iter().map(|other| beside(&value, other)));
+    let texts = without_cast(&value).zip(others.iter().map(without_cast).collect());
+    let (value, others) = texts.unwrap_or((value, others));
+
     let mut common = None;
     if place != "IN" {
         others.iter().chain([&value]).try_for_each(|each| no_json(each, place))?;

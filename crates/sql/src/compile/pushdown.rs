@@ -67,6 +67,18 @@ pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String 
     bounds
 }
 
+/// Returns the text within `CAST(text AS BINARY)`, or a plain text as it is. Texts compare by their bytes anyway.
+pub(super) fn without_cast(value: &Typed) -> Option<Typed> {
+    match &value.constant {
+        _ if value.ty == Type::Text => value.collation.is_none().then(|| value.clone()),
+        Some(Cell::Blob(bytes)) if value.ty == Type::Blob => std::str::from_utf8(bytes).ok().map(Typed::text),
+        _ => {
+            let column = value.sql.strip_prefix("z4__text_to_blob(")?.strip_suffix(')')?;
+            is_bare_column(column).then(|| Typed::new(column.to_owned(), Type::Text))
+        }
+    }
+}
+
 fn is_bare_column(sql: &str) -> bool {
     sql.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
 }

@@ -8,7 +8,7 @@ use sqlparser::ast::{DateTimeField, Expr, Interval};
 use super::arithmetic::{arithmetic, is_exact};
 use super::scope::Compiler;
 use super::typed::{Typed, call, scale};
-use crate::calendar::{DAY, HOUR, MINUTE, SECOND, parse_duration, resolution};
+use crate::calendar::{DAY, HOUR, MINUTE, SECOND, UNIT_PARTS, parse_duration, resolution};
 use crate::error::{Result, refuse};
 use crate::functions::Cell;
 use crate::value::Type::{self, Date, DateTime, Decimal, Int, Null, Text, Time};
@@ -33,6 +33,15 @@ fn unit(name: &str) -> Result<Unit> {
         "YEAR" => Unit::Months(12),
         other => return refuse(format!("the unit {other}")),
     })
+}
+
+/// For a unit such as `hour_minute`, returns where it begins and ends in [`UNIT_PARTS`].
+fn compound_unit(name: &str) -> Option<(usize, usize)> {
+    let position = |name: &str| UNIT_PARTS.iter().position(|(part, _)| part.eq_ignore_ascii_case(name));
+    let (first, last) = name.split_once('_')?;
+    let (first, last) = (position(first)?, position(last)?);
+    (first < last && UNIT_PARTS[first + 1..=last].iter().all(|(_, radix)| *radix > 0))
+        .then_some((first, last))
 }
 
 fn fraction_digits(text: &str) -> u8 {
@@ -138,17 +147,19 @@ fn parsed_type(format: &Typed) -> Type {
 impl Compiler<'_> {
     /// Adds an INTERVAL, or a plain number of days.
     pub(super) fn add_interval(&mut self, time: &Expr, interval: &Expr, sign: i64) -> Result<Typed> {
-        let (amount, unit) = match interval {
-            Expr::Interval(Interval {
-                value,
-                leading_field: Some(field),
-                leading_precision: None,
-                last_field: None,
-                fractional_seconds_precision: None,
-            }) => (&**value, unit(&field.to_string())?),
-            days => (days, Unit::Micros(DAY)),
+        let (amount, name) = match interval {
+            Expr::Interval(Interval { value, leading_field: Some(field), .. }) => {
+                (&**value, field.to_string())
+            }
+            days => (days, "day".to_owned()),
         };
-        shift(self.raw(time)?, self.raw(amount)?, unit, sign)
+        let (time, amount) = (self.raw(time)?, self.raw(amount)?);
+
+        let Some((first, last)) = compound_unit(&name) else {
+            return shift(time, amount, unit(&name)?, sign);
+        };
+        let amount = call("_interval", [amount, Typed::int(first as i64), Typed::int(last as i64)])?;
+        shift(time, amount, unit(UNIT_PARTS[last].0)?, sign)
     }
 
     pub(super) fn timestamp_add(&mut self, name: &str, amount: &Expr, time: &Expr) -> Result<Typed> {
@@ -165,11 +176,16 @@ impl Compiler<'_> {
 
     pub(super) fn extract(&mut self, field: &DateTimeField, time: &Expr) -> Result<Typed> {
         let name = field.to_string().to_lowercase();
-        unit(&name)?;
-        match self.raw(time)? {
-            Typed { ty: Int, .. } => refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
-            time => call(&name, [with_any_digits(time)?]),
-        }
+        let time = match self.raw(time)? {
+            Typed { ty: Int, .. } => return refuse("EXTRACT from a number: use CAST(… AS DATETIME)"),
+            time => with_any_digits(time)?,
+        };
+        let Some((first, last)) = compound_unit(&name) else {
+            return unit(&name).and_then(|_| call(&name, [time]));
+        };
+
+        let format = ["%Y", "%m", "%d", "%H", "%i", "%s", "%f"][first..=last].concat();
+        call("date_format", [time, Typed::text(&format)])?.to(Int)
     }
 
     /// Compiles a call if it is one of the functions of this file.

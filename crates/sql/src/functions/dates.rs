@@ -60,6 +60,10 @@ pub(super) const ALL: &[Function] = &[
     function("_add_micros", &[DATETIME, Int, Int], DATETIME, |a| {
         moment(i128::from(a.int(0)) + i128::from(a.int(1)) * i128::from(a.int(2)))
     }),
+    function("_interval", &[Text, Int, Int], Int, |a| {
+        let parts = calendar::UNIT_PARTS.get(a.int(1) as usize..=a.int(2) as usize);
+        parts.and_then(|parts| calendar::parse_interval(a.text(0), parts)).cell()
+    }),
     function("_add_months", &[DATETIME, Int, Int], DATETIME, add_months),
     function("_micros_between", &[DATETIME, DATETIME, Int], Int, |a| {
         ((a.int(1) - a.int(0)) / a.int(2)).cell()

@@ -39,7 +39,8 @@ SELECT JSON_EXTRACT('{}', '$**.a') -- JSON path
 SELECT JSON_EXTRACT('{}', '$.a', '$.b') -- JSON_EXTRACT with 3
 SELECT deliver_at - created_at $MAIL -- TIMESTAMPDIFF
 SELECT AVG(deliver_at) $MAIL -- a date as a number
-SELECT NOW() + INTERVAL '1:30' HOUR_MINUTE -- INTERVAL
+SELECT NOW() + INTERVAL '1-30' MONTH_DAY -- the unit MONTH_DAY
+SHOW CREATE VIEW tasks -- 1347
 SELECT NOW() + INTERVAL 1.5 DAY -- INTERVAL
 SELECT DATE('22-4-16') -- the date '22-4-16'
 SELECT id $MAIL AND deliver_at > 'yesterday' -- 1525

@@ -44,6 +44,8 @@ fn a_queue_may_come_from_in_or_a_join_or_a_parameter() {
     for from in [
         "tasks WHERE queue IN ('sms', 'mail', 'sms', NULL)",
         "tasks WHERE (queue = 'mail' OR namespace = 'sms')",
+        "tasks WHERE CAST(queue AS BINARY) IN ('sms', 'mail')",
+        "all_tasks WHERE (CAST(queue AS BINARY) = 'mail' OR BINARY queue = BINARY 'sms')",
         "tasks WHERE queue IN (SELECT name FROM queues WHERE waiting > 0)",
         "tasks t JOIN queues q ON t.queue = q.name WHERE q.waiting > 0",
         "(SELECT * FROM tasks) t WHERE queue IN ('mail', 'sms')",
