@@ -11,7 +11,8 @@ use z4_tasks::command::Verdict;
 use z4_types::Duration;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
-/// How much of an answer is in the log of its attempt, in bytes. None is in the task's error, which more people may see.
+/// How much of an answer is in the log of its attempt, in bytes. None is in the task's error, which more people may
+/// see.
 const LOG_BYTES: usize = 1_024;
 /// With `Retry-After: 0`, a task would use up its attempts in a moment.
 const DELAY_MS_MIN: u64 = 1_000;

@@ -24,6 +24,9 @@ use crate::wire::{is_allowed, unless_empty};
 
 /// How old the settings may be with which a long poll begins. A large fleet of idle workers then causes few reads.
 const STALE_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+/// Polls from this length on end on a tick. Waking the threads for each one alone would cost more than answering it.
+const ALIGNED_FROM: std::time::Duration = std::time::Duration::from_secs(10);
+const TICK_MS: u64 = 250;
 /// How many attributes a receive can ask for by name.
 const NAMES_MAX: usize = 200;
 const FIRST_RECEIVE: &str = "ApproximateFirstReceiveTimestamp";
@@ -67,7 +70,7 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
         consumer: format!("sqs@{}", context.client),
         duration: visibility.unwrap_or(Duration(0)),
         tasks,
-        wait: wait(&queue),
+        wait: aligned(wait(&queue), context.call.service().handle().wall()),
         in_runs: queue.is_fifo,
         ..Lease::new(name.clone())
     };
@@ -84,6 +87,12 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
     Ok(
         json!({ "Messages": Box::pin(receive.messages(&tasks, visibility.unwrap_or(queue.visibility))).await }),
     )
+}
+
+/// Extends a long wait to the next tick.
+fn aligned(wait: std::time::Duration, now: Millis) -> std::time::Duration {
+    let extra_ms = if wait < ALIGNED_FROM { 0 } else { now.0.next_multiple_of(TICK_MS) - now.0 };
+    wait + std::time::Duration::from_millis(extra_ms)
 }
 
 impl Receive<'_> {
