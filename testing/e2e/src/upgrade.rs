@@ -68,7 +68,7 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
         (tools::z4t(programs, ("Z4_TARGET", servers.addresses().join(","))), servers.folder().to_owned());
     let z4t = async |words: &str| tools::with_words(command(), words).await;
     let old_z4t = tools::z4t(&first, ("Z4_TARGET", servers.addresses().join(",")));
-    let backup = folder.join("saved").display().to_string();
+    let backup = links.path().join("saved").display().to_string();
     for words in ["task push early letter", "kv set early bird", &format!("backup create {backup}")] {
         tools::with_words(old_z4t(), words).await?;
     }
