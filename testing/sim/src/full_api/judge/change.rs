@@ -135,12 +135,19 @@ impl Judge {
             task.is_dated = matches!(due, Due::At(_));
         }
         let Some(id) = self.condition(&update.target, answer, reached)? else { return Ok(()) };
-        if !self.is_changeable(id, answer, reached)? {
+        let now = self.now;
+
+        // The content of a dead task can be corrected before its redrive.
+        let corrects_dead = self.tasks[&id].state == State::Dead && update.due.is_none() && answer.is_ok();
+        if corrects_dead {
+            self.change(id, |task| task.late_ack = LateAck::None);
+        } else if self.is_changeable(id, answer, reached)? {
+            let due = update.due.map_or(self.tasks[&id].may_go(), |due| due_of(due, now));
+            self.moved(id, due.min(Millis::MAX_NAMEABLE), answer)?;
+        } else {
             return Ok(());
         }
-        let now = self.now;
-        let due = update.due.map_or(self.tasks[&id].may_go(), |due| due_of(due, now));
-        self.moved(id, due.min(Millis::MAX_NAMEABLE), answer)?;
+
         self.change(id, |task| {
             task.deliver_at = match update.due {
                 None => task.deliver_at,
