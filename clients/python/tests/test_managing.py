@@ -198,7 +198,7 @@ def test_settings_are_read_as_they_are_written(client: Client, queue: str) -> No
     del settings["max_attempts"]
     settings["retention"] = z4.Retention(timedelta(minutes=1))
     settings["groups"] = {"concurrency": 2, "rate": z4.Rate(3, 3), "serial": False}
-    assert (changed.settings, changed.effective["max_attempts"]) == (settings, 20)
+    assert (changed.settings, changed.effective["max_attempts"]) == (settings, 40), "the default with a webhook"
     with pytest.raises(z4.ReadAgain):
         client.delete_queue(queue, etag=created.etag)
     client.delete_queue(queue)
