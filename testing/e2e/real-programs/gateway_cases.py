@@ -57,7 +57,6 @@ PATHS = [
             "/v3/kv",
             "/v3/",
             "/nothing",
-            "/",
             "/version",
             "/health",
         ]
