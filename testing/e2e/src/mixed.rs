@@ -221,7 +221,16 @@ impl<'a> Cluster<'a> {
 
     /// Makes the reads that a host passes on only if it has no replica.
     async fn read_without_replicas(&mut self, task: &str) -> Result<()> {
-        // After a restart it also has to search for the leaders.
+        // It searches for a leader only when a call has found none.
+        self.servers[1].stop()?;
+        ensure!(
+            self.z4t("queue get mail --timeout 5s").await.is_err(),
+            "one of two voters has answered alone"
+        );
+        self.servers[1].start()?;
+        self.servers[1].serving(TIMEOUT).await?;
+
+        // After a restart it knows no leaders.
         self.servers[0].stop()?;
         self.servers[0].start()?;
         self.servers[0].serving(TIMEOUT).await?;
