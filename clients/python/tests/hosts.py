@@ -35,6 +35,8 @@ class Hosts:
             for index in range(self._count):
                 self.servers.append(self._start(index))
             self._addresses = ",".join(server.address for server in self.servers)
+            if self._secret:
+                until(self._answers, "a host that answers")
             self.url = self.add_user("tester", "--role", "admin") if self._secret else f"z4://{self._addresses}"
             until(self.is_complete, "a replica of each shard on each host")
             until(self.has_version_2, "cluster version 2 on each host")
@@ -42,6 +44,13 @@ class Hosts:
             self.kill()
             raise
         return self
+
+    def _answers(self) -> bool:
+        """A host opens its ports before its files, which can take seconds on a busy disk."""
+        with suppress(subprocess.CalledProcessError):
+            self.z4t("ping")
+            return True
+        return False
 
     def __exit__(self, *_: object) -> None:
         self.kill()
