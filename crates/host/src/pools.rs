@@ -121,7 +121,7 @@ pools! { sizes =>
     Views("views", TURNS, 16),
     /// Large messages that are being converted from or to JSON
     Conversions("json_conversions", TURNS, 2),
-    /// Requests of webhooks, and their connections. Smaller with few descriptors
+    /// Webhook requests and connections. A low limit on open files makes it smaller
     Webhooks("webhook_bytes", MOST, sizes.buffer(128 << 20).min(webhook_bytes_max())),
     /// Connections to the HTTP port that have logged in
     HttpConnections("http_connections", MOST, 64.min(places(Share::Http, 2))),

@@ -15,7 +15,7 @@ use z4_types::{QueueName, TaskId};
 /// What a caller has asked for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequeueOrder {
-    /// The queue that gets the tasks. `None`: the one in which each first died.
+    /// The queue that gets the tasks. With `None`, each goes back to the queue where it first died.
     pub to: Option<QueueName>,
     /// How many tasks may move in a second. `None`: any number.
     pub per_second: Option<u64>,

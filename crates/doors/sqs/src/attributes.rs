@@ -84,7 +84,7 @@ pub(crate) fn bad_value(name: &str, rule: impl std::fmt::Display) -> Error {
     Shape::InvalidAttributeValue.because(format!("Invalid value for the parameter {name}. Reason: {rule}."))
 }
 
-/// Checks the attributes of a request, and writes numbers and switches in one way.
+/// Checks the attributes of a request, and normalises numbers and booleans.
 pub(crate) fn check(given: &mut Texts, is_fifo: bool) -> Result<(), Error> {
     for (name, value) in given {
         let (_, rule, _) = table(is_fifo).find(|(known, ..)| known == name).ok_or_else(|| unknown(name))?;

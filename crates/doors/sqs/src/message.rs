@@ -20,7 +20,7 @@ pub(crate) const DEDUPLICATION_LABEL: &str = "aws:deduplication-id";
 pub(crate) const TRACE_LABEL: &str = "aws:trace";
 pub(crate) const TRACE_ATTRIBUTE: &str = "AWSTraceHeader";
 
-/// The largest message with its attributes, and the largest batch.
+/// The size limit in bytes, both for a message with its attributes and for a whole batch.
 pub(crate) const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 const ATTRIBUTES_MAX: usize = 10;
 /// The longest name or type of an attribute.

@@ -84,7 +84,7 @@ impl Protocol {
     }
 }
 
-/// Returns the value of a header, or an empty text.
+/// Returns the value of a header, or an empty string if it is missing.
 pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

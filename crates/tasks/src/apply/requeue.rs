@@ -1,4 +1,4 @@
-//! Requeue: takes a step of moving the tasks of a queue to others (`requeue.rs`).
+//! Requeue: applies one step of moving tasks to other queues (`requeue.rs`).
 
 use z4_types::{QueueName, TaskState};
 
