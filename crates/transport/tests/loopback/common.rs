@@ -148,6 +148,15 @@ impl Node {
         .await;
     }
 
+    /// Waits until both lanes from `name` are in our table. That host can call them connected a moment earlier.
+    pub(crate) async fn accepted(&self, name: &str) {
+        until("both lanes are accepted", async || {
+            let status = self.status_of(name);
+            status.from_urgent.connected && status.from_bulk.connected
+        })
+        .await;
+    }
+
     /// Waits until connecting to `name` has failed with an error that contains `text`.
     pub(crate) async fn fails(&self, name: &str, text: &str) {
         until(text, async || {

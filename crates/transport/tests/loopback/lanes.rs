@@ -200,8 +200,8 @@ async fn a_shutdown_sends_what_waits_and_says_goodbye() {
 async fn a_host_that_leaves_the_set_loses_its_lanes_but_is_not_told_that_it_was_removed() {
     let (a, b) = pair().await;
     b.dial(&[("a", &a.address)]);
-    a.connected("b").await;
-    b.connected("a").await;
+    a.accepted("b").await;
+    b.accepted("a").await;
     a.dial(&[]);
     until("what a dialled is closed", async || !b.status_of("a").from_urgent.connected).await;
     assert!(!a.transport.send(&host("b"), Frame { urgent: true, body: Vec::new() }));
