@@ -150,6 +150,12 @@ pub(crate) fn same_cluster(own: &Identity, other: &Identity) -> Result<(), Refus
     if own.cluster == other.cluster {
         return Ok(());
     }
+
+    // The members dial a new host as soon as it is added, which is a moment before it learns of that.
+    if let Some(new) = [own, other].into_iter().find(|each| each.cluster.0 == 0) {
+        let text = format!("host {} has not joined a cluster yet", new.host);
+        return Err(Refusal::new(Reason::WrongCluster, text));
+    }
     Err(Refusal::new(
         Reason::WrongCluster,
         format!(
