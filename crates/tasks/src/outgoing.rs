@@ -157,6 +157,7 @@ impl Bucket {
         let id = key::outgoing_id(from, &to, self.next_token().0);
         if let Some(task) = content.dead_task() {
             id.save(store, &key::moving(task));
+            self.queue_mut(from)?.stats.moving += 1;
         }
         if let Some(batch) = content.batch() {
             self.count_in_part(store, batch, |counts| counts.open += 1)?;
@@ -207,6 +208,7 @@ impl Bucket {
 
         if let Some(task) = row.content.dead_task() {
             store.delete(&key::moving(task));
+            decrease(&mut stats.moving, "moving")?;
         }
         if let Some(batch) = row.content.batch() {
             self.count_in_part(store, batch, |counts| counts.open = counts.open.saturating_sub(1))?;

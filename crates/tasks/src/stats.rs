@@ -59,15 +59,18 @@ pub struct QueueStats {
     /// Finished batches that are still kept.
     #[serde(with = "z4_types::Since::<2>")]
     pub finished_batches: u64,
+    /// How many of the `dead` tasks are on their way to another queue. They need nobody.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub moving: u64,
 }
 
 impl QueueStats {
     /// How many counters a queue has.
-    pub(crate) const COUNTERS: usize = 21;
+    pub(crate) const COUNTERS: usize = 22;
     /// How many of them cluster version 1 knows.
     pub(crate) const FIRST_COUNTERS: usize = 15;
     /// The kinds of rows that the counters of outgoing rows and batches stand for.
-    pub(crate) const JOB_LETTERS: [u8; 4] = *b"cgjp";
+    pub(crate) const JOB_LETTERS: [u8; 5] = *b"cgjpq";
 
     /// Returns the counters in the order in which they are stored.
     pub(crate) fn counters(&self) -> [u64; Self::COUNTERS] {
@@ -93,6 +96,7 @@ impl QueueStats {
             in_batches,
             batches,
             finished_batches,
+            moving,
         } = *self;
         [
             waiting,
@@ -116,6 +120,7 @@ impl QueueStats {
             in_batches,
             batches,
             finished_batches,
+            moving,
         ]
     }
 
@@ -142,6 +147,7 @@ impl QueueStats {
             in_batches,
             batches,
             finished_batches,
+            moving,
         ] = counters;
         Self {
             waiting,
@@ -165,6 +171,7 @@ impl QueueStats {
             in_batches,
             batches,
             finished_batches,
+            moving,
         }
     }
 
@@ -175,7 +182,15 @@ impl QueueStats {
 
     /// Returns the counters without those of outgoing rows and batches.
     pub(crate) fn without_jobs(self) -> Self {
-        Self { outgoing: 0, outgoing_bytes: 0, in_batches: 0, batches: 0, finished_batches: 0, ..self }
+        Self {
+            outgoing: 0,
+            outgoing_bytes: 0,
+            in_batches: 0,
+            batches: 0,
+            finished_batches: 0,
+            moving: 0,
+            ..self
+        }
     }
 
     /// Counts a row with one of the [`QueueStats::JOB_LETTERS`].
@@ -184,6 +199,7 @@ impl QueueStats {
             b'c' => self.batches += 1,
             b'g' => self.in_batches += 1,
             b'j' => self.finished_batches += 1,
+            b'q' => self.moving += 1,
             _ => {
                 self.outgoing += 1;
                 self.outgoing_bytes += value.len() as u64;

@@ -371,7 +371,7 @@ fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem>
                 ..problem
             });
         }
-        if stats.dead > 0 {
+        if stats.dead > stats.moving {
             let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
             problems.push(Problem::new(name, trouble, format!("z4t task list {name} --state dead")));
         }

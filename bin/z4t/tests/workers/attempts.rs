@@ -7,7 +7,7 @@ use super::*;
 
 impl Cluster {
     /// Runs z4t, which must succeed. Returns its stdout and its stderr.
-    fn z4t(&self, line: &str) -> (String, String) {
+    pub(crate) fn z4t(&self, line: &str) -> (String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_z4t"));
         isolate(&mut command)
             .current_dir(self.servers.folder())

@@ -221,3 +221,22 @@ async fn a_dead_letter_goes_there_and_back_and_a_loop_is_refused() {
     let back = z4.next(QUEUE).await;
     assert_eq!((back.payload, back.key, back.metadata), (original.payload, original.key, original.metadata));
 }
+
+#[tokio::test]
+async fn status_speaks_only_of_dead_tasks_that_stay() {
+    let z4 = Cluster::start(1).await;
+    // The dead-letter queue is full, so the task is still on its way when we look.
+    z4.client.create_queue("full", QueuePatch::new().max_backlog(1)).await.expect("a queue");
+    z4.push_all("full", [once("first")]).await;
+    z4.client.create_queue(QUEUE, QueuePatch::new().dead_letter_queue("full")).await.expect("a queue");
+    for queue in [QUEUE, "plain"] {
+        z4.push_all(queue, [once("order")]).await;
+        z4.work(queue, dies()).await;
+    }
+
+    let stats = z4.client.queue_stats(QUEUE).await.expect("it exists");
+    assert_eq!((stats.dead, stats.moving), (1, 1));
+    let (status, _) = z4.z4t("status");
+    let is_named = |queue| status.contains(&format!("z4t task list {queue} --state dead"));
+    assert_eq!((is_named(QUEUE), is_named("plain")), (false, true), "{status}");
+}

@@ -232,5 +232,6 @@ pub(crate) fn queue_stats(counts: &QueueCounts) -> v1::QueueStats {
         redelivered_total: stats.redelivered,
         blocked: stats.blocked,
         recent: stats.recent,
+        moving: stats.moving,
     }
 }

@@ -33,7 +33,7 @@ pub enum Attention {
     Late,
     /// A person or the circuit breaker has paused the queue.
     Paused,
-    /// The queue has dead tasks.
+    /// The queue has dead tasks that are not on their way to another queue.
     Dead,
     /// Too many attempts fail, in the whole queue or of one type.
     Failing,
@@ -149,7 +149,7 @@ pub(super) fn from_counters(queue: &QueueReading, consumed_at: Millis, now: Mill
     u8::from(is_forsaken) << Attention::NoConsumer as u8
         | u8::from(lateness > LATE_AFTER) << Attention::Late as u8
         | u8::from(queue.is_paused) << Attention::Paused as u8
-        | u8::from(queue.stats.dead > 0) << Attention::Dead as u8
+        | u8::from(queue.stats.dead > queue.stats.moving) << Attention::Dead as u8
 }
 
 impl SurveyedQueue {

@@ -332,7 +332,7 @@ class QueueStatus(_message.Message):
     def __init__(self, queue: _Optional[str] = ..., shard: _Optional[int] = ..., stats: _Optional[_Union[QueueStats, _Mapping]] = ..., pause: _Optional[_Union[Pause, _Mapping]] = ...) -> None: ...
 
 class QueueStats(_message.Message):
-    __slots__ = ("waiting", "due", "leased", "dead", "finished", "oldest_due_at", "due_in_1m", "due_in_5m", "due_in_60m", "created_total", "deliveries_total", "acked_total", "failed_total", "lease_expired_total", "expired_total", "cancelled_total", "created_per_second", "delivered_per_second", "acked_per_second", "redelivered_total", "blocked", "recent")
+    __slots__ = ("waiting", "due", "leased", "dead", "finished", "oldest_due_at", "due_in_1m", "due_in_5m", "due_in_60m", "created_total", "deliveries_total", "acked_total", "failed_total", "lease_expired_total", "expired_total", "cancelled_total", "created_per_second", "delivered_per_second", "acked_per_second", "redelivered_total", "blocked", "recent", "moving")
     WAITING_FIELD_NUMBER: _ClassVar[int]
     DUE_FIELD_NUMBER: _ClassVar[int]
     LEASED_FIELD_NUMBER: _ClassVar[int]
@@ -355,6 +355,7 @@ class QueueStats(_message.Message):
     REDELIVERED_TOTAL_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_FIELD_NUMBER: _ClassVar[int]
     RECENT_FIELD_NUMBER: _ClassVar[int]
+    MOVING_FIELD_NUMBER: _ClassVar[int]
     waiting: int
     due: int
     leased: int
@@ -377,7 +378,8 @@ class QueueStats(_message.Message):
     redelivered_total: int
     blocked: int
     recent: int
-    def __init__(self, waiting: _Optional[int] = ..., due: _Optional[int] = ..., leased: _Optional[int] = ..., dead: _Optional[int] = ..., finished: _Optional[int] = ..., oldest_due_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., due_in_1m: _Optional[int] = ..., due_in_5m: _Optional[int] = ..., due_in_60m: _Optional[int] = ..., created_total: _Optional[int] = ..., deliveries_total: _Optional[int] = ..., acked_total: _Optional[int] = ..., failed_total: _Optional[int] = ..., lease_expired_total: _Optional[int] = ..., expired_total: _Optional[int] = ..., cancelled_total: _Optional[int] = ..., created_per_second: _Optional[float] = ..., delivered_per_second: _Optional[float] = ..., acked_per_second: _Optional[float] = ..., redelivered_total: _Optional[int] = ..., blocked: _Optional[int] = ..., recent: _Optional[int] = ...) -> None: ...
+    moving: int
+    def __init__(self, waiting: _Optional[int] = ..., due: _Optional[int] = ..., leased: _Optional[int] = ..., dead: _Optional[int] = ..., finished: _Optional[int] = ..., oldest_due_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., due_in_1m: _Optional[int] = ..., due_in_5m: _Optional[int] = ..., due_in_60m: _Optional[int] = ..., created_total: _Optional[int] = ..., deliveries_total: _Optional[int] = ..., acked_total: _Optional[int] = ..., failed_total: _Optional[int] = ..., lease_expired_total: _Optional[int] = ..., expired_total: _Optional[int] = ..., cancelled_total: _Optional[int] = ..., created_per_second: _Optional[float] = ..., delivered_per_second: _Optional[float] = ..., acked_per_second: _Optional[float] = ..., redelivered_total: _Optional[int] = ..., blocked: _Optional[int] = ..., recent: _Optional[int] = ..., moving: _Optional[int] = ...) -> None: ...
 
 class Policy(_message.Message):
     __slots__ = ("pattern", "settings")
