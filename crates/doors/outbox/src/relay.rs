@@ -25,7 +25,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 /// That pause is so many times as long as the poll, which deleted rows can make slow.
 const IDLE_FACTOR: u32 = 10;
-/// For how long a host leaves the turn open after an offer got no answer. The others need four seconds to take it.
+/// For how long a host leaves the turn open after an offer got no answer.
 const DOUBT: Duration = Duration::from_secs(5);
 
 /// The settings `Z4_OUTBOX_…`.
@@ -142,6 +142,8 @@ impl Relay {
 
     fn is_well_placed(&self) -> bool {
         let handle = self.service.handle();
-        !handle.registry().is_standby(&handle.identity().host) && handle.impairment().is_none()
+        // A host that is cut off from the others misses its leaders long before an offer times out.
+        let is_well = handle.is_ready() && handle.impairment().is_none();
+        is_well && !handle.registry().is_standby(&handle.identity().host)
     }
 }

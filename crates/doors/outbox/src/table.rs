@@ -82,14 +82,15 @@ impl Table {
     }
 
     /// Returns whether no other host has the turn. If so, and if `keeps` is set, it is ours for the next seconds.
+    /// Without `keeps` we give it up, so that the others need not wait for its end.
     pub(crate) async fn take_turn(&self, host: &str, keeps: bool) -> Result<bool, Failure> {
         // A time far in the future is from a clock that was wrong.
         let is_free =
             format!("(relay <> $3 AND relayed_at BETWEEN now() - {TURN} AND now() + {TURN}) IS NOT TRUE");
         let sql = format!(
             "kept AS (
-                UPDATE z4_outbox_identity SET relay = $3, relayed_at = now()
-                WHERE $4 AND {is_free} AND EXISTS (TABLE ours)
+                UPDATE z4_outbox_identity SET relay = CASE WHEN $4 THEN $3 END, relayed_at = now()
+                WHERE ($4 OR relay = $3) AND {is_free} AND EXISTS (TABLE ours)
             )
             SELECT {is_free} AS is_free FROM ours"
         );
