@@ -250,17 +250,25 @@ impl Service {
 
     fn unknown_login(&self, remote: &Remote, what: &str) -> Failure {
         // A worker that is told "wrong token" gives up.
-        if let Err(closed) = self.require_open() {
-            return closed;
+        match self.require_all_users_known() {
+            Ok(()) => self.refuse_login(remote.address, login_failed(what)),
+            Err(doubt) => doubt,
         }
+    }
+
+    /// Fails if a user whom this host does not know may exist all the same.
+    pub(crate) fn require_all_users_known(&self) -> Result<(), Failure> {
+        self.require_open()?;
 
         // The user may have been created while this host was down or hanging.
         let is_outlier = self.handle().impairment().is_some_and(|own| own.is_outlier);
         if !self.0.accounts.has_caught_up.load(Relaxed) || is_outlier {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
-            return Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT);
+            return Err(
+                Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT)
+            );
         }
-        self.refuse_login(remote.address, login_failed(what))
+        Ok(())
     }
 
     /// Counts and logs a failed login, and returns its failure.

@@ -53,16 +53,14 @@ impl Service {
     /// Returns the access of a user whom the host's own settings name, without a login.
     ///
     /// # Errors
-    /// `NotFound` if there is no such user.
+    /// `NotFound` if there is no such user. `Unavailable` if this host cannot tell yet.
     pub fn session_of(&self, user: &str) -> Result<Session, Failure> {
         let credential = Credential::Name(user.into());
-        let account = self.0.accounts.find(&credential).ok_or_else(|| {
-            Failure::new(
-                Kind::NotFound,
-                reason::LOGIN_FAILED,
-                format!("user {user} does not exist; create it"),
-            )
-        })?;
+        let Some(account) = self.0.accounts.find(&credential) else {
+            self.require_all_users_known()?;
+            let what = format!("user {user} does not exist; create it");
+            return Err(Failure::new(Kind::NotFound, reason::LOGIN_FAILED, what));
+        };
         Ok(Session::new(self, account, Login { credential, expires_at: None, _token: None }))
     }
 

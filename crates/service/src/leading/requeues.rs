@@ -36,6 +36,11 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
     session.call().may_hand_over().await?;
     let requeues = session.call().queues().setup(queue).await?.config.requeues;
     let Some(requeue) = requeues.into_iter().find(|requeue| requeue.id == id) else { return Ok(()) };
+    if requeue.order.user.is_some() {
+        // Otherwise a leader that has just started would fail the requeue for lack of rights.
+        session.service().require_all_users_known()?;
+    }
+
     let rate = requeue.order.per_second;
     let listing = Listing {
         queue: queue.clone(),
