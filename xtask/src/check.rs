@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::builder::ArgPredicate;
 
 use crate::workspace::{self, Crate, cargo};
@@ -81,9 +81,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             });
         }
 
-        // We have to wait for the simulations anyway, so a failed test must not hide their results.
-        print!("{}", simulating.join().expect("it only runs commands")?.unwrap_or_default());
-        tested
+        // Neither failure may hide the other.
+        let simulated = simulating.join().expect("it only runs commands");
+        match (tested, simulated.map(|printed| print!("{}", printed.unwrap_or_default()))) {
+            (Err(test), Err(simulation)) => bail!("{simulation:#}\n{test:#}"),
+            (tested, simulated) => tested.and(simulated),
+        }
     })?;
 
     println!("{LEFT_OUT}");
