@@ -1,4 +1,4 @@
-//! Installs the Helm chart on a real kubelet, and upgrades, scales and harms it under load.
+//! Installs the previous release with its Helm chart on a real kubelet, and upgrades, scales and harms it under load.
 //!
 //! `testing/e2e/real-programs/kubernetes-node` starts the node. Its apiserver keeps its own data in another z4.
 //!
@@ -18,15 +18,17 @@ use z4_testkit::{Process, Servers, Wait, say};
 use super::pushers::Pushers;
 use super::store::WAIT;
 use super::tools;
-use crate::workspace;
+use crate::{previous_release, workspace};
 
 pub(super) const TOOLS: &[&str] =
     &["kubernetes", "kubelet", "coredns", "grpcurl", "busybox", "network", "containerd", "grpcio"];
 
 /// What happens under load, and how many hosts there are afterwards.
-const STEPS: [(&str, &str, usize); 6] = [
-    ("a rolling upgrade", "helm upgrade z4 chart --reuse-values --set image.tag=next", 3),
+const STEPS: [(&str, &str, usize); 8] = [
+    ("a rolling upgrade", "helm upgrade z4 chart --reuse-values", 3),
     ("a rollback", "helm rollback z4", 3),
+    ("the second upgrade", "helm upgrade z4 chart --reuse-values", 3),
+    ("finishing it", "z4t upgrade finish --yes", 3),
     ("scaling to 5", "helm upgrade z4 chart --reuse-values --set replicas=5", 5),
     ("scaling to 3", "helm upgrade z4 chart --reuse-values --set replicas=3", 3),
     (
@@ -40,7 +42,7 @@ const INSTALL: &str = "
     z4 secret new > z4.secret
     kubectl create secret generic z4 --from-file z4.secret
     kubectl create service clusterip z4-peer --tcp 6356
-    helm install z4 chart --set image.pullPolicy=Never,resources.requests.cpu=100m,backup.claim=backups --set 'backup.schedule=@every 30s'";
+    helm install z4 previous/deploy/helm/z4 --set image.pullPolicy=Never,resources.requests.cpu=100m,backup.claim=backups --set 'backup.schedule=@every 30s'";
 /// The pods are ended by force, because the last ones would wait five minutes for a moment at which they can stop.
 const REINSTALL: &str = "
     helm get values z4 --output yaml > values.yaml
@@ -68,11 +70,13 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
     );
     std::fs::write(folder.join("variables"), variables)?;
     let shell = async |line: &str| tools::shell(&folder, &format!(". ./variables\n{line}")).await;
+    previous_release::unpack(&folder.join("previous"))?;
     shell(&format!(
-        "'{}/kubernetes-node' {} '{}'",
+        "'{}/kubernetes-node' {} '{}' '{}'",
         tools::scripts().display(),
         store[0].service.address(),
-        programs.display()
+        programs.display(),
+        previous_release::DEBUG.folder()?.display()
     ))
     .await?;
     let step = async |(what, line, hosts): (&str, &str, usize)| {
@@ -98,12 +102,11 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
             );
             return Err(error.context(state.await?));
         }
-        say!("{what} took {:.0?}", began.elapsed());
+        say!("{what} took {:.0?}:\n{}", began.elapsed(), shell("z4t upgrade status").await?);
         Ok(())
     };
     step(("the installation", INSTALL, 3)).await?;
     ensure!(shell("env -u Z4_SECRET_FILE z4t queue list").await.is_err(), "strangers are let in");
-    scaler(&shell).await?;
 
     let url = shell("z4t user create load --role admin --print-url").await?.trim().to_owned();
     let mut python =
@@ -125,6 +128,7 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
     let restarts = shell("kubectl get pods --output 'jsonpath={..restartCount}'").await?;
     ensure!(restarts.split(' ').all(|count| count == "0"), "pods have crashed: {restarts}");
     say!("{}", shell("kubectl exec z4-0 -- /z4t backup verify /backups").await?);
+    scaler(&shell).await?;
 
     // From here on, pushes fail. The worker is never restarted.
     let mut worker = Process::new(tools::z4t(programs, ("Z4_URL", url))(), folder.join("worker.log"));

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::{tools, workspace};
 
-/// The newest release, and its commit. Change both after each release.
+/// The newest release that is tagged, and its commit. Change both after each release.
 pub(crate) const VERSION: &str = "0.1.0";
 const COMMIT: &str = "9880772cf3c9acdb7012ead50d3ca273324f7376";
 
@@ -73,7 +73,8 @@ impl Build {
     }
 }
 
-fn unpack(source: &Path) -> Result<()> {
+/// Writes the files of the release into a folder.
+pub(crate) fn unpack(source: &Path) -> Result<()> {
     ensure!(
         workspace::output(Command::new("git").args(["cat-file", "-e", COMMIT])).is_ok(),
         "z4 {VERSION} is commit {COMMIT:.8}, which git cannot find here. If this is a shallow clone, run \

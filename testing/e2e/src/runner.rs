@@ -11,7 +11,7 @@ use crate::options::Arguments;
 use crate::store::Store;
 use crate::{
     batch, cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed, monitoring,
-    neighbours, parallel, patroni, recovery, report, scripts, secured, tools, upgrade,
+    neighbours, parallel, patroni, previous_release, recovery, report, scripts, secured, tools, upgrade,
 };
 
 /// Runs the chosen tests, each with a new cluster, or lists all. A failed test does not stop the others.
@@ -84,7 +84,11 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Record => block_on(recovery::record(programs)),
 
         // These change mounts and the network.
-        Test::Helm if !arguments.is_isolated => in_namespaces(test, helm::TOOLS, programs, arguments),
+        Test::Helm if !arguments.is_isolated => {
+            // Its build may have to download crates.
+            previous_release::DEBUG.folder()?;
+            in_namespaces(test, helm::TOOLS, programs, arguments)
+        }
         Test::Report if !arguments.is_isolated => in_namespaces(test, report::TOOLS, programs, arguments),
         Test::Stalls if !arguments.is_isolated => {
             in_namespaces(test, report::stalls::TOOLS, programs, arguments)
