@@ -200,3 +200,29 @@ impl Read for Counted<'_> {
 fn used_up() -> Fault {
     Fault { kind: Kind::Overloaded, what: "the request has visited too many rows".into() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `tests/work.rs` tests how the limits apply.
+    #[test]
+    fn the_mark_and_the_limits_have_the_released_values() {
+        let refusal = |error| z4_types::hex(&crate::encode_answer(&Err(error)));
+        let facts = [
+            ("marked request", z4_types::hex(&limited(b"a"))),
+            ("rows of a transaction", TXN_ROWS_MAX.to_string()),
+            ("scans of a transaction", TXN_SCANS_MAX.to_string()),
+            ("rows of an entry", ENTRY_ROWS_MAX.to_string()),
+            ("rows of a small transaction", SMALL_TXN_ROWS.to_string()),
+            ("few reads", FEW_READS.to_string()),
+            ("bytes of a row", ROW_BYTES.to_string()),
+            ("rows of a seek", SEEK_ROWS.to_string()),
+            ("too much work", refusal(Error::TooMuchWork)),
+            ("too busy", refusal(Error::TooBusy)),
+        ];
+        let advice =
+            "Replicas of all releases must refuse the same transactions. Other limits need a new mark.";
+        z4_golden::pin("kv-work", &facts.map(|(name, value)| (name.to_owned(), value)).into(), advice);
+    }
+}

@@ -203,3 +203,17 @@ fn subject(common_name: &str) -> DistinguishedName {
     subject.push(DnType::CommonName, common_name);
     subject
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_gives_the_released_sealing_key() {
+        let secret = Secret { key: vec![1; 138], ..Secret::generate() };
+        assert_eq!(
+            hex(&secret.sealing_key()),
+            "6ce8a510aa9aeba94f29928e90083e62ad93bef99104068b6e1a45df54d8fb7e"
+        );
+    }
+}

@@ -101,4 +101,20 @@ mod tests {
         assert_eq!(later.open("b", &sealed), None);
         assert_eq!(host(&[old], wrapped, None).open("a", &new.seal("a", b"secret")), None);
     }
+
+    #[test]
+    fn secrets_with_the_released_sealing_can_be_opened() {
+        let bytes = |text| z4_types::unhex(text).expect("is hexadecimal");
+        let [old, new] = [1, 2].map(|byte| Key([byte; 32]));
+        let old_under_new = "328674a5f838f698030303030303030303030303d79517ef099ff25e26dfe4d53de712f4\
+            69b0eab5381e4cae472c4a05ed50cf40270abf5dae0fe154e947855d9761757e";
+        let keyring = Keyring::default();
+        keyring.learn(&[new], &[((old.id(), new.id()), bytes(old_under_new))].into());
+
+        let under_old = "a0d4a0b848464348030303030303030303030303e56dff1c0ef6733a8f764905112dd4633aa89a";
+        let unsecured = "2b32db6c2c0a62350303030303030303030303033b54c2c366623b626dae258c9d725d254bbc27";
+        for sealed in [under_old, unsecured] {
+            assert_eq!(keyring.open(crate::sealing::ACCESS_KEY, &bytes(sealed)), Some(b"key".to_vec()));
+        }
+    }
 }

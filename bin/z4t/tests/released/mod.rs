@@ -1,7 +1,7 @@
 //! `z4t -o json` keeps the keys of each release, because people's scripts read them (ADR-0040).
 //!
 //! The two scripts in this folder have one command in each line. The recordings name these lines, so only add new ones.
-//! A command that begins with `-` may fail, and `ID` is the task that was pushed last.
+//! A command that begins with `-` may fail, and `ID` is the task that was pushed last, or the batch that was opened.
 
 use std::path::Path;
 use std::process::Command;
@@ -52,7 +52,7 @@ fn run(script: &str, folder: &Path, options: &str) -> Facts {
 
         for printed in String::from_utf8_lossy(&output.stdout).lines().map(super::json) {
             add_keys(&format!("{line} | "), &printed, &mut keys);
-            if line.starts_with("z4t task push") {
+            if line.starts_with("z4t task push") || line.starts_with("z4t batch open") {
                 id = printed["id"].as_str().unwrap_or_default().to_owned();
             }
         }

@@ -43,3 +43,16 @@ impl Receipt {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handle_has_the_released_text() {
+        let handle = "AQIAAAAAAAAAAAAAAAAAAAADAAAAAAAAAJjky674";
+        let queue = &QueueName::new("mail").expect("is valid");
+        assert_eq!(Receipt { is_fifo: true, task: TaskId(2), token: Token(3) }.handle(queue), handle);
+        assert!(Receipt::read(handle, queue).is_ok());
+    }
+}

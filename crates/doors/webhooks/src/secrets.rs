@@ -136,4 +136,19 @@ mod tests {
         assert!(sign(&secrets, OVERLAP.0 - 1).ends_with(&format!(" {expected}")));
         assert!(!sign(&secrets, OVERLAP.0).contains(' '));
     }
+
+    #[test]
+    fn what_is_sealed_has_the_released_json_and_purposes() {
+        let json = serde_json::json!({ "current": "a", "previous": ["b", 1], "payer": "c" });
+        let secrets =
+            Secrets { current: "a".into(), previous: Some(("b".into(), Millis(1))), payer: Some("c".into()) };
+        assert_eq!(serde_json::json!(secrets), json);
+        assert!(serde_json::from_value::<Secrets>(json).is_ok_and(|read| read == secrets));
+
+        let queue = &QueueName::new("mail").expect("valid");
+        let origin = &Origin { has_tls: true, host: "a.example".into(), port: 443 };
+        assert_eq!(Purpose::signing(queue).0, "webhook secret of queue mail");
+        assert_eq!(Purpose::headers(queue, origin).0, "header for https://a.example:443 of queue mail");
+        assert_eq!(SEALED_PREFIX, "sealed:");
+    }
 }

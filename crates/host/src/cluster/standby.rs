@@ -243,7 +243,9 @@ impl Cluster {
         }
         let bytes = self.disk.open(&path, OpenMode::CreateOrOpen)?.read_all()?;
         let watermark = bytes.last_chunk().map(|time| Millis(u64::from_le_bytes(*time)));
-        if let Some(watermark) = watermark.filter(|watermark| self.encode_watermark(*watermark) == bytes) {
+        if let Some(watermark) =
+            watermark.filter(|watermark| encode_watermark(*watermark, self.identity().instance) == bytes)
+        {
             self.watermarks.lock().insert(self.config.host.clone(), watermark);
         }
         Ok(())
@@ -252,7 +254,7 @@ impl Cluster {
     /// The record lies within one sector, so it is overwritten in place.
     fn store_watermark(&self, watermark: Millis) -> io::Result<()> {
         let file = self.disk.open(&self.config.data_dir.join(FILE), OpenMode::CreateOrOpen)?;
-        file.write_all_at(&self.encode_watermark(watermark), 0)?;
+        file.write_all_at(&encode_watermark(watermark, self.identity().instance), 0)?;
         file.sync_data()?;
         if self.watermark(&self.config.host).is_none() {
             self.disk.sync_dir(&self.config.data_dir)?;
@@ -260,14 +262,14 @@ impl Cluster {
         self.watermarks.lock().insert(self.config.host.clone(), watermark);
         Ok(())
     }
+}
 
-    /// The checksum depends on the instance id, so a file that is left over from earlier data does not count.
-    fn encode_watermark(&self, watermark: Millis) -> Vec<u8> {
-        const VERSION: u8 = 1;
-        let time = watermark.0.to_le_bytes();
-        let check = xxhash_rust::xxh3::xxh3_64_with_seed(&time, self.identity().instance);
-        [&[VERSION][..], &check.to_le_bytes(), &time].concat()
-    }
+/// The checksum depends on the instance id, so a file that is left over from earlier data does not count.
+fn encode_watermark(watermark: Millis, instance: u64) -> Vec<u8> {
+    const VERSION: u8 = 1;
+    let time = watermark.0.to_le_bytes();
+    let check = xxhash_rust::xxh3::xxh3_64_with_seed(&time, instance);
+    [&[VERSION][..], &check.to_le_bytes(), &time].concat()
 }
 
 impl Goal {
@@ -309,6 +311,7 @@ impl Goal {
 #[cfg(test)]
 mod tests {
     use z4_registry::Layout;
+    use z4_types::hex;
 
     use super::*;
 
@@ -336,5 +339,22 @@ mod tests {
 
         assert!(is_reached(&Goal::of(vec![answer(20, 0)]), &[9, 9]).is_err());
         assert!(is_reached(&Goal::of(Vec::new()), &[9, 9]).is_err());
+    }
+
+    #[test]
+    fn the_calls_and_the_file_have_the_released_names_and_bytes() {
+        let asker = Asker { host: "a".into(), watermark: Some(1) };
+        let positions = Positions { at: 1, indexes: vec![OfShard { shard: 2, number: 3 }], next_shard: 4 };
+        let facts = [
+            (format!("call {POSITIONS}"), hex(&asker.encode_to_vec())),
+            (format!("answer to {POSITIONS}"), hex(&positions.encode_to_vec())),
+            (format!("call {CATCH_UP}"), "no arguments".to_owned()),
+            (format!("file {FILE}"), hex(&encode_watermark(Millis(1), 2))),
+        ];
+        z4_golden::pin(
+            "standby",
+            &facts.into(),
+            "Hosts of that release use these names and bytes. Keep them.",
+        );
     }
 }

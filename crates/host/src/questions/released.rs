@@ -28,6 +28,10 @@ fn questions_have_the_released_bytes() {
         Question::Leads(1),
         machine(Wanted::Query(Query { questions: vec!["a".into()], stale: Some(0) })),
         machine(Wanted::Events(2)),
+        machine(Wanted::OpenStream(Query { questions: vec!["a".into()], stale: Some(2) })),
+        machine(Wanted::ReadStream(StreamPlace { stream: 2, received: 3 })),
+        machine(Wanted::KeepStream(2)),
+        machine(Wanted::CloseStream(2)),
         Question::Service(ServiceCall {
             name: "tasks.get".into(),
             shard: 1,
@@ -54,6 +58,15 @@ fn questions_have_the_released_bytes() {
     ] {
         let query = Query { questions: vec![query.encode().into()], stale: None };
         facts.insert(format!("machine.query for the {name}"), hex(&query.encode_to_vec()));
+    }
+
+    let payer = Some(Payer { user: 2, is_admin: true });
+    for question in [
+        Question::Machine(MachineCall { shard: 1, wanted: Some(Wanted::Events(3)), payer }),
+        Question::Service(ServiceCall { name: "tasks.get".into(), shard: 1, arguments: "a".into(), payer }),
+    ] {
+        let name = format!("{} with a payer", question.name());
+        facts.insert(name, hex(&question.into_bytes()));
     }
     z4_golden::pin("questions", &facts, ADVICE);
 }
@@ -94,6 +107,21 @@ fn answers_have_the_released_bytes() {
         let greeting =
             Greeting { member, your_instance: 2, led, runs_tasks, version: 3, ..Greeting::default() };
         add(&format!("greeting with flag {flag}"), PeerAnswer::Greeting(greeting));
+    }
+
+    let stream = MachineAnswer { stream: 2, is_last: true, ..MachineAnswer::default() };
+    add("end of a stream", PeerAnswer::Machine(stream));
+    add(
+        "greeting of a standby",
+        PeerAnswer::Greeting(Greeting { standby: true, life: 2, ..Greeting::default() }),
+    );
+    add("disk nearly full", PeerAnswer::Disk(DiskReport { is_nearly_full: true, ..DiskReport::default() }));
+    for cause in Cause::ALL {
+        let impairment = Some(ImpairmentReport::of(Impairment { cause, delay_ms: 2, is_outlier: true }));
+        add(
+            &format!("impaired by {cause:?}"),
+            PeerAnswer::Disk(DiskReport { impairment, ..DiskReport::default() }),
+        );
     }
 
     let failed = Failed {

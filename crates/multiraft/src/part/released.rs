@@ -1,4 +1,5 @@
-//! Digests and the messages about healing keep the bytes of each release (ADR-0040). `part.rs` tests the other parts.
+//! Digests and the messages about healing and health keep the bytes of each release (ADR-0040).
+//! `part.rs` tests the other parts.
 
 use z4_consensus::{LogReport, Membership, Position};
 use z4_golden::Facts;
@@ -7,13 +8,16 @@ use z4_types::{Entry, EntryKind, HostId, Index, Reader, ShardId, Term, hex};
 use z4_wal::Fragment;
 
 use super::{Healing, Part, Parts};
+use crate::host_health::{Cause, HealthReport, Impairment, LinkProbe};
 
 #[test]
 fn parts_have_the_released_bytes() {
     let mut parts = vec![
         ("digest", Part::Digest { to: 1, index: Index(2), digest: 3 }),
         ("compare", Part::Compare { to: 1, from: 2, index: Index(3), digest: 4, is_backed: true }),
+        ("probe", Part::Probe(LinkProbe { number: 1, padding_bytes: 2 })),
     ];
+    parts.extend(health().into_iter().map(|(name, report)| (name, Part::Health(report))));
     parts.extend(healing().into_iter().map(|(name, what)| (name, Part::Healing { to: 1, from: 2, what })));
 
     let mut facts = Facts::new();
@@ -28,6 +32,30 @@ fn parts_have_the_released_bytes() {
         &facts,
         "Hosts of that release read only these bytes. Add a new kind of part instead.",
     );
+}
+
+fn health() -> Vec<(&'static str, HealthReport)> {
+    let well = HealthReport {
+        probe: 1,
+        asked: 2,
+        answered: 3,
+        write_ms: 4,
+        resignations: 5,
+        ..HealthReport::default()
+    };
+    let impaired = |cause, is_outlier| HealthReport {
+        impairment: Some(Impairment { cause, delay_ms: 6, is_outlier }),
+        ..well
+    };
+    vec![
+        ("on probation", HealthReport { is_on_probation: true, ..well }),
+        ("misses bulk", HealthReport { misses_bulk: true, ..well }),
+        ("impaired log", impaired(Cause::Log, true)),
+        ("impaired checkpoint", impaired(Cause::Checkpoint, false)),
+        ("impaired network", impaired(Cause::Network, false)),
+        ("impaired driver", impaired(Cause::Driver, false)),
+        ("impaired read", impaired(Cause::Read, false)),
+    ]
 }
 
 fn healing() -> Vec<(&'static str, Healing)> {

@@ -20,7 +20,9 @@ const TOUR: &str = "tour";
 
 #[test]
 fn stored_texts_have_the_released_words() {
-    z4_golden::record_logs("registry", || script::logs().chain([Tour::log()]).collect());
+    z4_golden::record_logs("registry", || {
+        script::logs().chain([Tour::log(), Tour::second_version()]).collect()
+    });
     z4_golden::replay("registry", "registry-texts", TEXTS_ADVICE, |log| {
         if log.name == TOUR { feed(log) } else { Facts::new() }
     });
@@ -69,6 +71,24 @@ impl Tour {
         tour.apply(Command::AutomateReplication { founded_with: None });
         tour.expiry();
         Log { name: TOUR.into(), entries: tour.entries }
+    }
+
+    /// Returns a log with the commands of cluster version 2 that no other log has.
+    fn second_version() -> Log {
+        let mut registry = registry(1);
+        registry.upgrade.current.number = 2;
+        let mut tour = Self { entries: vec![registry.encode()], registry };
+        tour.apply(Command::AddStandby { host: host(1), address: address(1), instance: 9 });
+
+        // Only the use of a token that exists is stored. This is the one that `expiry` adds.
+        tour.expiry();
+        let token = u64::from_be_bytes([3; 8]);
+        tour.apply(Command::Access(Access::NoteUses { uses: [(token, Millis(2))].into() }));
+        tour.apply(Command::Access(Access::WrapKeys { keys: [((1, 2), vec![3])].into() }));
+
+        tour.apply(Command::Recovery(RecoveryCommand::BeginEmpty));
+        tour.apply(Command::Recovery(RecoveryCommand::Prepare { closes: true, carried: "early".into() }));
+        Log { name: "second version".into(), entries: tour.entries }
     }
 
     #[track_caller]

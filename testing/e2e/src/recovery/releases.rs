@@ -14,7 +14,8 @@ use super::{Cluster, files, push};
 use crate::workspace;
 
 /// `#` is `base` for what gets into a checkpoint, and `log` for what does not. Nothing here comes due before 2099.
-const COMMANDS: [&str; 9] = [
+/// `LARGE` is a payload that compresses well.
+const COMMANDS: [&str; 17] = [
     "queue set # --create --retry 5s:10m --max-attempts 5 --events-kept 100",
     "task push # done --repeat 3",
     "consume # --count 3",
@@ -24,14 +25,27 @@ const COMMANDS: [&str; 9] = [
     "schedule pause # yearly",
     "kv set #/colour blue",
     "role create # --verbs read --queues #",
+    "task push # LARGE --repeat 20",
+    "batch open # --tasks member --description holiday --on-end #",
+    "queue create #-hooks --webhook https://192.0.2.1/hook",
+    "queue set letters --create --max-attempts 5",
+    "queue set #-orders --create --dead-letter-queue letters",
+    "task push #-orders doomed",
+    "consume #-orders --count 1 --nack broken --dead",
+    // This waits for the dead letter. A dead task stays as it is, whereas a retry would come due.
+    "consume letters --count 1 --nack again --dead",
 ];
 /// Spaces separate the arguments, so SQL has tabs.
-const QUESTIONS: [&str; 5] = [
+const QUESTIONS: [&str; 8] = [
     "task export base log after alpha",
     "kv scan -o json",
     "role list -o json",
     "sql SELECT\tname,cron\tFROM\tschedules -o json",
-    "sql SELECT\tname,max_attempts\tFROM\tqueues -o json",
+    // A webhook shows in its defaults for attempts and concurrency.
+    "sql SELECT\tname,max_attempts,concurrency,dead_letter_queue\tFROM\tqueues -o json",
+    "sql SELECT\tid,state,failures,last_error,metadata\tFROM\tall_tasks\tWHERE\tqueue='letters' -o json",
+    "batch list base -o json",
+    "batch list log -o json",
 ];
 
 /// Makes the recording of this release.
@@ -41,7 +55,7 @@ pub(crate) async fn record(programs: &Path) -> Result<()> {
         cluster.servers[0].stop()?;
         cluster.servers.start().await?;
         for command in COMMANDS {
-            cluster.z4t(&command.replace('#', part)).await?;
+            cluster.z4t(&command.replace('#', part).replace("LARGE", &"text".repeat(500))).await?;
         }
         cluster.z4t(&format!("task push after x --after {}", push(&cluster.client()?, 50).await?[0])).await?;
     }

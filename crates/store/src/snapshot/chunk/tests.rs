@@ -1,6 +1,6 @@
 //! Tests of the chunk format: its bytes, and that any changed bit is detected.
 
-use z4_types::{Index, Term};
+use z4_types::{Index, Term, unhex};
 
 use super::*;
 use crate::snapshot::stream::Stream;
@@ -57,6 +57,16 @@ fn a_chunk_has_its_golden_bytes_and_reads_back() {
     assert_eq!(chunk.totals, Some((2, chunk.after().hash)));
     assert_eq!(ChunkHead::peek(&bytes), Some(chunk.head));
     assert!(Stream::new(ShardId(5), chunk.head.stream).accept(&chunk).unwrap().complete);
+}
+
+/// Only the reading is fixed, because another version of Zstandard may write other bytes.
+#[test]
+fn a_chunk_with_the_released_compression_can_be_read() {
+    let outer = "94000000d7882cc001070000050000005779b09960202d0d0000000002000000000000000000000000000000\
+        0000000028b52ffd208fdd020064048f000000a78b40f301030000050000005779b09960202d0d0000000002\
+        0002010003001807f6e5d4c3b2a102000000070800090001616f6e650062020000ce05ad2a89b92d8c080020\
+        06123265952f1830902a98062ea707f2";
+    assert_eq!(decompressed(&unhex(outer).unwrap()), Some(one()));
 }
 
 #[test]

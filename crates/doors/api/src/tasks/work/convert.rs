@@ -241,3 +241,26 @@ fn stop_reason(stop: Stop) -> StopReason {
         _ => StopReason::LeaseLost,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ticket_with_the_released_bytes_can_be_read() {
+        let fields = "08011201611902000000000000002103000000000000002804310500000000000000";
+        for (flag, has_time_limit, was_alone) in [("3801", true, false), ("4001", false, true)] {
+            let bytes = z4_types::unhex(&format!("{fields}{flag}")).expect("is hexadecimal");
+            let expected = Ticket {
+                handler: HandlerId(1),
+                queue: QueueName::new("a").expect("is valid"),
+                id: TaskId((2 << 64) + 3),
+                token: Token(4),
+                payload_hash: 5,
+                has_time_limit,
+                was_alone,
+            };
+            assert_eq!(ticket(&bytes).ok(), Some(expected));
+        }
+    }
+}
