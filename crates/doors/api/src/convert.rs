@@ -116,17 +116,11 @@ pub(crate) fn create_batch(
     let tasks = tasks
         .into_iter()
         .enumerate()
-        .map(|(index, task)| new_task(task, &queue, "").map_err(|failure| within_item(failure, index)))
+        .map(|(index, task)| {
+            new_task(task, &queue, "").map_err(|failure| below(&format!("tasks[{index}]"))(failure))
+        })
         .collect();
     Ok(Create { queue, request, tasks })
-}
-
-/// Puts the index of the task before the name of the field in an error, such as `tasks[3].priority`. This is done
-/// only for errors, so that valid tasks need no formatting.
-fn within_item(mut failure: Failure, index: usize) -> Failure {
-    failure.message = format!("tasks[{index}].{}", failure.message);
-    failure.field = failure.field.map(|field| format!("tasks[{index}].{field}"));
-    failure
 }
 
 /// Converts a task to be created in `queue`. `at` is where the task is within the request, such as `task`, or empty;
@@ -135,13 +129,19 @@ fn within_item(mut failure: Failure, index: usize) -> Failure {
 /// # Errors
 /// `Invalid`, which names the wrong field.
 pub(crate) fn new_task(task: v1::NewTask, queue: &QueueName, at: &str) -> Result<NewTask, Failure> {
-    convert_new_task(task, queue).map_err(|mut failure| {
-        if !at.is_empty() {
-            failure.message = format!("{at}.{}", failure.message);
-            failure.field = failure.field.map(|field| format!("{at}.{field}"));
+    convert_new_task(task, queue).map_err(below(at))
+}
+
+/// Returns a function that puts `parent` before the name of the field in an error, as in `tasks[3].priority`. An empty
+/// one changes nothing.
+fn below(parent: &str) -> impl Fn(Failure) -> Failure + Copy {
+    move |mut failure| {
+        if !parent.is_empty() {
+            failure.message = format!("{parent}.{}", failure.message);
+            failure.field = failure.field.map(|field| format!("{parent}.{field}"));
         }
         failure
-    })
+    }
 }
 
 fn convert_new_task(task: v1::NewTask, queue: &QueueName) -> Result<NewTask, Failure> {

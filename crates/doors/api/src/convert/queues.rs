@@ -10,7 +10,7 @@
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Settings, check_pattern};
 
-use super::{duration, pb_duration, pb_retry, retry};
+use super::{below, duration, pb_duration, pb_retry, retry};
 use z4_proto::{FieldMask, reason, v1};
 use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX, SETTINGS};
 use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
@@ -152,11 +152,7 @@ pub(crate) fn policy(pb: Option<v1::Policy>) -> Result<(String, Settings), Failu
         let what = "is missing; set a pattern, and the settings for queues that match it";
         return Err(Failure::invalid("policy", reason::FIELD_MISSING, what));
     };
-    let below_policy = |mut failure: Failure| {
-        failure.message = format!("policy.{}", failure.message);
-        failure.field = failure.field.map(|field| format!("policy.{field}"));
-        failure
-    };
+    let below_policy = below("policy");
     check_pattern(&pattern).map_err(|invalid| {
         below_policy(Failure::invalid(invalid.field, reason::FIELD_INVALID, invalid.problem))
     })?;
@@ -179,7 +175,7 @@ pub(crate) fn pb_policy(pattern: String, settings: &Settings) -> v1::Policy {
 /// # Errors
 /// `Invalid`, which names the wrong field within `settings`.
 pub(crate) fn settings(pb: v1::QueueSettings) -> Result<Settings, Failure> {
-    convert(pb).map_err(below_settings)
+    convert(pb).map_err(below("settings"))
 }
 
 fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
@@ -276,13 +272,7 @@ fn out_of_limits(Invalid { field, problem }: Invalid) -> Failure {
             None => field.to_owned(),
         },
     };
-    below_settings(Failure::invalid(&field, reason::FIELD_INVALID, problem))
-}
-
-fn below_settings(mut failure: Failure) -> Failure {
-    failure.message = format!("settings.{}", failure.message);
-    failure.field = failure.field.map(|field| format!("settings.{field}"));
-    failure
+    below("settings")(Failure::invalid(&field, reason::FIELD_INVALID, problem))
 }
 
 /// Converts settings to a message of the API.

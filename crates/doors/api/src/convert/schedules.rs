@@ -15,7 +15,7 @@ use z4_tasks::{
 };
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
 
-use super::{duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
+use super::{below, duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
 use z4_proto::{FieldMask, reason, v1};
 use z4_types::{Duration, Failure, Millis, QueueName};
 
@@ -79,7 +79,7 @@ pub(crate) fn schedule_patch(
     let counts = |path: &str, is_set: bool| if by_mask { named(path) } else { is_set };
     let time = |time: Option<_>, field: &str| time.map(|time| millis(time, field)).transpose();
     let span = |span: Option<_>, field: &str, usual| {
-        span.map_or(Ok(Duration(usual)), |span| duration(span, field)).map_err(below_schedule)
+        span.map_or(Ok(Duration(usual)), |span| duration(span, field)).map_err(below("schedule"))
     };
     let mut patch = SchedulePatch::default();
     if counts("cron", !pb.cron.is_empty()) {
@@ -90,10 +90,10 @@ pub(crate) fn schedule_patch(
         patch.zone = Some(zone);
     }
     if counts("start_at", pb.start_at.is_some()) {
-        patch.start = Some(time(pb.start_at, "start_at").map_err(below_schedule)?);
+        patch.start = Some(time(pb.start_at, "start_at").map_err(below("schedule"))?);
     }
     if counts("end_at", pb.end_at.is_some()) {
-        patch.end = Some(time(pb.end_at, "end_at").map_err(below_schedule)?);
+        patch.end = Some(time(pb.end_at, "end_at").map_err(below("schedule"))?);
     }
     if counts("overlap", pb.overlap != 0) {
         patch.overlap = Some(overlap(pb.overlap)?);
@@ -110,7 +110,7 @@ pub(crate) fn schedule_patch(
         TASK_PATHS.iter().filter(|(path, _)| by_mask && named(path)).map(|(_, field)| *field).collect()
     };
     if !patch.template_fields.is_empty() {
-        let task = new_task(pb.task.unwrap_or_default(), queue, TASK).map_err(below_schedule)?;
+        let task = new_task(pb.task.unwrap_or_default(), queue, TASK).map_err(below("schedule"))?;
         if task.metadata.iter().any(|(key, _)| key == SET_KEY) {
             let what =
                 format_args!("has the key {SET_KEY:?}, which is reserved; use DeclareSchedules for sets");
@@ -131,15 +131,9 @@ fn overlap(number: i32) -> Result<Overlap, Failure> {
         Ok(Pb::CancelPrevious) => Overlap::CancelPrevious,
         Err(_) => {
             let what = format_args!("{number} is not a value of OverlapPolicy; use 1 to 4");
-            return Err(below_schedule(Failure::invalid("overlap", reason::FIELD_INVALID, what)));
+            return Err(below("schedule")(Failure::invalid("overlap", reason::FIELD_INVALID, what)));
         }
     })
-}
-
-fn below_schedule(mut failure: Failure) -> Failure {
-    failure.message = format!("schedule.{}", failure.message);
-    failure.field = failure.field.map(|field| format!("schedule.{field}"));
-    failure
 }
 
 /// Converts a schedule to a message of the API. `next_slots` are the next times at which it creates tasks.

@@ -3,7 +3,7 @@
 use z4_service::Change;
 use z4_tasks::command::{Due, Target};
 
-use super::{duration, etag, millis, out_of_limits, task_id};
+use super::{below, duration, etag, millis, out_of_limits, task_id};
 use z4_proto::{FieldMask, reason, v1};
 use z4_types::{Failure, Millis, Priority, TaskId};
 
@@ -84,18 +84,12 @@ pub(crate) fn change(update: Option<v1::TaskUpdate>, mask: Option<&FieldMask>) -
         return Err(Failure::invalid("update", reason::FIELD_MISSING, what));
     }
     // The limits depend only on the new values, so any task id will do here.
-    change.of(any_task()).check().map_err(|invalid| below_update(out_of_limits(invalid)))?;
+    change.of(any_task()).check().map_err(|invalid| below("update")(out_of_limits(invalid)))?;
     Ok(change)
 }
 
 fn any_task() -> Target {
     Target::id(TaskId::new(Millis(0), 0, 0), None)
-}
-
-fn below_update(mut failure: Failure) -> Failure {
-    failure.message = format!("update.{}", failure.message);
-    failure.field = failure.field.map(|field| format!("update.{field}"));
-    failure
 }
 
 #[cfg(test)]
