@@ -398,10 +398,7 @@ fn report(word: &v1::Settlement) -> Report {
 /// Shortens a text to `limit` bytes, without cutting a character in half. The text goes into the log, so its length
 /// must be limited here.
 fn cut(mut text: String, limit: usize) -> String {
-    if text.len() > limit {
-        let end = (0..=limit).rev().find(|&at| text.is_char_boundary(at)).unwrap_or(0);
-        text.truncate(end);
-    }
+    text.truncate(z4_types::cut(&text, limit).len());
     text
 }
 

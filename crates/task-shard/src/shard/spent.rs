@@ -12,7 +12,7 @@
 use z4_tasks::command::{Command, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_tasks::{EntryBuilder, decode_entry, encode};
-use z4_types::Time;
+use z4_types::{Time, cut};
 
 use super::requests::TaskProposal;
 
@@ -37,8 +37,7 @@ pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
             Verdict::Nack { reason: text, .. }
             | Verdict::NackDead { reason: text }
             | Verdict::ExtendWith { progress: text, .. } => {
-                let end = (0..=TEXT_BYTES.min(text.len())).rfind(|at| text.is_char_boundary(*at));
-                text.truncate(end.unwrap_or(0));
+                text.truncate(cut(text, TEXT_BYTES).len());
             }
             _ => {}
         }
