@@ -22,9 +22,9 @@ use z4_host::{
 use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
-use z4_tasks::{EntryBuilder, Tenant, decode_entry, encode};
+use z4_tasks::{Tenant, decode, encode};
 use z4_types::{
-    BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId, Time,
+    BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId,
     with_wire_version,
 };
 
@@ -301,9 +301,7 @@ impl<'a> Here<'a> {
         if self.is_sent {
             proposal = proposal.reserved(self.claim, self.local())?;
             // The other host may be newer, and an entry that cannot be read would stop every replica.
-            let mut entry = EntryBuilder::new(Time::default());
-            entry.push_encoded(&proposal.encoded);
-            decode_entry(&entry.finish()).map_err(|_| Error::unreadable())?;
+            decode(&proposal.encoded).ok_or_else(Error::unreadable)?;
         }
         let (Proposal { encoded, grows, due_now, tenant, held, .. }, (reply, answer)) = (proposal, reply());
         let permit = held.map(|held| held as _);

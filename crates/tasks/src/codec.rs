@@ -92,6 +92,15 @@ pub fn with_condition(create: &[u8], condition: Condition) -> Bytes {
     out.into()
 }
 
+/// Decodes the result of [`encode`], as strictly as if it were in the log. Returns `None` if it cannot be read.
+#[must_use]
+pub fn decode(encoded: &[u8]) -> Option<Command> {
+    let mut entry = EntryBuilder::new(Time::default());
+    entry.push_encoded(encoded);
+    let (_, mut commands) = decode_entry(&entry.finish()).ok()?;
+    commands.pop()
+}
+
 /// Reads the result of [`encode`].
 pub(crate) fn read_command(encoded: &[u8]) -> Result<Raw<'_>, Malformed> {
     Raw::read(encoded.get(size_of::<u32>()..).unwrap_or_default())

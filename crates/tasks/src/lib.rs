@@ -172,7 +172,7 @@ pub use batch::part::batch_part;
 pub use batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
 pub use cause::{Cause, Location};
 pub use codec::{
-    EntryBuilder, EntryCompressor, changes_tasks, decode_entry, encode, encode_create, entry_time,
+    EntryBuilder, EntryCompressor, changes_tasks, decode, decode_entry, encode, encode_create, entry_time,
     involves_other_shard, is_settle, with_condition, with_standings,
 };
 pub use command::Invalid;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{GROUPS_PER_SHARD_MAX, QUEUES_PER_SHARD_MAX, SCHEDULES_PER_SHARD_MAX};
-use z4_types::{Failure, Kind, Millis, QueueName, Time, reason};
+use z4_types::{Failure, Kind, Millis, QueueName, reason};
 
-use crate::codec::{EntryBuilder, decode_entry};
+use crate::codec::decode;
 use crate::command::{Command, SetMode};
 use crate::machine::Machine;
 use crate::queue::Queue;
@@ -168,10 +168,8 @@ fn queues_of<'a>(machine: &'a Machine, tenant: &'a Tenant) -> impl Iterator<Item
 
 /// Returns whether an encoded command would create a queue, or a group.
 fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
-    let mut entry = EntryBuilder::new(Time::default());
-    entry.push_encoded(command);
-    let commands = decode_entry(&entry.finish()).map(|(_, commands)| commands).unwrap_or_default();
-    let (name, tasks): (&QueueName, Vec<_>) = match commands.first() {
+    let command = decode(command);
+    let (name, tasks): (&QueueName, Vec<_>) = match &command {
         Some(
             Command::Create { queue, tasks, .. }
             | Command::CreateLinked { queue, tasks, .. }
@@ -202,6 +200,7 @@ fn creates(machine: &Machine, command: &[u8], scarce: Scarce) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::EntryBuilder;
     use crate::command::NewTask;
     use crate::{MemoryStore, encode};
 

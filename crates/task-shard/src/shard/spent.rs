@@ -11,8 +11,8 @@
 
 use z4_tasks::command::{Command, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
-use z4_tasks::{EntryBuilder, decode_entry, encode};
-use z4_types::{Time, cut};
+use z4_tasks::{decode, encode};
+use z4_types::cut;
 
 use super::requests::TaskProposal;
 
@@ -22,10 +22,7 @@ const TEXT_BYTES: usize = 128;
 /// Shortens a proposal of acks and nacks, because half of the reserved disk space is used: cuts its texts, and refuses
 /// acks with a result. The reply adds these refusals to the answers.
 pub(super) fn spare(proposal: TaskProposal) -> TaskProposal {
-    let mut entry = EntryBuilder::new(Time::default());
-    entry.push_encoded(&proposal.encoded);
-    let command = decode_entry(&entry.finish()).map(|(_, mut commands)| commands.pop());
-    let Ok(Some(Command::Settle(settlements))) = command else { return proposal };
+    let Some(Command::Settle(settlements)) = decode(&proposal.encoded) else { return proposal };
     let (mut taken, mut refused) = (Vec::with_capacity(settlements.len()), Vec::new());
     for (at, mut settlement) in settlements.into_iter().enumerate() {
         match &mut settlement.verdict {
