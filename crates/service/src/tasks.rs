@@ -69,17 +69,14 @@ pub struct TaskFound {
 static GET: Step<Which, TaskFound> = Step::new("tasks.get", |here, which| {
     Box::pin(async move {
         let asked = which.clone();
-        let (now, found) = here
-            .read([bucket_of(&which)], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0)))
-            .await?;
+        let (now, found) =
+            here.read([which.bucket()], move |tasks| stale::find(&tasks.rows(), &asked, Millis(0))).await?;
         Ok(TaskFound { now, ..of_task(&which, found)? })
     })
 });
 
 static EXPLAIN: Step<Which, (Millis, Option<Explained>)> = Step::new("tasks.explain", |here, which| {
-    Box::pin(
-        here.read([bucket_of(&which)], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)),
-    )
+    Box::pin(here.read([which.bucket()], move |tasks| tasks.shard.explain(&tasks.rows(), &which, tasks.now)))
 });
 
 static FIRST_DELIVERIES: Step<Vec<TaskId>, BTreeMap<TaskId, Millis>> =
@@ -120,7 +117,7 @@ impl Tasks<'_> {
     /// Returns a task in any state. Linearizable.
     pub async fn get(self, which: Which) -> Result<TaskFound, Failure> {
         self.may(Verb::Read, [&which]).await?;
-        Ok(self.shown(self.0.ask(bucket_of(&which), &GET, which).await?))
+        Ok(self.shown(self.0.ask(which.bucket(), &GET, which).await?))
     }
 
     /// Returns a task as the nearest replica knows it. This works without a leader.
@@ -138,7 +135,7 @@ impl Tasks<'_> {
     /// Returns why a task is not running, and the wall time of the answer. Linearizable.
     pub async fn explain(self, which: Which) -> Result<(Millis, Explained), Failure> {
         self.may(Verb::Read, [&which]).await?;
-        let (now, found) = self.0.ask(bucket_of(&which), &EXPLAIN, which.clone()).await?;
+        let (now, found) = self.0.ask(which.bucket(), &EXPLAIN, which.clone()).await?;
         let mut explained = of_task(&which, found)?;
         self.hide_payloads([&mut explained.task]);
         Ok((now, explained))
@@ -222,19 +219,19 @@ impl Tasks<'_> {
             };
             tasks.iter().map(id).collect::<Option<_>>().map_or(Command::CancelIf(tasks), Command::Cancel)
         };
-        each(self.0, tasks, |task| bucket_of(&task.which), command, outcome!(Cancelled)).await
+        each(self.0, tasks, |task| task.which.bucket(), command, outcome!(Cancelled)).await
     }
 
     /// Makes waiting tasks due now.
     pub async fn run_now(self, tasks: Vec<Target>) -> Result<Each<Updated>, Failure> {
         self.begin_change(("tasks-run", "run"), tasks.iter().collect()).await?;
-        each(self.0, tasks, |task| bucket_of(&task.which), Command::RunNow, outcome!(MadeDue)).await
+        each(self.0, tasks, |task| task.which.bucket(), Command::RunNow, outcome!(MadeDue)).await
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
     pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
         self.begin_change(("tasks-redriven", "redrive"), tasks.iter().map(|task| &task.0).collect()).await?;
-        each(self.0, tasks, |task| bucket_of(&task.0.which), Command::Redrive, outcome!(Redriven)).await
+        each(self.0, tasks, |task| task.0.which.bucket(), Command::Redrive, outcome!(Redriven)).await
     }
 
     /// Frees a key that is still reserved after the end of its task.
@@ -263,7 +260,7 @@ impl Tasks<'_> {
             if let Some(payload) = &update.payload {
                 self.0.session.count_push(Amount { tasks: 0, bytes: payload.len() as u64 })?;
             }
-            let bucket = bucket_of(&update.target.which);
+            let bucket = update.target.which.bucket();
             Ok((bucket, self.0.prepare(&Command::UpdateTask(Box::new(update)), ITEM_OVERHEAD, false)?))
         };
         let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
@@ -320,12 +317,5 @@ impl Tasks<'_> {
             .into_iter()
             .filter(|task| !self.0.shows_payloads(&task.queue))
             .for_each(|task| task.payload.clear());
-    }
-}
-
-fn bucket_of(which: &Which) -> BucketId {
-    match which {
-        Which::Id(id) => id.bucket(),
-        Which::Key { queue, .. } => BucketId::of(queue),
     }
 }

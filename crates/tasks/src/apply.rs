@@ -50,7 +50,7 @@ use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
 use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
-use crate::command::{Target, Which};
+use crate::command::Target;
 use crate::copy::Tracked;
 use crate::link::Standings;
 use crate::machine::Machine;
@@ -152,23 +152,23 @@ impl Machine {
             })?),
             Raw::CancelIf(list) => {
                 Outcome::Cancelled(self.each(store, list, List::next_target, |target| {
-                    (holder(&target), move |bucket, store| bucket.cancel_if(store, &target))
+                    (target.which.bucket(), move |bucket, store| bucket.cancel_if(store, &target))
                 })?)
             }
             Raw::PurgeIf(list) => {
                 Outcome::Cancelled(self.each(store, list, List::next_target, |target| {
-                    (holder(&target), move |bucket, store| bucket.purge_if(store, &target))
+                    (target.which.bucket(), move |bucket, store| bucket.purge_if(store, &target))
                 })?)
             }
             Raw::Redrive(list) => {
                 Outcome::Redriven(self.each(store, list, List::next_redrive, |(target, delay)| {
-                    (holder(&target), move |bucket, store| bucket.redrive(store, &target, delay))
+                    (target.which.bucket(), move |bucket, store| bucket.redrive(store, &target, delay))
                 })?)
             }
             Raw::RunNow(list) => Outcome::MadeDue(self.each(store, list, List::next_target, |target| {
-                (holder(&target), move |bucket, store| bucket.run_now(store, target))
+                (target.which.bucket(), move |bucket, store| bucket.run_now(store, target))
             })?),
-            Raw::Update(update) => self.one(store, holder(&update.target), |bucket, store| {
+            Raw::Update(update) => self.one(store, update.target.which.bucket(), |bucket, store| {
                 bucket.update(store, &update).map(Outcome::Updated)
             })?,
             Raw::FreeKey { queue, key } => self.one(store, named(queue), |bucket, store| {
@@ -211,8 +211,10 @@ impl Machine {
                 bucket.forget_outgoing(store, &rows).map(|()| Outcome::Changed(Ok(())))
             })?,
             Raw::SendBack(tasks) => {
-                let send = |(target, to)| {
-                    self.element(store, holder(&target), |bucket, store| bucket.send_back(store, &target, to))
+                let send = |(target, to): (Target, _)| {
+                    self.element(store, target.which.bucket(), |bucket, store| {
+                        bucket.send_back(store, &target, to)
+                    })
                 };
                 Outcome::Cancelled(tasks.into_iter().map(send).collect::<Result<_, _>>()?)
             }
@@ -359,13 +361,5 @@ impl Machine {
         self.in_use()
             .into_iter()
             .try_for_each(|id| self.visit(store, id, |bucket, store| bucket.adopt_policies(store, &policies)))
-    }
-}
-
-/// Returns the bucket that has the task which the caller named by its id or key.
-fn holder(target: &Target) -> BucketId {
-    match &target.which {
-        Which::Id(id) => id.bucket(),
-        Which::Key { queue, .. } => BucketId::of(queue),
     }
 }

@@ -176,6 +176,17 @@ pub enum Which {
     },
 }
 
+impl Which {
+    /// Returns the bucket that has this task.
+    #[must_use]
+    pub fn bucket(&self) -> BucketId {
+        match self {
+            Self::Id(id) => id.bucket(),
+            Self::Key { queue, .. } => BucketId::of(queue),
+        }
+    }
+}
+
 /// A task that a command is about, and optionally the version of it that the caller has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {

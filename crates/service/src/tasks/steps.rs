@@ -114,14 +114,9 @@ impl Tasks<'_> {
         self.0
             .audit_named("tasks-sent-back", "send back", &Vec::from_iter(moves.iter().map(|(task, _)| task)))
             .await;
-        let sent = each(
-            self.0,
-            moves,
-            |(task, _)| super::bucket_of(&task.which),
-            Command::SendBack,
-            outcome!(Cancelled),
-        )
-        .await?;
+        let sent =
+            each(self.0, moves, |(task, _)| task.which.bucket(), Command::SendBack, outcome!(Cancelled))
+                .await?;
         for (answer, sent) in answers.iter_mut().filter(|answer| answer.is_ok()).zip(sent) {
             if let Err(why) = sent {
                 *answer = Err(refused(&why));
