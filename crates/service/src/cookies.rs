@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use z4_host::Attempt;
 use z4_net::Remote;
 use z4_types::{Failure, HostId, Millis, ShardId, hex};
 
@@ -94,8 +93,7 @@ impl Service {
             return Ok(None);
         }
 
-        let at = Attempt { shard: ShardId(0), host: (!is_here).then_some(host) };
-        match timeout(ANSWER_MAX, step.run_at(self, at, digest_of(cookie.as_bytes()))).await {
+        match timeout(ANSWER_MAX, step.run_at(self, &host, ShardId(0), digest_of(cookie.as_bytes()))).await {
             Ok(Ok(session)) => Ok(session),
             _ => Err(login_failed("the host that has your session does not answer; log in again")),
         }

@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 
 use tokio::time::{Instant, sleep, timeout};
 use z4_access::{Quota, Realm, Verb};
-use z4_host::{Attempt, Error};
+use z4_host::Error;
 use z4_task_shard::TaskShard;
 use z4_types::{Failure, HostId, Index, Kind, QueueName, ShardId, ShardKind, reason};
 
@@ -147,8 +147,8 @@ pub(crate) async fn keep(service: &Service) {
             (service.0.accounts.table(), service.handle().registry(), &service.handle().identity().host);
         let began: Vec<_> = limited(&table).map(|account| (account, account.usage.pushes().here)).collect();
         let ask = async |host: &HostId| {
-            let at = Attempt { shard: ShardId(0), host: Some(host.clone()).filter(|host| host != own) };
-            Some((host.clone(), timeout(ROUND, REPORT.run_at(service, at, ())).await.ok()?.ok()?))
+            let report = timeout(ROUND, REPORT.run_at(service, host, ShardId(0), ())).await.ok()?.ok()?;
+            Some((host.clone(), report))
         };
         let asked: Vec<_> =
             registry.members().filter(|_| !began.is_empty()).map(|host| ask(&host.id)).collect();

@@ -104,14 +104,15 @@ impl<A: Sent, R: Sent> Step<A, R> {
         }
     }
 
-    /// Runs this step once for the host itself, without a time limit.
+    /// Runs this step once on `host`, without a user and without a time limit.
     pub(crate) fn run_at<'a>(
         &self,
         service: &'a Service,
-        at: Attempt,
+        host: &HostId,
+        shard: ShardId,
         arguments: A,
     ) -> BoxFuture<'a, Result<R, Error>> {
-        self.run_for(Claim::NO_USER, service, at, arguments)
+        self.run_for(Claim::NO_USER, service, attempt_on(service, host, shard), arguments)
     }
 
     fn run_for<'a>(
@@ -143,6 +144,12 @@ impl<A: Sent, R: Sent> Step<A, R> {
             service.handle().router().call_for(claim, host, &name, shard, written(version, arguments));
         async move { read(version, &answer.await?) }
     }
+}
+
+/// Returns the attempt for `host`, which may be this one.
+fn attempt_on(service: &Service, host: &HostId, shard: ShardId) -> Attempt {
+    let is_other = *host != service.handle().identity().host;
+    Attempt { shard, host: is_other.then(|| host.clone()) }
 }
 
 /// Returns the name that a step has in a cluster version.
@@ -198,8 +205,7 @@ impl Call<'_> {
         step: &Step<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        let at =
-            Attempt { shard, host: Some(host.clone()).filter(|host| *host != self.handle().identity().host) };
+        let at = attempt_on(self.service(), host, shard);
         self.read(step.run_for(self.session.claim(), self.service(), at, arguments)).await
     }
 

@@ -19,7 +19,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use z4_host::Attempt;
 use z4_types::{ClusterVersion, Failure, HostId, ShardId};
 
 use crate::accounts::Account;
@@ -106,8 +105,8 @@ fn is_above_hard_limit(account: &Account) -> bool {
 pub(crate) async fn compare(service: &Service) {
     let own = &service.handle().identity().host;
     let ask = async |host: &HostId| {
-        let at = Attempt { shard: ShardId(0), host: Some(host.clone()).filter(|host| host != own) };
-        Some((at.host.clone(), timeout(ROUND, REPORT.run_at(service, at, ())).await.ok()?.ok()?))
+        let report = timeout(ROUND, REPORT.run_at(service, host, ShardId(0), ())).await.ok()?.ok()?;
+        Some(((host != own).then(|| host.clone()), report))
     };
     loop {
         sleep(ROUND).await;

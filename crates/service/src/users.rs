@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
 use z4_access::{Access, Command, Password, Resource, Token, Verb};
-use z4_host::Attempt;
 use z4_types::{ClusterVersion, Failure, HostId, Millis, ShardId, reason};
 
 use crate::call::Call;
@@ -138,12 +137,8 @@ impl Users<'_> {
             .and_then(Result::ok)
             .map(|newest| newest.access.version);
         let unconfirmed = async |host: &HostId| {
-            let at = Attempt {
-                shard: ShardId(0),
-                host: Some(host.clone()).filter(|host| *host != handle.identity().host),
-            };
-            let answer =
-                timeout_at(until, CONFIRM.run_at(call.service(), at, version.unwrap_or(u64::MAX))).await;
+            let confirming = CONFIRM.run_at(call.service(), host, ShardId(0), version.unwrap_or(u64::MAX));
+            let answer = timeout_at(until, confirming).await;
             (!matches!(answer, Ok(Ok(true)))).then(|| host.clone())
         };
         let registry = handle.registry();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep, timeout};
-use z4_host::{Attempt, SalvageOrder, SalvageStatus};
+use z4_host::{SalvageOrder, SalvageStatus};
 use z4_types::values::things;
 use z4_types::{Failure, HostId, Index, Kind, Losses, hex};
 
@@ -269,9 +269,7 @@ impl<'a> Job<'a> {
         step: &Step<A, R>,
         arguments: A,
     ) -> Result<R, Failure> {
-        let other = Some(host.clone()).filter(|host| *host != self.service.handle().identity().host);
-        let answer =
-            step.run_at(self.service, Attempt { shard: self.request.shard, host: other }, arguments).await;
+        let answer = step.run_at(self.service, host, self.request.shard, arguments).await;
 
         // A client would repeat a temporary error, and only get the result of this job again.
         answer.map_err(|error| match error.kind() {
