@@ -14,7 +14,7 @@ use z4_types::{BucketSet, Failure, Millis, QueueName};
 
 use super::Schedules;
 use crate::refusals::has_moved;
-use crate::step::Step;
+use crate::step::{Sent, Step};
 
 /// A page ends when its tasks have this many bytes. Without a limit, it would grow with the number of shards.
 const PAGE_BYTES: usize = 1 << 20;
@@ -52,26 +52,39 @@ impl Schedules<'_> {
         after: Option<(QueueName, String)>,
         limit: usize,
     ) -> Result<SchedulePage, Failure> {
-        let (call, handle) = (self.0.aside(), self.0.handle());
-        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let names = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let mut page = SchedulePage::default();
+        let part = |buckets| (buckets, names.ranges().to_vec(), after.clone(), limit);
+        self.read_all_buckets(&PART, part, |found| page.merge(found, limit)).await?;
+
+        page.schedules = page.schedules.into_iter().map(|found| self.shown(found)).collect();
+        Ok(page)
+    }
+
+    /// Runs `step` on one shard after the other until each bucket has been read once, and gives the answers to `take`.
+    pub(super) async fn read_all_buckets<A: Sent, R: Sent>(
+        self,
+        step: &Step<A, R>,
+        arguments: impl Fn(BucketSet) -> A,
+        mut take: impl FnMut(R),
+    ) -> Result<(), Failure> {
+        let call = self.0.aside();
         let mut unread = call.queues().buckets_of(&[])?;
-        let (mut page, mut pauses) = (SchedulePage::default(), Pauses::default());
+        let mut pauses = Pauses::default();
         while let Some(first) = unread.first() {
-            let registry = handle.registry();
+            let registry = call.handle().registry();
             let shard = Destination::Bucket(first).shard(&registry)?;
             let buckets = unread.intersection(&registry.buckets.of(shard).collect());
-            let part = || (buckets, names.ranges().to_vec(), after.clone(), limit);
-            match call.run(call.route(shard, Repeat::Reads), &PART, part).await {
-                Ok(part) => {
-                    page.merge(part, limit);
+            match call.run(call.route(shard, Repeat::Reads), step, || arguments(buckets)).await {
+                Ok(found) => {
+                    take(found);
                     unread = unread.without(&buckets);
                 }
                 Err(failure) if has_moved(&failure) => call.pause(&mut pauses, failure).await?,
                 Err(failure) => return Err(failure),
             }
         }
-        page.schedules = page.schedules.into_iter().map(|found| self.shown(found)).collect();
-        Ok(page)
+        Ok(())
     }
 }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use z4_access::{Names, Realm, Resource, Verb};
-use z4_host::{Destination, Pauses, Repeat};
+use z4_host::Repeat;
 use z4_task_shard::{ScheduleChange, portable_expression};
 use z4_tasks::command::{Command, SetMode, check_schedule_name};
 use z4_tasks::outcome::Refusal;
@@ -20,7 +20,7 @@ use z4_tasks::{ScheduleInfo, SchedulePatch};
 use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, QueueName, reason};
 
 use super::{FIND, Schedules, times_text};
-use crate::refusals::{accepted, has_moved};
+use crate::refusals::accepted;
 use crate::step::{Step, outcome};
 
 /// A declaration with more schedules would not be done within the deadline of one call.
@@ -147,26 +147,11 @@ impl Schedules<'_> {
         })
     }
 
-    /// Returns the schedules of a set in these queues. As in `all.rs`, a bucket that moves is read once.
+    /// Returns the schedules of a set in these queues.
     async fn members(self, set: &str, queues: &Names) -> Result<BTreeSet<ScheduleName>, Failure> {
-        let call = self.0.aside();
-        let mut unread = call.queues().buckets_of(&[])?;
         let mut members = BTreeSet::new();
-        let mut pauses = Pauses::default();
-        while let Some(first) = unread.first() {
-            let registry = call.handle().registry();
-            let shard = Destination::Bucket(first).shard(&registry)?;
-            let buckets = unread.intersection(&registry.buckets.of(shard).collect());
-            let part = || (buckets, queues.ranges().to_vec(), set.to_owned());
-            match call.run(call.route(shard, Repeat::Reads), &MEMBERS, part).await {
-                Ok(found) => {
-                    members.extend(found);
-                    unread = unread.without(&buckets);
-                }
-                Err(failure) if has_moved(&failure) => call.pause(&mut pauses, failure).await?,
-                Err(failure) => return Err(failure),
-            }
-        }
+        let part = |buckets| (buckets, queues.ranges().to_vec(), set.to_owned());
+        self.read_all_buckets(&MEMBERS, part, |found| members.extend(found)).await?;
         Ok(members)
     }
 
