@@ -46,6 +46,9 @@ pub(crate) trait Sent: Serialize + DeserializeOwned + Send + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Sent for T {}
 
+/// The names that a caller may use, as they are sent: see [`z4_access::Names::ranges`].
+pub(crate) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
 /// Where a step runs.
 #[derive(Clone, Copy)]
 pub(crate) struct Here<'a> {

@@ -16,7 +16,7 @@ use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, ShardId, hex, reas
 use super::Queues;
 use crate::refusals::{bad_token, has_moved};
 
-use crate::step::{Here, Sent, Step};
+use crate::step::{Here, Ranges, Sent, Step};
 
 /// How many queues the driver's thread is asked about at a time. It needs some microseconds for each.
 const AT_ONCE: usize = 64;
@@ -45,7 +45,7 @@ pub struct QueueStatus {
     pub setup: QueueSetup,
 }
 
-type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, String, Option<QueueName>, usize);
+type Part = (BucketSet, Ranges, String, Option<QueueName>, usize);
 
 /// The arguments are the buckets, the names that the caller may see, their prefix, the last queue of the page before,
 /// and the limit. The answer says whether there are more.

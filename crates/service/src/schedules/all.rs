@@ -14,7 +14,7 @@ use z4_types::{BucketSet, Failure, Millis, QueueName};
 
 use super::Schedules;
 use crate::refusals::has_moved;
-use crate::step::{Sent, Step};
+use crate::step::{Ranges, Sent, Step};
 
 /// A page ends when its tasks have this many bytes. Without a limit, it would grow with the number of shards.
 const PAGE_BYTES: usize = 1 << 20;
@@ -31,7 +31,7 @@ pub struct SchedulePage {
 }
 
 /// The buckets, the queues that the caller may read, the last schedule of the page before, and the limit.
-type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, Option<(QueueName, String)>, usize);
+type Part = (BucketSet, Ranges, Option<(QueueName, String)>, usize);
 
 pub(super) static PART: Step<Part, SchedulePage> =
     Step::new("schedules.all", |here, (buckets, names, after, limit)| {

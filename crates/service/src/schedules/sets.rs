@@ -21,7 +21,7 @@ use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, QueueName, re
 
 use super::{FIND, Schedules, times_text};
 use crate::refusals::accepted;
-use crate::step::{Step, outcome};
+use crate::step::{Ranges, Step, outcome};
 
 /// A declaration with more schedules would not be done within the deadline of one call.
 const DECLARED_MAX: usize = 1_000;
@@ -50,7 +50,7 @@ enum Stored {
 }
 
 /// The buckets, the queues that the caller may configure, and the set.
-type Part = (BucketSet, Vec<(Vec<u8>, Option<Vec<u8>>)>, String);
+type Part = (BucketSet, Ranges, String);
 
 pub(super) static MEMBERS: Step<Part, Vec<ScheduleName>> =
     Step::new("schedules.members", |here, (buckets, names, set)| {

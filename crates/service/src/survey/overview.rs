@@ -18,7 +18,7 @@ use super::numbers::{Numbers, Survey, SurveyedQueue};
 use super::{holders, is_unanswered};
 use crate::queues::Queues;
 use crate::refusals::has_moved;
-use crate::step::Step;
+use crate::step::{Ranges, Step};
 
 /// How long we wait for buckets that are between two shards. That usually takes milliseconds.
 const MOVE_WAIT: Duration = Duration::from_secs(1);
@@ -57,9 +57,6 @@ pub struct QueueOverview {
     /// When the oldest of the numbers were read. None if no shard has answered.
     pub read_at: Option<Millis>,
 }
-
-/// The names that a caller may read, as [`Names::ranges`].
-pub(super) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// The answer says which of the buckets it is about. Its queues include those to skip.
 pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, QueueOverview)> =

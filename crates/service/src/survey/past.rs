@@ -18,7 +18,6 @@ use z4_task_shard::TaskShard;
 use z4_types::{BucketId, Duration, Failure, Index, Millis, QueueName, ShardId};
 
 use super::history::{Contribution, ShardHistory, add_up};
-use super::overview::Ranges;
 use super::ring::{HistoryStep, Span};
 use super::table::Watched;
 use super::{ANSWER_WAIT, is_unanswered};
@@ -26,7 +25,7 @@ use crate::call::Call;
 use crate::queues::Queues;
 use crate::refusals::{has_moved, of_queue};
 use crate::service::Service;
-use crate::step::{Here, Sent, Step};
+use crate::step::{Here, Ranges, Sent, Step};
 
 /// How often a replica asks the others while some of them do not answer.
 pub(super) const ASKS_MAX: u32 = 20;

@@ -18,12 +18,11 @@ use z4_tasks::CommonError;
 use z4_types::{BucketId, ClusterVersion, Duration, Failure, HostId, Millis, QueueName, ShardId};
 
 use super::is_unanswered;
-use super::overview::Ranges;
 use super::ring::Span;
 use crate::call::Call;
 use crate::queues::Queues;
 use crate::service::Service;
-use crate::step::{Here, Sent, Step};
+use crate::step::{Here, Ranges, Sent, Step};
 
 /// How long another host may take to answer. If it hangs, each call waits this long until it counts as silent.
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(1);

@@ -23,7 +23,7 @@ use z4_types::{BucketId, BucketSet, Failure, Millis, TaskId, hex, reason, unhex}
 
 use super::{Tasks, filters};
 use crate::refusals::{bad_token, has_moved};
-use crate::step::Step;
+use crate::step::{Ranges, Step};
 
 /// For about this long a call goes on searching.
 const WORK: Duration = Duration::from_millis(200);
@@ -55,7 +55,7 @@ struct Place {
 pub(super) struct Part {
     filter: String,
     /// The names of the queues that the caller may read.
-    names: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    names: Ranges,
     buckets: BucketSet,
     /// Where to begin in the first of the buckets.
     from: Place,
