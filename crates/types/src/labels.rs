@@ -1,6 +1,6 @@
 //! The labels that z4 itself gives a meaning. The labels of a task are sorted by name.
 
-use crate::TYPE_LABEL;
+use crate::{QueueName, TYPE_LABEL};
 
 /// The id of the batch that a task belongs to.
 pub const BATCH: &str = "z4.batch";
@@ -60,6 +60,12 @@ pub fn updated(old: &[(String, String)], new: &[(String, String)]) -> Vec<(Strin
         set(&mut labels, name, value.clone());
     }
     labels
+}
+
+/// Returns the queue in which a dead letter first died, or `None` for other tasks.
+#[must_use]
+pub fn origin(labels: &[(String, String)]) -> Option<QueueName> {
+    QueueName::new(get(labels, DEAD_QUEUE)?).ok()
 }
 
 /// Returns the queue that a task has moved to. Only its copy has labels for that, so this reads its last error.

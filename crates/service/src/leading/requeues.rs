@@ -111,7 +111,7 @@ async fn is_deleted(
 
 /// Returns where a task goes, or why it must stay.
 fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<QueueName, String> {
-    let origin = || QueueName::new(labels::get(&task.metadata, labels::DEAD_QUEUE)?).ok();
+    let origin = || labels::origin(&task.metadata);
     let to =
         order.to.clone().or_else(origin).ok_or("it has not come from another queue; name a destination")?;
 

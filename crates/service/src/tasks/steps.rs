@@ -65,8 +65,7 @@ impl TaskSummary {
             state: task.state,
             next_try: task.next_try(),
             result: Some(z4_tasks::result(rows, task.id)?.unwrap_or_default()),
-            origin: labels::get(&task.metadata, labels::DEAD_QUEUE)
-                .and_then(|name| QueueName::new(name).ok()),
+            origin: labels::origin(&task.metadata),
             last_error: task.last_error.unwrap_or_default(),
             queue: task.queue,
         })

@@ -157,7 +157,7 @@ impl Receive<'_> {
 
     fn system_attributes(&self, task: &Delivery, first_receive: Millis) -> Value {
         let label = |name| labels::get(&task.body.metadata, name);
-        let source = label(labels::DEAD_QUEUE).and_then(|name| QueueName::new(name).ok());
+        let source = labels::origin(&task.body.metadata);
         let earlier = label(labels::DEAD_DELIVERIES).and_then(|count| count.parse().ok()).unwrap_or(0);
         let all = [
             (FIRST_RECEIVE, Some(first_receive.0.to_string())),
