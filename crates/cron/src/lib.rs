@@ -84,4 +84,4 @@ pub use expression::{EXPRESSION_BYTES_MAX, Expression, portable_expression};
 pub use field::Field;
 pub use jitter::jitter;
 pub use schedule::{Between, SEGMENTS_MAX, Schedule, Slots};
-pub use zone::{ZONE_NAME_BYTES_MAX, Zone};
+pub use zone::Zone;

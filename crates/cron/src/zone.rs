@@ -11,13 +11,11 @@ use std::fmt;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use z4_types::limits::ZONE_NAME_BYTES_MAX;
 use z4_types::{Millis, edit_distance};
 
 use crate::civil::{DAY_SECONDS, date_of};
 use crate::error::Error;
-
-/// Longest name of a time zone that we look up, in bytes. The longest existing one has 32.
-pub const ZONE_NAME_BYTES_MAX: usize = 64;
 
 /// Unknown names with up to this many letters are treated as abbreviations, like EST, CEST or ACWST.
 const ABBREVIATION_LETTERS_MAX: usize = 5;
