@@ -61,8 +61,7 @@
 //! # Caveats
 //! - A field for years and `TZ=` prefixes are refused with a hint, as a schedule has settings of its own for start,
 //!   pause and time zone.
-//! - The time zone tables are part of the program ([`Zone::tables_version`]). When a country changes its rules, every
-//!   host needs a new release.
+//! - The time zone tables are part of the program. When a country changes its rules, every host needs a new release.
 //! - There are no leap seconds, as everywhere in z4: second 60 is refused.
 //!
 //! Sources: crontab(5) and `cron.c` of Vixie cron 3 and later; Quartz `CronExpression`; the IANA time zone database.

@@ -137,10 +137,4 @@ impl HealthBoard {
     pub fn broken_links(&self) -> BTreeSet<HostId> {
         self.verdicts.read().broken_links.clone()
     }
-
-    /// Returns whether this host was an outlier a short while ago, so that balancing gives it no shards yet.
-    #[must_use]
-    pub fn is_on_probation(&self) -> bool {
-        self.verdicts.read().is_on_probation
-    }
 }

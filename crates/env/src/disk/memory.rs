@@ -145,13 +145,7 @@ impl MemoryDisk {
         state.eio_at.insert((op, at));
     }
 
-    /// Cuts the power during the call with this number (see [`Counters::ops`]), after a part of its effect. If that
-    /// call is already over, cuts the power at the next one.
-    pub fn crash_at(&self, op_count: u64) {
-        self.state().crash_at = Some(op_count);
-    }
-
-    /// Cuts the power at the `nth` call from now on. 1 is the next one.
+    /// Cuts the power at the `nth` call from now on, after a part of its effect. 1 is the next one.
     pub fn crash_after(&self, nth: u64) {
         let mut state = self.state();
         state.crash_at = Some(state.counters.ops() + nth);

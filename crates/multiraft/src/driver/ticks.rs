@@ -29,13 +29,6 @@ impl<M: StateMachine> Driver<M> {
             && self.replicas.contains_key(&shard)
     }
 
-    /// Returns how many replicas hibernate.
-    #[must_use]
-    pub fn hibernating(&self) -> usize {
-        let active = self.hibernation.active().union(&self.dirty);
-        self.replicas.len() - active.filter(|shard| self.replicas.contains_key(shard)).count()
-    }
-
     /// Tells all state machines, also those that hibernate, that a test has moved the clock forward.
     pub fn clock_moved(&mut self, by: z4_types::Duration) {
         self.replicas
