@@ -15,8 +15,9 @@ const (
 	// backoffMin is the first wait after a failure, and backoffMax the longest.
 	backoffMin = 20 * time.Millisecond
 	backoffMax = 2 * time.Second
-	// firstPushMax limits the first attempt of a push. A host that is cut off would use up all the time.
-	firstPushMax = 2500 * time.Millisecond
+	// firstAttemptMax limits the first attempt of a call that another host could repeat. One that is cut off would
+	// use up all the time. The next attempt gets all that is left, because the call may just be slow.
+	firstAttemptMax = 2500 * time.Millisecond
 	// repeatMax is safely below the ten minutes for which a server knows a request id.
 	repeatMax = 9 * time.Minute
 )
@@ -64,8 +65,8 @@ func (c *Client) do(caller context.Context, call call, reply any) error {
 		hasOthers := len(c.hosts.known()) > 1
 		if link != nil {
 			limit := timeout
-			if isFirstPush := failures == 0 && call.requestID != ""; isFirstPush && hasOthers {
-				limit = firstPushMax
+			if failures == 0 && call.mayCutShort() && hasOthers {
+				limit = firstAttemptMax
 			}
 			err = link.call(ctx, limit, call.method, body, reply)
 			c.judge(caller, link, err)
@@ -103,6 +104,12 @@ func (c *Client) judge(caller context.Context, link *link, err *Error) {
 	} else if err.blamesHost() && caller.Err() == nil {
 		c.hosts.leave(link)
 	}
+}
+
+// mayCutShort reports whether a slow attempt may give way to another one.
+func (call call) mayCutShort() bool {
+	isLongPoll := call.method == "Tasks/WaitTask" || call.method == "Events/ListEvents"
+	return call.effect != writesOnce && !isLongPoll
 }
 
 // failure returns the error of a call that is given up. A doubt comes from an attempt that may have taken effect.

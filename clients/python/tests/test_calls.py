@@ -7,17 +7,21 @@ import grpc
 import pytest
 from google.protobuf.any_pb2 import Any as AnyMessage
 
-from z4 import CheckFirst, Error, FixRequest, TryAgain
+from z4 import CheckFirst, Client, Error, FixRequest, TryAgain
 from z4 import wire_pb2 as wire
-from z4._calls import INFO, Call, Effect, Method, Pause, Probe, Race, Send, attempts
+from z4._calls import INFO, Call, Effect, Method, Pause, Probe, Race, Send, Steps, attempts
 from z4._endpoints import Endpoints
+from z4._requests import wait
 from z4._target import parse
+from z4.dictionary import TXN
 from z4.errors import from_rpc
 from z4.v1 import admin_pb2 as admin
 from z4.v1 import tasks_pb2 as pb
 
 CREATE = Method("/z4.v1.Tasks/CreateTask", pb.CreateTaskResponse)
 DONE = pb.CreateTaskResponse(id="7")
+HOUR = 3600
+ABOUT_AN_HOUR = pytest.approx(HOUR, rel=0.1)
 
 
 class Refusal(grpc.RpcError):  # type: ignore[misc]
@@ -87,6 +91,42 @@ def test_a_call_whose_answer_was_lost_is_repeated_only_if_that_is_safe() -> None
     assert play([BROKEN, DONE], Effect.READS) == ["a:1", "b:1", "= 7"]
     assert play([BROKEN, DONE], Effect.WRITES) == ["a:1", "b:1", "= 7"]
     assert play([BROKEN, DONE], Effect.WRITES_ONCE) == ["a:1", "CheckFirst"]
+
+
+def timeouts(steps: Steps[Any]) -> List[Tuple[str, float]]:
+    """Returns where the first two attempts go and how long they may take, if no host finds a leader."""
+    found: List[Tuple[str, float]] = []
+    answer: Any = None
+    while len(found) < 2:
+        step, answer = steps.send(answer), None
+        if isinstance(step, Probe):
+            answer = Future()
+            answer.set_result(None)
+        elif isinstance(step, Send):
+            found.append((step.address, step.timeout))
+            answer = NO_LEADER
+    return found
+
+
+@pytest.mark.parametrize("effect", [Effect.READS, Effect.WRITES])
+def test_a_host_that_is_cut_off_cannot_use_up_the_time_of_a_call(effect: Effect) -> None:
+    steps = attempts(Endpoints(["a:1", "b:1"]), Call(TXN, wire.TxnRequest(), repr, effect), HOUR)
+    assert timeouts(steps) == [("a:1", 2.5), ("b:1", ABOUT_AN_HOUR)]
+
+
+def test_an_attempt_gets_all_the_time_if_it_cannot_move_on_or_waits_on_purpose() -> None:
+    with Client("a:1", "b:1", timeout=HOUR) as client:
+        for steps in (
+            attempts(Endpoints(["a:1"]), Call(TXN, wire.TxnRequest(), repr), HOUR),
+            attempts(Endpoints(["a:1", "b:1"]), Call(TXN, wire.TxnRequest(), repr, Effect.WRITES_ONCE), HOUR),
+            wait(client._cluster, "7", None),
+        ):
+            assert timeouts(steps)[0] == ("a:1", ABOUT_AN_HOUR)
+
+
+def test_a_store_without_a_leader_has_done_nothing_so_any_call_moves_on() -> None:
+    no_leader = refusal(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
+    assert play([no_leader, DONE], Effect.WRITES_ONCE) == ["a:1", "b:1", "= 7"]
 
 
 def test_a_full_host_gives_way_even_if_it_leads() -> None:

@@ -58,6 +58,28 @@ test("a call whose time was used up by a blocked event loop gets another attempt
   assert.equal(await new Producer({ env: {}, timeout: "100ms", fetch }).queue("mail").push(1), "pushed");
 });
 
+test("a host that is cut off cannot use up the time of a call that may be repeated", async () => {
+  const expected = {
+    "Tasks/GetTask": ["short", "long"],
+    "Steps/CloseBatch": ["short", "long"],
+    "Tasks/CancelTasks": ["long", "long"],
+    "Tasks/WaitTask": ["long", "long"],
+    "Events/ListEvents": ["long", "long"],
+  };
+  for (const [method, timeouts] of Object.entries(expected)) {
+    const seen: string[] = [];
+    const fetch: typeof globalThis.fetch = (url, init) => {
+      const { headers } = init as { headers: Record<string, string> };
+      if (!String(url).endsWith(method)) return Promise.resolve(Response.json({}));
+      seen.push(Number(headers["connect-timeout-ms"]) <= 2500 ? "short" : "long");
+      const refusal = Response.json({ code: "unavailable", reason: "NO_LEADER" }, { status: 503 });
+      return Promise.resolve(seen.length === 1 ? refusal : Response.json({}));
+    };
+    await new Producer({ env: {}, url: "a,b", timeout: "1h", fetch }).call(method as keyof typeof expected, {});
+    assert.deepEqual(seen, timeouts, method);
+  }
+});
+
 test("replies may come byte by byte, with large numbers and unknown fields", () => {
   const data = frame((out) => out.string(900, "new").uint(4, 2 ** 53 - 1).element(4, 0).string(7, "ü".repeat(99)));
   const replies = new Replies();

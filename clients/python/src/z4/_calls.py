@@ -24,8 +24,9 @@ FIRST_WAIT = 0.02
 LONGEST_WAIT = 2.0
 ATTEMPT_MIN = 0.01
 """No attempt begins with less time than this, in seconds: it could not be answered before the deadline."""
-FIRST_PUSH_MAX = 2.5
-"""Seconds for the first attempt of a push, if there are other hosts. One that is cut off would use up all the time."""
+FIRST_ATTEMPT_MAX = 2.5
+"""Seconds for the first attempt of a call that another host could repeat. One that is cut off would wait for a leader
+until the deadline. The next attempt gets all that is left, because the call may just be slow."""
 LOOK_TIMEOUT = 1.0
 HOPS_MAX = 2
 """How often in a row a host may name another leader before we wait. If they do it more often, they do not agree yet."""
@@ -63,6 +64,8 @@ class Call(Generic[T]):
     """The queue that this is about, so that it can go to its leader."""
     request_id: str = ""
     """With this id, a repeated call creates nothing."""
+    is_long_poll: bool = False
+    """Whether the server holds its answer back on purpose."""
 
 
 @dataclass(frozen=True)
@@ -141,11 +144,12 @@ def attempts(endpoints: Endpoints, call: Call[T], timeout: float) -> Steps[T]:
     backoff, hops, is_first = Backoff(), 0, True
     doubt: Optional[CheckFirst] = None
     distrust = Distrust(endpoints)
+    may_cut_short = call.effect is not Effect.WRITES_ONCE and not call.is_long_poll
     while True:
         address, failure = yield from reach(endpoints, endpoints.address(call.queue), until - time.monotonic())
         left = max(until - time.monotonic(), ATTEMPT_MIN)
-        if is_first and call.request_id and endpoints.count() > 1:
-            left = min(left, FIRST_PUSH_MAX)
+        if is_first and may_cut_short and endpoints.count() > 1:
+            left = min(left, FIRST_ATTEMPT_MAX)
         answer = failure or (yield Send(address, call.method, call.request, left, is_first))
         is_first = False
         if not isinstance(answer, Error):

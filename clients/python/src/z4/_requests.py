@@ -163,7 +163,8 @@ _ENDS = {"dead": "is dead", "cancelled": "was cancelled", "expired": "has expire
 
 def _poll(hosts: Hosts, call: Call[T], until: float) -> Steps[T]:
     """Makes a call in which the server waits. Each attempt asks it to wait only for the time that is left."""
-    steps = attempts(hosts.endpoints, call, max(until - time.monotonic(), 0) + hosts.timeout)
+    left = max(until - time.monotonic(), 0)
+    steps = attempts(hosts.endpoints, replace(call, is_long_poll=left > 0), left + hosts.timeout)
     answer = None
     while True:
         call.request.wait.CopyFrom(convert.duration(max(until - time.monotonic(), 0)))

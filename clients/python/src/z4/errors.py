@@ -247,6 +247,8 @@ def from_rpc(error: grpc.RpcError, address: str) -> Error:
     if said in _OF_ETCD and code is not grpc.StatusCode.UNAVAILABLE:
         exception, reason = _OF_ETCD[said]
         return exception(explained, reason)
+    if said == "etcdserver: no leader":
+        return TryAgain(f"{address} knows no leader of the key-value store", "NO_LEADER")
     return _without_reason(code, said, address)
 
 

@@ -10,8 +10,11 @@ export const CREATE_TASK = "Tasks/CreateTask";
 export const OPEN_BATCH = "Steps/OpenBatch";
 // Long enough for a change of host and an election.
 const DEFAULT_TIMEOUT = "10s";
-// Limits the first attempt of a push. A host that is cut off would use up all the time.
-const FIRST_PUSH_MS = 2500;
+// Limits the first attempt of a call that another host could repeat. One that is cut off would use up all the time.
+// The next attempt gets all that is left, because the call may just be slow.
+const FIRST_ATTEMPT_MS = 2500;
+// The reads in which a host holds its answer back on purpose.
+const LONG_POLLS = ["Tasks/WaitTask", "Events/ListEvents"];
 // Safely below the ten minutes for which a server knows a request id.
 const REPEAT_MAX_MS = 9 * 60_000;
 
@@ -81,13 +84,14 @@ export class Caller {
     // A call outlives its deadline if the event loop was blocked. The host may have closed the connection meanwhile.
     const now = performance.now();
     const leftMs = now < until ? until - now : GRACE_MS;
-    const canMoveOn = hosts.addresses.length > 1 && leftMs > FIRST_PUSH_MS;
-    const isShort = isFirst && call.requestId && canMoveOn;
+    const canMoveOn = hosts.addresses.length > 1 && leftMs > FIRST_ATTEMPT_MS;
+    const mayCutShort = call.effect !== "writes once" && !LONG_POLLS.includes(call.method);
+    const isShort = isFirst && mayCutShort && canMoveOn;
     const send = (signal: AbortSignal) =>
-      hosts.send<Reply>(link, call.method, body, isShort ? FIRST_PUSH_MS : leftMs, signal);
+      hosts.send<Reply>(link, call.method, body, isShort ? FIRST_ATTEMPT_MS : leftMs, signal);
 
     try {
-      const reply = await (isShort ? withTimeout(FIRST_PUSH_MS, signal, send) : send(signal));
+      const reply = await (isShort ? withTimeout(FIRST_ATTEMPT_MS, signal, send) : send(signal));
       hosts.refresh(link);
       return reply;
     } catch (error) {
