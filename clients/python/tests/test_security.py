@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import hashlib
 import re
 import socket
@@ -9,6 +10,7 @@ import ssl
 import subprocess
 import threading
 import urllib.request
+import weakref
 from pathlib import Path
 from typing import Iterator, List
 
@@ -17,6 +19,7 @@ from servers import WITHIN, Server, until
 
 import z4
 from z4 import AsyncClient, Client, DistributedDict, Task
+from z4._streams import Stream
 
 OTHER_CA = "0" * 64
 
@@ -297,6 +300,27 @@ def sign(folder: Path, name: str, ca: str = "", usage: str = "") -> None:
         more = ["-CA", folder / f"{ca}.pem", "-CAkey", folder / f"{ca}.key", "-addext", f"extendedKeyUsage={usage}"]
         more += ["-addext", "subjectAltName=IP:127.0.0.1"]
     output("openssl", *new, *files, *more)
+
+
+def test_no_channel_goes_on_dialing_a_host_that_may_come_back_with_another_ca(tmp_path: Path) -> None:
+    sign(tmp_path, "ca")
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{down.getsockname()[1]}"
+        with Client(address, ca_file=tmp_path / "ca.pem") as client:
+            dialing = weakref.ref(client._cluster.channel(address, WITHIN).grpc)
+            ended = threading.Event()
+            # A quiet program may not collect its garbage for hours.
+            gc.disable()
+            try:
+                stream = Stream(client._cluster, lambda *_: ended.set())
+                assert ended.wait(WITHIN)
+                call = weakref.ref(stream._call)
+                stream.cancel()
+                del stream
+                until(lambda: dialing() is None and call() is None, "the end of the channel and its call")
+            finally:
+                gc.enable()
 
 
 def test_own_certificates_are_checked_and_can_be_replaced(program: Path, tmp_path: Path) -> None:

@@ -182,10 +182,14 @@ class Channels:
 
     def failure(self, address: str, failed: grpc.RpcError, began: float) -> Error:
         """Returns the error of a call that began at the time `began`, before it asked for its channel."""
+        # A stream raises itself. That cycle would keep a channel that we replace alive until a garbage collection.
+        failed.__traceback__ = None
         error = from_rpc(failed, address)
         channel = self._open.get(address)
         if channel and error.reason in ("UNREACHABLE", "OTHER_CLUSTER") and _has_name(address):
             channel.is_astray = True
+        if channel and error.reason == "UNREACHABLE":
+            self._stop_dialing(address, channel)
         if isinstance(error, Untrusted) and channel:
             channel.has_refused = True
             if channel.loaded_at < began:
@@ -207,6 +211,17 @@ class Channels:
             if channel.is_of_grpc:
                 forking.keep_for_ever(channel)
         self._open = {}
+
+    def _stop_dialing(self, address: str, failed: Channel) -> None:
+        """Replaces a channel by one that connects only for its first call.
+
+        gRPC goes on dialing while we use other hosts. If this one came back with a new secret, gRPC would log a refused
+        certificate twice a second. The CAs of the system rarely change, and take too long to load for each attempt.
+        """
+        has_own_ca = self._target.ca_file or self._target.ca_hashes
+        with self._lock:
+            if has_own_ca and failed.is_of_grpc and self._open.get(address) is failed:
+                self._open[address] = self._renewed(address, failed)
 
     def _renewed(self, address: str, old: Channel) -> Channel:
         new = self._secure(address, *old.credentials) if old.credentials else self._insecure(address)
