@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_proto::convert;
 use z4_proto::v1::{self, AttemptOutcome, TaskState};
-use z4_types::{Millis, TaskId, Token, labels};
+use z4_types::{Millis, TaskId, Token};
 
 use crate::task::pb_duration;
-use crate::{Error, NewTask, RetryPolicy, trace};
+use crate::{Error, NewTask, RetryPolicy};
 
 /// A task as the server stores it, with its state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +131,7 @@ impl StoredAttempt {
 
 impl StoredTask {
     /// Returns a new task that does the same work and is due now, or `None` if the payload is hidden. It has no key, no
-    /// TTL of its own and no tasks to wait for, and does not belong to the same trace or batch.
+    /// TTL of its own and no tasks to wait for, and does not belong to the same trace, batch or schedule.
     #[must_use]
     pub fn copy(&self) -> Option<NewTask> {
         if self.payload_hidden {
@@ -139,8 +139,7 @@ impl StoredTask {
         }
 
         let mut metadata = self.metadata.clone();
-        metadata.retain(|name, _| ![trace::PARENT, trace::STATE].contains(&name.as_str()));
-        metadata.retain(|name, _| name != labels::BATCH && !name.starts_with(labels::DEAD_PREFIX));
+        metadata.retain(|name, _| convert::is_copied(name));
         Some(NewTask(v1::NewTask {
             payload: self.payload.clone(),
             metadata,

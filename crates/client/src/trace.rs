@@ -12,8 +12,8 @@ pub(crate) use no_spans::{Sending, process};
 #[cfg(any(test, feature = "opentelemetry"))]
 pub(crate) use spans::{Sending, process};
 
-pub(crate) const PARENT: &str = "traceparent";
-pub(crate) const STATE: &str = "tracestate";
+const PARENT: &str = "traceparent";
+const STATE: &str = "tracestate";
 
 impl NewTask {
     /// Sets the W3C trace context, as in the HTTP headers of the same names. `tracestate` can be empty. The feature

@@ -7,10 +7,9 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use z4_proto::FieldMask;
-use z4_proto::convert::timestamp;
+use z4_proto::convert::{is_copied, timestamp};
 use z4_proto::v1::{self, Task, TaskState, new_task};
 use z4_service::{Resource, Verb};
-use z4_types::labels::{BATCH, DEAD_PREFIX};
 use z4_types::{Failure, Millis, reason};
 
 use super::single::{new_time, only};
@@ -217,11 +216,7 @@ async fn original(visit: &Visit) -> Result<Task, Failure> {
     let mut task = visit.task(visit.get("id")).await?;
     // Otherwise the copy would have an empty payload.
     visit.session.authorize(Verb::ReadPayloads, Resource::Queue(&task.queue))?;
-    // No schedule has created the copy, and it is not part of the old trace or batch.
-    task.metadata.retain(|name, _| {
-        !["z4.schedule", "z4.set", "z4.slot", "traceparent", "tracestate"].contains(&name.as_str())
-    });
-    task.metadata.retain(|name, _| name != BATCH && !name.starts_with(DEAD_PREFIX));
+    task.metadata.retain(|name, _| is_copied(name));
     Ok(task)
 }
 

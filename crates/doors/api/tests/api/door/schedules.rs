@@ -99,6 +99,10 @@ async fn each_task_of_a_schedule_names_its_slot_and_a_paused_schedule_can_be_run
     let slot = millis(status.last_slot.expect("it fired"), "slot").expect("a time");
     assert_eq!(first.metadata["z4.slot"], slot.rfc3339());
 
+    let original = client.get(first.id.parse().expect("an id")).await.expect("it runs");
+    let copy = client.create("copies", original.copy().expect("a payload")).await.expect("pushed");
+    assert!(client.get(copy).await.expect("it waits").metadata.is_empty(), "no schedule has created it");
+
     client.pause_schedule("ticks", "tick", "too loud", "ann").await.expect("paused");
     let paused = client.schedule("ticks", "tick").await.expect("is there");
     assert_eq!(paused.pause.expect("is paused").note, "too loud");
