@@ -38,13 +38,13 @@ pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// run the transaction again. Hosts also repeat it until its deadline, so the deadline itself has to be earlier.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long the first attempt of a push may take if there are other hosts. A host that is cut off from them would wait
+/// How long the first attempt of a call may take if there are other hosts. A host that is cut off from them would wait
 /// for a leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
-const FIRST_PUSH_MAX: Duration = Duration::from_millis(2_500);
+const FIRST_ATTEMPT_MAX: Duration = Duration::from_millis(2_500);
 
-/// Returns how long the first attempt of a push with this `timeout` may take.
-pub(crate) fn first_push(endpoints: &Endpoints, timeout: Duration) -> Duration {
-    if endpoints.len() > 1 { timeout.min(FIRST_PUSH_MAX) } else { timeout }
+/// Returns how long the first attempt of a call with this `timeout` may take.
+pub(crate) fn first_attempt(endpoints: &Endpoints, timeout: Duration) -> Duration {
+    if endpoints.len() > 1 { timeout.min(FIRST_ATTEMPT_MAX) } else { timeout }
 }
 
 /// After which failures a call is repeated.
@@ -53,6 +53,8 @@ pub(crate) enum Idempotency {
     /// The call is repeated after all temporary failures. This is for reads, and for writes that change nothing the
     /// second time.
     Always,
+    /// Like `Always`, for a read whose answer the server holds back on purpose.
+    LongPoll,
     /// The call is repeated after the same failures as with `Always`. This is for creates, whose request id makes
     /// sure that nothing is created twice.
     SameId,
@@ -64,6 +66,21 @@ pub(crate) enum Idempotency {
 }
 
 impl Idempotency {
+    /// Returns whether it matters to the caller that an attempt may have been done.
+    fn minds_doubt(self) -> bool {
+        !matches!(self, Self::Always | Self::LongPoll)
+    }
+
+    /// Returns whether a slow first attempt is given up for another host.
+    fn moves_on(self, route_key: RouteKey<'_>) -> bool {
+        match self {
+            Self::SameId | Self::SameIdBriefly => true,
+            // Calls about the whole cluster, such as SQL, are often slow on every host.
+            Self::Always => !matches!(route_key, RouteKey::Nothing),
+            Self::LongPoll | Self::IfNotDone => false,
+        }
+    }
+
     fn allows(self, error: &Error) -> bool {
         match error.kind() {
             Kind::Unavailable | Kind::Overloaded => true,
@@ -109,7 +126,7 @@ where
     let (mut refused, mut hops) = (0, 0);
     let mut doubt = None;
     let mut told: Option<Error> = None;
-    let mut first = (idempotency == Idempotency::SameId).then(|| first_push(endpoints, timeout));
+    let mut first = idempotency.moves_on(route_key).then(|| first_attempt(endpoints, timeout));
     loop {
         let (address, channel) = endpoints.to(route_key);
         let limit = first.take().unwrap_or(timeout);
@@ -123,7 +140,7 @@ where
         };
         let led = learn(endpoints, route_key, &address, &error);
         if !idempotency.allows(&error) {
-            let is_in_doubt = error.is_refusal() && doubt.is_some() && idempotency != Idempotency::Always;
+            let is_in_doubt = error.is_refusal() && doubt.is_some() && idempotency.minds_doubt();
             return Err(if is_in_doubt { error.after_doubt() } else { error });
         }
         let error = match &doubt {
@@ -183,7 +200,7 @@ pub(crate) fn learn(endpoints: &Endpoints, route_key: RouteKey<'_>, address: &st
 /// Returns the error of a call that `address` did not answer in time.
 pub(crate) fn deadline(address: &str, timeout: Duration, idempotency: Idempotency) -> Error {
     // For a read, this makes no difference.
-    let doubt = if idempotency == Idempotency::Always { "" } else { "; it may have done it" };
+    let doubt = if idempotency.minds_doubt() { "; it may have done it" } else { "" };
     let what = format!("{address} did not answer within {timeout:?}{doubt}");
     Error::new(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
@@ -421,6 +438,27 @@ mod tests {
                     .answer(Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, "no leader").to_status()));
             }
             other.creates.recv().await.expect("the push goes on");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_call_that_can_be_repeated_and_should_be_quick_leaves_a_slow_host() {
+        use Idempotency::*;
+        for (idempotency, expected) in [(Always, 2), (SameIdBriefly, 2), (LongPoll, 1), (IfNotDone, 1)] {
+            let endpoints = Endpoints::new(&["h:1".to_owned(), "h:2".to_owned()]).expect("address");
+            endpoints.searched.set(()).expect("these hosts need no ping");
+            let attempts = std::cell::Cell::new(0);
+            let answer = |_: Channel, _: Request<()>| {
+                attempts.set(attempts.get() + 1);
+                async {
+                    sleep(Duration::from_secs(4)).await;
+                    Ok(Response::new(()))
+                }
+            };
+
+            let rules = Rules { timeout: Duration::from_secs(10), fail_fast: false };
+            call(&endpoints, rules, RouteKey::Queue("q"), idempotency, (), answer).await.expect("in time");
+            assert_eq!(attempts.get(), expected, "{idempotency:?}");
         }
     }
 

@@ -340,7 +340,7 @@ impl Client {
         let about = RouteKey::Queue(queue);
         let (is_first, until) = (
             AtomicBool::new(true),
-            Instant::now() + crate::call::first_push(self.endpoints(), self.timeout()),
+            Instant::now() + crate::call::first_attempt(self.endpoints(), self.timeout()),
         );
         let send = |c, r| batching::create(c, r, is_first.swap(false, Relaxed).then_some(until));
         let reply = self.call(about, Idempotency::SameId, request, send).await;

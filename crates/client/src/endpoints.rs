@@ -75,6 +75,8 @@ pub(crate) struct Endpoints {
 pub(crate) enum RouteKey<'a> {
     /// The call does not need a certain leader, so any host can answer it.
     Nothing,
+    /// The call is about the key-value store, whose leader we do not remember.
+    Keys,
     /// The call is about this queue.
     Queue(&'a str),
     /// The call is about this task.
@@ -94,7 +96,7 @@ enum LeaderKey {
 impl RouteKey<'_> {
     fn place(self) -> Option<LeaderKey> {
         match self {
-            Self::Nothing => None,
+            Self::Nothing | Self::Keys => None,
             Self::Queue(queue) => Some(LeaderKey::Bucket(BucketId::of_name(queue))),
             Self::Task(id) => Some(LeaderKey::Bucket(id.bucket())),
             Self::Shard(shard) => Some(LeaderKey::Shard(shard)),

@@ -37,7 +37,7 @@ impl Client {
     /// `BATCH_TOO_LARGE` if the answer would be larger than 2 GiB; any other kind.
     pub async fn kv_range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
         let send = |c, r| async move { kv(c).range(r).await.map_err(translated) };
-        self.call(RouteKey::Nothing, Idempotency::Always, request, send).await
+        self.call(RouteKey::Keys, Idempotency::Always, request, send).await
     }
 
     /// Runs a transaction of the key-value store. Retries cannot run it twice. To set or delete a key, use a
@@ -53,7 +53,7 @@ impl Client {
                 .insert(KV_REQUEST_ID, id.parse().expect("hexadecimal digits are valid metadata"));
             async move { kv(c).txn(r).await.map_err(translated) }
         };
-        self.call(RouteKey::Nothing, Idempotency::SameIdBriefly, request, send).await
+        self.call(RouteKey::Keys, Idempotency::SameIdBriefly, request, send).await
     }
 
     /// Adds a host like [`Client::start_adding_peer`], but as a learner: it serves clients and gets a copy of the

@@ -103,7 +103,7 @@ impl Client {
             if !fail_fast {
                 self.look_around();
             }
-            match call(self.endpoints(), rules, about(id), Idempotency::Always, request, send).await {
+            match call(self.endpoints(), rules, about(id), Idempotency::LongPoll, request, send).await {
                 Ok(reply) => {
                     self.endpoints().leads(about(id), &reply.forwarded_to);
                     match Waited::from(reply) {
