@@ -97,7 +97,7 @@ wheel() {
   local bin=$work/venv/bin root=$work/z4db-$version
   python3 -m venv "$work/venv"
   cp -r clients/python "$work"
-  "$bin/pip" install wheel
+  "$bin/pip" install wheel pytest
   "$bin/pip" wheel --no-deps --wheel-dir "$out" "$work/python"
   "$bin/wheel" unpack --dest "$work" "$out/z4db-$version-py3-none-any.whl" >/dev/null
   install -D -t "$root/z4db-$version.data/scripts" "$tree"/bin/*
@@ -107,6 +107,9 @@ wheel() {
   "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
   "$bin/pip" install "$out/z4db-$version-"*manylinux*.whl
   "$bin/python" -c 'import sys, z4; assert "z4_kombu" in sys.modules, "the wheel lacks z4_kombu.pth"'
+  # Many projects make warnings errors, and our plugin must not fail their tests.
+  echo 'def test_nothing(): pass' >"$work/test_nothing.py"
+  "$bin/pytest" --quiet -W error "$work/test_nothing.py"
   try "$bin"
 }
 

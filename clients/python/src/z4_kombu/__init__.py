@@ -5,6 +5,8 @@ kombu has loaded its table of transports. Some installations skip such files. Fo
 serializer, which kombu loads before Celery reads any URL. That serializer can neither write nor read anything.
 
 This is not part of the package `z4`, because every program loads it. So it must import nothing.
+
+PYTEST_DONT_REWRITE: without this word, pytest warns in every project that the module is already imported.
 """
 
 import sys
