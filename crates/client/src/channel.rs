@@ -123,3 +123,34 @@ impl Future for Answering {
         Poll::Ready(Ok(answer))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::{Pending, pending};
+
+    use super::*;
+
+    struct NeverConnects;
+
+    impl Service<tonic::transport::Uri> for NeverConnects {
+        type Response = hyper_util::rt::TokioIo<tokio::io::DuplexStream>;
+        type Error = std::io::Error;
+        type Future = Pending<std::io::Result<Self::Response>>;
+
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn call(&mut self, _: tonic::transport::Uri) -> Self::Future {
+            pending()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_times_out_while_connecting_was_not_done() {
+        let endpoint = Endpoint::from_static("http://h:1").connect_timeout(Duration::from_secs(1));
+        let mut client = TasksClient::new(endpoint.connect_with_connector_lazy(NeverConnects));
+        let status = client.get_task(z4_proto::v1::GetTaskRequest::default()).await.expect_err("no host");
+        assert_eq!(crate::Error::from(status).reason(), z4_proto::reason::UNREACHABLE);
+    }
+}

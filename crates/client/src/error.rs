@@ -128,12 +128,23 @@ impl From<Failure> for Error {
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
-        let mut causes = std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
-        match causes.find_map(|cause| cause.downcast_ref()) {
+        let causes = || std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
+        if causes().any(is_connect_timeout) {
+            return Self::new(Kind::Unavailable, reason::UNREACHABLE, "connecting has timed out");
+        }
+
+        match causes().find_map(|cause| cause.downcast_ref()) {
             Some(z4_net::Error::Untrusted(advice)) => Self::new(Kind::Unauthenticated, TLS_FAILED, advice),
             _ => Self(Failure::from_status(&status)),
         }
     }
+}
+
+/// Recognises tonic's own timer for connecting, whose error is no `ConnectError`. It ends a handshake with a host that
+/// is frozen, and nothing was sent then.
+fn is_connect_timeout(cause: &(dyn std::error::Error + 'static)) -> bool {
+    let inner = cause.downcast_ref().and_then(std::io::Error::get_ref);
+    inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
 
 impl From<z4_proto::v1::Failure> for Error {
