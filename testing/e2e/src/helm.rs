@@ -1,4 +1,4 @@
-//! Installs the previous release with its Helm chart on a real kubelet, and upgrades, scales and harms it under load.
+//! Installs the previous release's Helm chart on a real kubelet. Under load, it upgrades, scales and deletes pods.
 //!
 //! `testing/e2e/real-programs/kubernetes-node` starts the node. Its apiserver keeps its own data in another z4.
 //!

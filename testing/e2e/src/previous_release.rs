@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::{tools, workspace};
 
-/// The newest release that is tagged, and its commit. Change both after each release.
+/// The newest tagged release, and its commit. Change both after each release.
 pub(crate) const VERSION: &str = "0.1.0";
 const COMMIT: &str = "9880772cf3c9acdb7012ead50d3ca273324f7376";
 

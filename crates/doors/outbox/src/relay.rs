@@ -25,7 +25,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 const IDLE_PAUSE: Duration = Duration::from_millis(50);
 /// That pause is so many times as long as the poll, which deleted rows can make slow.
 const IDLE_FACTOR: u32 = 10;
-/// For how long a host leaves the turn open after an offer got no answer.
+/// After an offer gets no answer, a host lets the others take over for this long.
 const DOUBT: Duration = Duration::from_secs(5);
 
 /// The settings `Z4_OUTBOX_…`.

@@ -1,4 +1,4 @@
-//! Digests and the messages about healing and health keep the bytes of each release (ADR-0040).
+//! Checks that digests, and the messages for healing and health, are encoded as in each release (ADR-0040).
 //! `part.rs` tests the other parts.
 
 use z4_consensus::{LogReport, Membership, Position};

@@ -59,7 +59,7 @@ fn a_chunk_has_its_golden_bytes_and_reads_back() {
     assert!(Stream::new(ShardId(5), chunk.head.stream).accept(&chunk).unwrap().complete);
 }
 
-/// Only the reading is fixed, because another version of Zstandard may write other bytes.
+/// We pin only decoding, because another version of Zstandard may write other bytes.
 #[test]
 fn a_chunk_with_the_released_compression_can_be_read() {
     let outer = "94000000d7882cc001070000050000005779b09960202d0d0000000002000000000000000000000000000000\
