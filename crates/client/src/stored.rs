@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_proto::convert;
 use z4_proto::v1::{self, AttemptOutcome, TaskState};
-use z4_types::{Millis, TaskId, Token};
+use z4_types::{Millis, TaskId, Token, labels};
 
 use crate::task::pb_duration;
 use crate::{Error, NewTask, RetryPolicy};
@@ -139,7 +139,7 @@ impl StoredTask {
         }
 
         let mut metadata = self.metadata.clone();
-        metadata.retain(|name, _| convert::is_copied(name));
+        metadata.retain(|name, _| labels::is_copied(name));
         Some(NewTask(v1::NewTask {
             payload: self.payload.clone(),
             metadata,

@@ -6,22 +6,21 @@
 #[cfg(any(test, feature = "opentelemetry"))]
 mod spans;
 
+use z4_types::labels::{TRACE_PARENT, TRACE_STATE};
+
 use crate::{NewTask, Task};
 #[cfg(not(any(test, feature = "opentelemetry")))]
 pub(crate) use no_spans::{Sending, process};
 #[cfg(any(test, feature = "opentelemetry"))]
 pub(crate) use spans::{Sending, process};
 
-const PARENT: &str = "traceparent";
-const STATE: &str = "tracestate";
-
 impl NewTask {
     /// Sets the W3C trace context, as in the HTTP headers of the same names. `tracestate` can be empty. The feature
     /// `opentelemetry` does not replace a context that was set this way.
     #[must_use]
     pub fn trace_context(self, traceparent: &str, tracestate: &str) -> Self {
-        let task = self.metadata(PARENT, traceparent);
-        if tracestate.is_empty() { task } else { task.metadata(STATE, tracestate) }
+        let task = self.metadata(TRACE_PARENT, traceparent);
+        if tracestate.is_empty() { task } else { task.metadata(TRACE_STATE, tracestate) }
     }
 }
 
@@ -29,13 +28,13 @@ impl Task {
     /// Returns the W3C `traceparent` of the push that has created the task.
     #[must_use]
     pub fn traceparent(&self) -> Option<&str> {
-        self.metadata.get(PARENT).map(String::as_str)
+        self.metadata.get(TRACE_PARENT).map(String::as_str)
     }
 
     /// Returns the W3C `tracestate` of the push that has created the task.
     #[must_use]
     pub fn tracestate(&self) -> Option<&str> {
-        self.metadata.get(STATE).map(String::as_str)
+        self.metadata.get(TRACE_STATE).map(String::as_str)
     }
 }
 

@@ -18,7 +18,7 @@ use z4_types::limits::{
 };
 
 use crate::{reason, v1};
-use z4_types::{Duration, Failure, Millis, QueueName, RequestId, TaskId, labels};
+use z4_types::{Duration, Failure, Millis, QueueName, RequestId, TaskId};
 
 /// The first second that a Timestamp can have: 0001-01-01T00:00:00Z.
 const SECONDS_MIN: i64 = -62_135_596_800;
@@ -186,14 +186,6 @@ pub fn request_id(text: &str, queue: &QueueName, field: &str) -> Result<Option<R
 pub fn task_bytes(task: &v1::NewTask) -> usize {
     let metadata: usize = task.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
     TASK_OVERHEAD_BYTES + task.payload.len() + metadata + task.group.len() + task.r#type.len()
-}
-
-/// Returns whether the copy of a task gets this label. It is not part of the old trace or batch, it has not died, and
-/// no schedule has created it.
-#[must_use]
-pub fn is_copied(label: &str) -> bool {
-    let of_the_original = ["traceparent", "tracestate", labels::BATCH, "z4.schedule", "z4.set", "z4.slot"];
-    !of_the_original.contains(&label) && !label.starts_with(labels::DEAD_PREFIX)
 }
 
 #[cfg(test)]

@@ -14,10 +14,7 @@ mod schedule;
 
 pub(crate) use purge::{IN_GROUPS, KEYS, LEASED, WALK};
 pub use purge::{Purge, PurgeCursor};
-pub use schedule::{
-    Fire, Firing, PauseSchedule, RunSchedule, SCHEDULE_KEY, SET_KEY, SLOT_KEY, SetSchedule,
-    check_schedule_name,
-};
+pub use schedule::{Fire, Firing, PauseSchedule, RunSchedule, SetSchedule, check_schedule_name};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

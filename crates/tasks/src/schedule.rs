@@ -16,10 +16,11 @@
 //! - The rows of schedules: `slots.rs`.
 
 use serde::{Deserialize, Serialize};
+use z4_types::labels::SET;
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{Duration, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
-use crate::command::{NewTask, SET_KEY};
+use crate::command::NewTask;
 use crate::paused::Paused;
 
 /// What happens when a schedule should create a task, but its last task has not finished. A dead task counts as
@@ -68,7 +69,7 @@ impl Schedule {
     /// Returns the set in which the schedule was declared.
     #[must_use]
     pub fn set(&self) -> Option<&str> {
-        self.template.metadata.iter().find(|(key, _)| key == SET_KEY).map(|(_, set)| set.as_str())
+        self.template.metadata.iter().find(|(key, _)| key == SET).map(|(_, set)| set.as_str())
     }
 }
 
@@ -345,8 +346,8 @@ impl SchedulePatch {
 }
 
 fn label_with_set(task: &mut NewTask, set: &str) {
-    task.metadata.retain(|(key, _)| key != SET_KEY);
-    task.metadata.push((SET_KEY.to_owned(), set.to_owned()));
+    task.metadata.retain(|(key, _)| key != SET);
+    task.metadata.push((SET.to_owned(), set.to_owned()));
     task.metadata.sort();
 }
 

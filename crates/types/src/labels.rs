@@ -6,6 +6,16 @@ use crate::{QueueName, TYPE_LABEL};
 pub const BATCH: &str = "z4.batch";
 /// For a callback: the id of its batch.
 pub const CALLBACK_OF: &str = "z4.batch.id";
+/// The name of the schedule that has created a task.
+pub const SCHEDULE: &str = "z4.schedule";
+/// The time at which the schedule should create it, as RFC 3339 in UTC.
+pub const SLOT: &str = "z4.slot";
+/// The set in which the schedule was declared. It is stored in the schedule's task (ADR-0055).
+pub const SET: &str = "z4.set";
+/// The W3C `traceparent` of the push that has created a task.
+pub const TRACE_PARENT: &str = "traceparent";
+/// Its `tracestate`.
+pub const TRACE_STATE: &str = "tracestate";
 /// The id of the outbox row that a task was made of.
 pub const OUTBOX_ROW: &str = "z4.outbox.id";
 /// What the labels of a dead letter begin with.
@@ -31,6 +41,14 @@ pub const WEBHOOK_URL: &str = "z4.webhook.url";
 #[must_use]
 pub fn is_added(name: &str) -> bool {
     name.starts_with(BATCH) || name.starts_with(DEAD_PREFIX) || name == OUTBOX_ROW
+}
+
+/// Returns whether the copy of a task gets this label. It is not part of the old trace or batch, it has not died, and
+/// no schedule has created it.
+#[must_use]
+pub fn is_copied(name: &str) -> bool {
+    let of_the_original = [TRACE_PARENT, TRACE_STATE, BATCH, SCHEDULE, SET, SLOT];
+    !of_the_original.contains(&name) && !name.starts_with(DEAD_PREFIX)
 }
 
 /// Returns the value of a label.

@@ -109,7 +109,7 @@ pub(super) fn template(push: &Push, payload: Vec<u8>) -> Result<NewTask, Failure
     if let Some(group) = &push.group {
         task = task.group(group);
     }
-    if push.meta.iter().all(|(key, _)| key != "traceparent") {
+    if push.meta.iter().all(|(key, _)| key != z4_types::labels::TRACE_PARENT) {
         task = traced(task);
     }
     Ok(push.meta.iter().fold(task, |task, (key, value)| task.metadata(key, value)))
@@ -124,10 +124,9 @@ pub(super) fn task_for_each_line(text: &[u8]) -> Vec<NewTask> {
 /// Adds the W3C trace context of the program that runs us, which OpenTelemetry passes in these variables.
 fn traced(task: NewTask) -> NewTask {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    match (variable("TRACEPARENT"), variable("TRACESTATE")) {
-        (Some(parent), Some(state)) => task.metadata("traceparent", parent).metadata("tracestate", state),
-        (Some(parent), None) => task.metadata("traceparent", parent),
-        (None, _) => task,
+    match variable("TRACEPARENT") {
+        Some(parent) => task.trace_context(&parent, &variable("TRACESTATE").unwrap_or_default()),
+        None => task,
     }
 }
 

@@ -13,7 +13,7 @@ use opentelemetry::trace::{
 use opentelemetry::{Context, KeyValue, global};
 use z4_types::limits::{METADATA_BYTES_MAX, METADATA_KEYS_MAX};
 
-use super::{PARENT, STATE};
+use super::{TRACE_PARENT, TRACE_STATE};
 use crate::{Error, HandlerError, NewTask, Task};
 
 /// The span of a push. It ends when this is dropped.
@@ -29,7 +29,7 @@ impl Sending {
         if own.is_valid() {
             let parent = format!("00-{}-{}-{:02x}", own.trace_id(), own.span_id(), own.trace_flags());
             let state = own.trace_state().header();
-            let bytes = PARENT.len() + parent.len() + STATE.len() + state.len();
+            let bytes = TRACE_PARENT.len() + parent.len() + TRACE_STATE.len() + state.len();
             for task in tasks.iter_mut().filter(|task| takes_context(task, bytes)) {
                 *task = std::mem::take(task).trace_context(&parent, &state);
             }
@@ -74,7 +74,7 @@ fn start(operation: &'static str, kind: SpanKind, queue: &str, more: KeyValue, p
 fn takes_context(NewTask(task): &NewTask, bytes: usize) -> bool {
     let used: usize = task.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
     let has_room = task.metadata.len() + 2 <= METADATA_KEYS_MAX && used + bytes <= METADATA_BYTES_MAX;
-    has_room && !task.metadata.contains_key(PARENT)
+    has_room && !task.metadata.contains_key(TRACE_PARENT)
 }
 
 /// Returns the span that has pushed the task, if the task names one in the right form.

@@ -8,12 +8,13 @@
 //! - Each slot of a schedule is handled once, and in order: `Progress::passed` only increases.
 //! - If a slot creates no task, the history and a counter of the schedule say why.
 
+use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{Duration, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, cut, put_item};
-use crate::command::{Due, Fire, Firing, RunSchedule, SCHEDULE_KEY, SLOT_KEY};
+use crate::command::{Due, Fire, Firing, RunSchedule};
 use crate::dedup::EarlierRequest;
 use crate::outcome::{Fired, Refusal, ScheduleRun};
 use crate::rows::key::Scope;
@@ -185,9 +186,9 @@ impl Bucket {
         task.ttl = task.ttl.map(|ttl| Duration(ttl.0.saturating_add(jitter.0)));
         (task.request, task.key) = (None, None);
         task.after.clear();
-        task.metadata.retain(|(key, _)| key != SCHEDULE_KEY && key != SLOT_KEY);
-        task.metadata.push((SCHEDULE_KEY.to_owned(), name.to_owned()));
-        task.metadata.push((SLOT_KEY.to_owned(), slot.rfc3339()));
+        task.metadata.retain(|(key, _)| key != SCHEDULE && key != SLOT);
+        task.metadata.push((SCHEDULE.to_owned(), name.to_owned()));
+        task.metadata.push((SLOT.to_owned(), slot.rfc3339()));
         task.metadata.sort();
         let mut bytes = Vec::with_capacity(task.weight() + 64);
         put_item(&mut bytes, &task);

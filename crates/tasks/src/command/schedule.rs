@@ -1,5 +1,6 @@
 //! Commands for schedules, and their checks against the limits.
 
+use z4_types::labels::{SCHEDULE, SET, SLOT};
 use z4_types::limits::{
     CATCH_UP_MS_MAX, CATCH_UP_MS_MIN, CRON_BYTES_MAX, JITTER_MS_MAX, METADATA_BYTES_MAX, METADATA_KEYS_MAX,
     SCHEDULE_NAME_BYTES_MAX, ZONE_NAME_BYTES_MAX,
@@ -11,19 +12,13 @@ use crate::schedule::Schedule;
 use crate::task::Due;
 use crate::task::check::{Invalid, invalid};
 
-/// The metadata key under which a task contains the name of the schedule that created it.
-pub const SCHEDULE_KEY: &str = "z4.schedule";
-/// The metadata key for the time at which the schedule should create the task, as RFC 3339 in UTC.
-pub const SLOT_KEY: &str = "z4.slot";
-/// The metadata key for the set in which the schedule was declared. It is stored in the schedule's task (ADR-0055).
-pub const SET_KEY: &str = "z4.set";
 /// Metadata keys with this prefix are reserved for z4.
 const OWN_PREFIX: &str = "z4.";
 /// How many metadata pairs z4 adds to a task that a schedule creates.
 const OWN_PAIRS: usize = 2;
 /// The largest size in bytes of the metadata that z4 adds to a task of a schedule: both keys, the longest schedule
 /// name, and a time.
-const OWN_BYTES: usize = SCHEDULE_KEY.len() + SLOT_KEY.len() + SCHEDULE_NAME_BYTES_MAX + 24;
+const OWN_BYTES: usize = SCHEDULE.len() + SLOT.len() + SCHEDULE_NAME_BYTES_MAX + 24;
 
 /// Creates or changes a schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -209,7 +204,7 @@ impl Schedule {
     fn check_metadata(&self) -> Result<(), Invalid> {
         let metadata = &self.template.metadata;
         let is_reserved =
-            |key: &str| key.starts_with(OWN_PREFIX) && ![z4_types::TYPE_LABEL, SET_KEY].contains(&key);
+            |key: &str| key.starts_with(OWN_PREFIX) && ![z4_types::TYPE_LABEL, SET].contains(&key);
         if let Some((key, _)) = metadata.iter().find(|(key, _)| is_reserved(key)) {
             return invalid(
                 "task.metadata",
@@ -224,7 +219,7 @@ impl Schedule {
             return invalid(
                 "task.metadata",
                 format!(
-                    "has {keys} keys; the limit for a schedule is {most}, because z4 adds {SCHEDULE_KEY} and {SLOT_KEY}"
+                    "has {keys} keys; the limit for a schedule is {most}, because z4 adds {SCHEDULE} and {SLOT}"
                 ),
             );
         }
@@ -234,7 +229,7 @@ impl Schedule {
             return invalid(
                 "task.metadata",
                 format!(
-                    "has {bytes} bytes; the limit for a schedule is {most}, because z4 adds {SCHEDULE_KEY} and {SLOT_KEY}"
+                    "has {bytes} bytes; the limit for a schedule is {most}, because z4 adds {SCHEDULE} and {SLOT}"
                 ),
             );
         }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use z4_types::labels::SET;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{BucketId, BucketSet, QueueName};
 
 use super::{queue_number, queue_record};
-use crate::command::SET_KEY;
 use crate::rows::{Definition, Progress, key, read_fate};
 use crate::schedule::{ScheduleInfo, SlotRecord};
 use crate::slots::definition_row;
@@ -124,7 +124,7 @@ pub fn schedules_of_set(
     set: &str,
 ) -> Result<Vec<(QueueName, String)>, Fault> {
     let name_if_member = |key: &[u8], value: &[u8]| -> Result<Option<String>, Fault> {
-        let is_member = Definition::read(value)?.schedule.template.pairs().any(|pair| pair == (SET_KEY, set));
+        let is_member = Definition::read(value)?.schedule.template.pairs().any(|pair| pair == (SET, set));
         let (_, name) = key::read_schedule_of(key)?;
         Ok(is_member.then(|| name.to_owned()))
     };

@@ -106,7 +106,7 @@ async fn the_span_of_a_handler_is_current_and_a_child_of_the_push() {
             metadata
         });
     created.expect("created");
-    assert_eq!(metadata[STATE], "shop=7");
+    assert_eq!(metadata[TRACE_STATE], "shop=7");
 
     let handler = |_| async {
         tokio::task::yield_now().await;
@@ -127,7 +127,7 @@ async fn the_span_of_a_handler_is_current_and_a_child_of_the_push() {
     let mut ended = ENDED.lock().clone();
     ended.retain(|span| span.0.ends_with("traced"));
     let (send, process) = (ended[0].3, ended[1].3);
-    assert_eq!(metadata[PARENT], format!("00-{:032x}-{send}-01", 9));
+    assert_eq!(metadata[TRACE_PARENT], format!("00-{:032x}-{send}-01", 9));
     let expected = [
         ("send traced".into(), SpanKind::Producer, 1.into(), send, Status::Unset),
         ("process traced".into(), SpanKind::Consumer, send, process, Status::error(process.to_string())),
@@ -143,14 +143,14 @@ fn a_task_with_its_own_context_or_without_room_is_not_changed() {
     let mut after = before.clone();
     drop(Sending::begin("q", &mut after));
     assert_eq!(before[..2], after[..2]);
-    assert!(after[2].0.metadata.contains_key(PARENT));
+    assert!(after[2].0.metadata.contains_key(TRACE_PARENT));
 }
 
 #[test]
 fn a_broken_context_is_ignored() {
     let zero = format!("00-{:032x}-{:016x}-01", 0, 1);
     for parent in ["", "00-1-2-01", "é-é-é-é", &zero] {
-        let metadata = [(PARENT.to_owned(), parent.to_owned())].into();
+        let metadata = [(TRACE_PARENT.to_owned(), parent.to_owned())].into();
         let task = v1::LeasedTask { id: TaskId(1).to_string(), metadata, ..Default::default() };
         assert_eq!(sender(&Task::from_pb(task, &"q".into()).expect("a task")), None, "{parent}");
     }

@@ -9,10 +9,11 @@
 //!
 //! [`SetSchedule::check`]: z4_tasks::command::SetSchedule::check
 
-use z4_tasks::command::{NewTask, Retry, SET_KEY, check_schedule_name};
+use z4_tasks::command::{NewTask, Retry, check_schedule_name};
 use z4_tasks::{
     Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord, TemplateField,
 };
+use z4_types::labels::SET;
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
 
 use super::{below, duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
@@ -111,9 +112,8 @@ pub(crate) fn schedule_patch(
     };
     if !patch.template_fields.is_empty() {
         let task = new_task(pb.task.unwrap_or_default(), queue, TASK).map_err(below("schedule"))?;
-        if task.metadata.iter().any(|(key, _)| key == SET_KEY) {
-            let what =
-                format_args!("has the key {SET_KEY:?}, which is reserved; use DeclareSchedules for sets");
+        if task.metadata.iter().any(|(key, _)| key == SET) {
+            let what = format_args!("has the key {SET:?}, which is reserved; use DeclareSchedules for sets");
             return Err(Failure::invalid("schedule.task.metadata", reason::FIELD_INVALID, what));
         }
         patch.template = Some(Box::new(task));
@@ -186,7 +186,7 @@ fn pb_schedule(schedule: &Schedule) -> v1::Schedule {
 
 fn pb_template(task: &NewTask) -> v1::NewTask {
     let mut metadata = task.metadata.clone();
-    metadata.retain(|(key, _)| key != SET_KEY);
+    metadata.retain(|(key, _)| key != SET);
     v1::NewTask {
         payload: task.payload.clone(),
         r#type: z4_types::take_task_type(&mut metadata),

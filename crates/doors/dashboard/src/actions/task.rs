@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use z4_proto::FieldMask;
-use z4_proto::convert::{is_copied, timestamp};
+use z4_proto::convert::timestamp;
 use z4_proto::v1::{self, Task, TaskState, new_task};
 use z4_service::{Resource, Verb};
+use z4_types::labels::is_copied;
 use z4_types::{Failure, Millis, reason};
 
 use super::single::{new_time, only};

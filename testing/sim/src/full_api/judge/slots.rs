@@ -12,9 +12,10 @@
 //! # Not here
 //! - Clients' changes of schedules, and the comparison with the rows: see `schedules.rs`.
 
-use z4_tasks::command::{Due, Fire, Firing, NewTask, RunSchedule, SCHEDULE_KEY, SLOT_KEY};
+use z4_tasks::command::{Due, Fire, Firing, NewTask, RunSchedule};
 use z4_tasks::outcome::{Fired, Refusal, ScheduleRun};
 use z4_tasks::{EventKind, LastRun, Overlap, Read, Schedule, SlotFate};
+use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Millis, QueueName, TaskId};
 
@@ -382,7 +383,7 @@ impl Judge {
         if let Some(info) = row(rows, id) {
             let says = |key: &str, value: &str| info.metadata.iter().any(|(k, v)| k == key && v == value);
             ensure!(
-                says(SCHEDULE_KEY, name) && says(SLOT_KEY, &slot.rfc3339()),
+                says(SCHEDULE, name) && says(SLOT, &slot.rfc3339()),
                 "SLOT",
                 "task {id} of slot {slot} of {name} has the wrong labels: {:?}",
                 info.metadata
