@@ -19,7 +19,7 @@ use z4_types::Kind;
 use crate::Error;
 use crate::backoff::Backoff;
 use crate::channel::{Channel, TIMER_GRACE};
-use crate::endpoints::{Endpoints, RouteKey};
+use crate::endpoints::{CONNECT_TIMEOUT, Endpoints, RouteKey};
 use crate::tls::{Round, TLS_FAILED};
 
 /// If less time than this is left, the call is not repeated. The answer would come after the deadline, and turn a
@@ -39,7 +39,7 @@ pub(crate) const SPAN_MAX: Duration = Duration::from_secs(24 * 3_600);
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long the first attempt of a call may take if there are other hosts. A host that is cut off from them would wait
-/// for a leader until the deadline. This is longer than an election, and than [`crate::endpoints::CONNECT_TIMEOUT`].
+/// for a leader until the deadline. This is longer than an election, and than [`CONNECT_TIMEOUT`].
 const FIRST_ATTEMPT_MAX: Duration = Duration::from_millis(2_500);
 
 /// Returns how long the first attempt of a call with this `timeout` may take.
@@ -157,7 +157,10 @@ where
         if round.is_searching() && Instant::now() + ATTEMPT_MIN < until {
             continue;
         }
-        if error.reason() == reason::UNREACHABLE {
+
+        // A host that is starting or busy has not refused, so it gets further attempts for as long as they fit.
+        let may_yet_connect = error.is_slow_to_connect() && Instant::now() + 2 * CONNECT_TIMEOUT < until;
+        if error.reason() == reason::UNREACHABLE && !may_yet_connect {
             refused += 1;
             if rules.fail_fast && refused >= endpoints.len() {
                 return Err(error);
@@ -499,6 +502,22 @@ mod tests {
             assert_eq!((error.kind(), error.reason()), (Kind::Unavailable, reason::UNREACHABLE), "{error}");
             assert!(error.message().contains(&address), "{error}");
             assert!(start.elapsed() < timeout + Duration::from_secs(3), "{:?}", start.elapsed());
+        }
+    }
+
+    /// A host that starts has opened its port, but does not shake hands yet.
+    #[tokio::test]
+    async fn a_slow_handshake_is_tried_again_even_with_fail_fast() {
+        let starting = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
+        let address = starting.local_addr().expect("bound").to_string();
+        let hashes = vec![z4_net::Secret::generate().ca_hash()];
+        let builder = Client::builder([address]).tls(z4_net::ClientTls { hashes, ..Default::default() });
+        let client = builder.timeout(Duration::from_secs(600)).fail_fast(true).build().expect("address");
+
+        let attempts = async { [starting.accept().await, starting.accept().await, starting.accept().await] };
+        tokio::select! {
+            answer = client.ping() => panic!("it has given up: {answer:?}"),
+            _ = attempts => {}
         }
     }
 

@@ -9,6 +9,8 @@ use z4_types::{Failure, Kind, TaskId};
 use crate::call::SPAN_MAX;
 use crate::tls::TLS_FAILED;
 
+const CONNECT_TIMED_OUT: &str = "connecting has timed out";
+
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -114,6 +116,11 @@ impl Error {
         self.kind() == Kind::OutcomeUnknown || host.contains(&self.reason())
     }
 
+    /// Returns whether the host has neither accepted nor refused a connection in time.
+    pub(crate) fn is_slow_to_connect(&self) -> bool {
+        self.reason() == reason::UNREACHABLE && self.message().contains(CONNECT_TIMED_OUT)
+    }
+
     /// Returns whether the host has lost its leader, or its way there.
     pub(crate) fn is_failover(&self) -> bool {
         [reason::NO_LEADER, reason::OUTCOME_UNKNOWN].contains(&self.reason())
@@ -130,7 +137,7 @@ impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         let causes = || std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
         if causes().any(is_connect_timeout) {
-            return Self::new(Kind::Unavailable, reason::UNREACHABLE, "connecting has timed out");
+            return Self::new(Kind::Unavailable, reason::UNREACHABLE, CONNECT_TIMED_OUT);
         }
 
         match causes().find_map(|cause| cause.downcast_ref()) {
@@ -140,9 +147,12 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// Recognises tonic's own timer for connecting, whose error is no `ConnectError`. It ends a handshake with a host that
-/// is frozen, and nothing was sent then.
+/// Recognises both timers for connecting: ours, and that of tonic, whose error is no `ConnectError`. They end a
+/// handshake with a host that is frozen, and nothing was sent then.
 fn is_connect_timeout(cause: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(z4_net::Error::Unreachable(error)) = cause.downcast_ref() {
+        return error.kind() == std::io::ErrorKind::TimedOut;
+    }
     let inner = cause.downcast_ref().and_then(std::io::Error::get_ref);
     inner.is_some_and(|inner| inner.is::<tokio::time::error::Elapsed>())
 }
