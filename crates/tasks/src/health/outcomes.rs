@@ -73,6 +73,8 @@ struct Setbacks {
     number: u64,
     at: Millis,
     task: TaskId,
+    /// Their share in the minute up to the last one.
+    in_its_minute: Share,
     /// Bit `n` is set if the outcome `number - n` was one of them.
     bits: u64,
     /// How many there were without a success in between, up to the last one, and when these began.
@@ -136,9 +138,13 @@ impl Outcomes {
         is_open: &dyn Fn(TaskId) -> bool,
     ) -> Option<Share> {
         let setbacks = self.setbacks[kind as usize].as_ref()?;
-        let in_minute = Share { count: setbacks.minute.sum(now), of: self.minute.sum(now) };
-        if in_minute.count >= IN_MINUTE_MIN && in_minute.count * IN_MINUTE_ONE_OF >= in_minute.of {
-            return Some(in_minute);
+
+        // The share counts from the minute before the last setback. In the present minute it would rise again whenever
+        // old successes drop out, and an alarm that has ended would return.
+        let Share { count, of } = setbacks.in_its_minute;
+        let recent = Share { count, of: of + (self.count - setbacks.number) };
+        if setbacks.minute.sum(now) >= IN_MINUTE_MIN && recent.count * IN_MINUTE_ONE_OF >= recent.of {
+            return Some(recent);
         }
 
         let nothing_works = setbacks.number > self.last_success
@@ -147,7 +153,7 @@ impl Outcomes {
         let of_latest = u64::from(setbacks.latest_bits(self.count).count_ones());
         let share = if nothing_works {
             Share { count: setbacks.in_a_row, of: self.count - self.last_success }
-        } else if in_minute.of < LATEST && of_latest > LATEST / 2 {
+        } else if self.minute.sum(now) < LATEST && of_latest > LATEST / 2 {
             Share { count: of_latest, of: self.count.min(LATEST) }
         } else {
             return None;
@@ -172,6 +178,7 @@ impl Outcomes {
         }
         setbacks.in_a_row += 1;
         setbacks.minute.add(now);
+        setbacks.in_its_minute = Share { count: setbacks.minute.sum(now), of: self.minute.sum(now) };
         setbacks.bits = setbacks.latest_bits(self.count) | 1;
         setbacks.number = self.count;
         setbacks.at = now;
@@ -187,6 +194,7 @@ impl Setbacks {
             number: 0,
             at: now,
             task,
+            in_its_minute: Share { count: 0, of: 0 },
             bits: 0,
             in_a_row: 0,
             in_a_row_since: now,

@@ -64,6 +64,15 @@ fn the_alarm_lasts_through_the_back_off_and_ends_with_its_tasks() {
 }
 
 #[test]
+fn an_alarm_that_has_ended_returns_only_with_a_new_failure() {
+    for failures in (10..150).step_by(5) {
+        let (_, alarms) = play(&[".".repeat(400), "x".repeat(failures), ".".repeat(400)].concat(), 200);
+        let after_the_last = &alarms[399 + failures..];
+        assert!(!after_the_last.windows(2).any(|pair| pair == [false, true]), "{failures} failures");
+    }
+}
+
+#[test]
 fn the_commonest_error_is_found_among_a_million_others_in_fixed_memory() {
     let mut outcomes = Outcomes::default();
     for number in 0..1_500_000 {
