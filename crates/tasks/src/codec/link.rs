@@ -1,10 +1,10 @@
-//! The bytes of links between buckets: their steps, answers and notices (`docs/FORMATS.md`, "Links between buckets").
+//! The bytes of links between buckets: their steps and notices (`docs/FORMATS.md`, "Links between buckets").
 
 use z4_types::{Malformed, Reader, TaskId, put_len, put_u64, put_u128};
 
 use super::fields::{read_bucket, read_list};
 use crate::Fault;
-use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+use crate::link::{LinkStep, Notice, Standing, Standings};
 
 impl LinkStep {
     /// Appends the bytes of the step.
@@ -38,34 +38,6 @@ impl LinkStep {
             _ => return Err(Malformed("unknown step of a link")),
         };
         reader.end("bytes behind a step of a link").map(|()| step)
-    }
-}
-
-impl LinkAnswer {
-    /// Appends the bytes of the answer.
-    pub fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Standings(standings) => {
-                out.push(1);
-                put_standings(out, standings);
-            }
-            Self::Handled(notices) => put_notices(out, 2, notices),
-        }
-    }
-
-    /// Reads the bytes of an answer.
-    ///
-    /// # Errors
-    /// If they are damaged, or if a newer version wrote them.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        let reader = &mut Reader::new(bytes);
-        let answer = match reader.u8("answer to a link")? {
-            1 => Self::Standings(read_standings(reader)?),
-            2 => Self::Handled(read_list(reader, Notice::read)?),
-            _ => return Err(Malformed("unknown answer to a link").into()),
-        };
-        reader.end("bytes behind an answer to a link")?;
-        Ok(answer)
     }
 }
 
