@@ -190,11 +190,12 @@ impl Scheduler {
             }
             let is_overdue = due.is_some_and(|due| due.max(wanted_since) + OVERDUE_AFTER < handle.wall());
 
-            // Another leader may have succeeded since our failure.
+            // Another leader may have succeeded since our failure. That is over then, even if we lead again.
             let last = handle.registry().recovery.backed_up_at;
             let host = &handle.identity().host;
             let leads = handle.leader(z4_types::ShardId(0)).as_ref() == Some(host);
-            let failure = self.failure.lock().clone().filter(|(_, failed_at)| leads || *failed_at > last);
+            self.failure.lock().take_if(|(_, failed_at)| !leads && *failed_at <= last);
+            let failure = self.failure.lock().clone();
 
             let state = if last == Millis(0) { "have never worked" } else { "no longer work" };
             let hangs = self.turn.try_lock().is_err() && self.progress_at.lock().elapsed() > HANGS_AFTER;
