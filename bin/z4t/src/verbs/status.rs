@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::{Client, Error, Kind, Member, ScheduleStatus, ShardPlacement};
+use z4_client::{Client, Error, Info, Kind, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
 
 use super::attention::{self, Concerns};
@@ -55,50 +55,84 @@ impl Problem {
     }
 }
 
-pub(super) async fn run(z4: &mut Session) -> Result<(), Failure> {
-    if let Some(client) = better_informed(z4).await {
-        z4.client = client;
-    }
-    report(z4).await
+/// What one host knows about the cluster.
+struct View {
+    /// None if the user may not see it.
+    cluster: Option<(Info, Vec<ShardPlacement>)>,
+    /// The hosts that do not answer it, although they count as up.
+    unheard: Vec<String>,
+    warnings: Vec<String>,
 }
 
-/// A host that is cut off takes all others for lost. So this looks for a given address that knows more leaders.
-async fn better_informed(z4: &Session) -> Option<Client> {
-    let leaderless = async |client: &Client| {
-        let shards = tokio::time::timeout(IMPAIRED_TIMEOUT, client.list_shards()).await.ok()?.ok()?;
-        (!shards.is_empty()).then(|| shards.iter().filter(|shard| shard.state == "leaderless").count())
-    };
-    let others = z4.connection.url.addresses.get(1..).filter(|others| !others.is_empty())?;
-    let at_first = leaderless(&z4.client).await.filter(|count| *count > 0)?;
+pub(super) async fn run(z4: &mut Session) -> Result<(), Failure> {
+    let mut view = ask_hosts(z4).await?;
+    if let Some(client) = better_informed(z4, &view).await {
+        z4.client = client;
+        view = ask_hosts(z4).await?;
+    }
+    report(z4, view).await
+}
 
-    for address in others {
+/// A host that is cut off takes all others for lost. So this looks for a given address that hears more of the cluster.
+async fn better_informed(z4: &Session, view: &View) -> Option<Client> {
+    let leaderless =
+        |shards: &[ShardPlacement]| shards.iter().filter(|shard| shard.state == "leaderless").count();
+    let leaderless_at_first = leaderless(&view.cluster.as_ref()?.1);
+    // For its first two seconds, such a host still believes in its leaders.
+    let misses_several = view.unheard.len() > 1;
+    if leaderless_at_first == 0 && !misses_several {
+        return None;
+    }
+
+    let knows_more = async |client: &Client| -> Result<bool, Error> {
+        let shards = client.list_shards().await?;
+        if !shards.is_empty() && leaderless(&shards) < leaderless_at_first {
+            return Ok(true);
+        }
+        let reports = client.host_reports().await?;
+        Ok(reports.iter().filter(|report| view.unheard.contains(&report.host)).count() > 1)
+    };
+    for address in z4.connection.url.addresses.iter().skip(1) {
         let mut connection = z4.connection.clone();
         connection.url.addresses = vec![address.clone()];
         let client = connection.builder().ok()?.timeout(z4.timeout).fail_fast(true).build().ok()?;
-        if leaderless(&client).await.is_some_and(|count| count < at_first) {
+        if tokio::time::timeout(IMPAIRED_TIMEOUT, knows_more(&client)).await == Ok(Ok(true)) {
             return Some(client);
         }
     }
     None
 }
 
-async fn report(z4: &Session) -> Result<(), Failure> {
+async fn ask_hosts(z4: &Session) -> Result<View, Error> {
     let client = &z4.client;
     let (ping, cluster) =
         tokio::join!(client.ping(), async { tokio::try_join!(client.cluster_info(), client.list_shards()) });
     let mut warnings = ping?.warnings;
-    let is_denied = |error: &Error| error.kind() == Kind::Denied;
     let cluster = cluster.map(Some).or_else(|error| if is_denied(&error) { Ok(None) } else { Err(error) })?;
-    let sees_hosts = cluster.is_some();
-    let (info, shards) = cluster.unwrap_or_default();
 
     // Some problems, such as a failed backup, are known only to the host that has them.
-    let reported = if sees_hosts { host_warnings(z4, &info.members).await } else { Vec::new() };
+    let (unheard, reported) = match &cluster {
+        Some((info, _)) => host_warnings(z4, &info.members).await,
+        None => Default::default(),
+    };
+    warnings
+        .extend(unheard.iter().map(|host| format!("host {host} does not answer: it hangs, or is cut off")));
     for warning in reported {
         if !warnings.contains(&warning) {
             warnings.push(warning);
         }
     }
+    Ok(View { cluster, unheard, warnings })
+}
+
+fn is_denied(error: &Error) -> bool {
+    error.kind() == Kind::Denied
+}
+
+async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Result<(), Failure> {
+    let client = &z4.client;
+    let sees_hosts = cluster.is_some();
+    let (info, shards) = cluster.unwrap_or_default();
 
     // An impaired host may have warned about itself, with another delay in each answer.
     let mut has_impaired = false;
@@ -206,17 +240,17 @@ async fn report(z4: &Session) -> Result<(), Failure> {
     print(z4, problems)
 }
 
-/// Returns the warnings of all hosts, and one for each host that does not answer although it counts as up. A process
-/// that stands still keeps its connections, so the cluster needs ten seconds to miss it.
-async fn host_warnings(z4: &Session, hosts: &[Member]) -> Vec<String> {
+/// Returns the hosts that do not answer although they count as up, and the warnings of the others. A process that
+/// stands still keeps its connections, so the cluster needs ten seconds to miss it.
+async fn host_warnings(z4: &Session, hosts: &[Member]) -> (Vec<String>, Vec<String>) {
     let is_expected = |host: &&Member| host.liveness == "up" && !host.silent && !host.standby;
-    let mut unheard = Vec::from_iter(hosts.iter().filter(is_expected).map(|host| &host.id));
+    let mut unheard = Vec::from_iter(hosts.iter().filter(is_expected).map(|host| host.id.clone()));
     let mut reports = BTreeMap::new();
     let began = Instant::now();
     for _ in 0..REPORT_ATTEMPTS {
-        let Ok(answered) = z4.client.host_reports().await else { return Vec::new() };
+        let Ok(answered) = z4.client.host_reports().await else { return Default::default() };
         reports.extend(answered.into_iter().map(|report| (report.host, report.warnings)));
-        unheard.retain(|host| !reports.contains_key(*host));
+        unheard.retain(|host| !reports.contains_key(host));
         if unheard.is_empty() {
             break;
         }
@@ -226,9 +260,7 @@ async fn host_warnings(z4: &Session, hosts: &[Member]) -> Vec<String> {
     if began.elapsed() < UNHEARD_MIN {
         unheard.clear();
     }
-    let unheard =
-        unheard.into_iter().map(|host| format!("host {host} does not answer: it hangs, or is cut off"));
-    unheard.chain(reports.into_values().flatten()).collect()
+    (unheard, reports.into_values().flatten().collect())
 }
 
 fn print(z4: &Session, problems: Vec<Problem>) -> Result<(), Failure> {
