@@ -86,3 +86,12 @@ def test_a_host_that_is_too_old_is_passed_over_or_named(server: Server, queue: s
             client.run()
     finally:
         old.stop(None)
+
+
+def test_the_channels_to_replaced_hosts_do_not_pile_up() -> None:
+    with Client("127.0.0.1:1") as client:
+        hosts = client._cluster
+        for port in range(2, 20):
+            hosts.endpoints.learn([f"127.0.0.1:{port}"])
+            hosts.channel(f"127.0.0.1:{port}", WITHIN)
+        assert list(hosts._channels._open) == ["127.0.0.1:19"]

@@ -133,10 +133,11 @@ class Channel:
 class Channels:
     """The channels to all hosts. `library` is `grpc` or `grpc.aio`. Several threads may use it."""
 
-    def __init__(self, target: Target, library: Any, ping_after: float) -> None:
+    def __init__(self, target: Target, library: Any, ping_after: float, is_known: Callable[[str], bool]) -> None:
         self._options = [*OPTIONS, ("grpc.keepalive_time_ms", int(ping_after * 1000))]
         self._target = target
         self._library = library
+        self._is_known = is_known
         #: Whether to use `_http2` even where gRPC would work.
         self.avoids_grpc = False
         self._lock = threading.Lock()
@@ -154,7 +155,7 @@ class Channels:
             if channel and channel.is_astray and channel.made_at + RESOLVE_AGAIN <= time.monotonic():
                 channel = self._open[address] = self._renewed(address, channel)
             if not channel and not self._target.is_secured:
-                channel = self._open[address] = Channel(self._insecure(address))
+                channel = self._add(address, Channel(self._insecure(address)))
             return channel if channel and not channel.has_refused and time.monotonic() < channel.load_at else None
 
     def load(self, address: str) -> Future[Credentials]:
@@ -174,7 +175,7 @@ class Channels:
             channel = self._open.get(address)
             if not channel or channel.credentials != credentials:
                 # Closing the old one would end its calls. gRPC frees it after the last one.
-                channel = self._open[address] = Channel(self._secure(address, *credentials), credentials)
+                channel = self._add(address, Channel(self._secure(address, *credentials), credentials))
             channel.loaded_at, channel.has_refused = time.monotonic(), False
             has_files = not self._target.ca_hashes or self._target.cert_file
             channel.load_at = channel.loaded_at + READ_EVERY if has_files else math.inf
@@ -211,6 +212,12 @@ class Channels:
             if channel.is_of_grpc:
                 forking.keep_for_ever(channel)
         self._open = {}
+
+    def _add(self, address: str, channel: Channel) -> Channel:
+        """Keeps a channel. A new host often replaces another, so this drops the channels of those that have left."""
+        kept = {other: each for other, each in self._open.items() if self._is_known(other)}
+        self._open = {**kept, address: channel}
+        return channel
 
     def _stop_dialing(self, address: str, failed: Channel) -> None:
         """Replaces a channel by one that connects only for its first call.

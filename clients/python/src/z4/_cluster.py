@@ -39,7 +39,7 @@ class Hosts:
         self.target = target
         self.endpoints = Endpoints(target.addresses)
         self.timeout = timeout
-        self._channels = Channels(target, library, ping_after)
+        self._channels = Channels(target, library, ping_after, self.endpoints.knows)
         #: The last probe of each address, as a future. Calls at the same time share it.
         self._probes: Dict[str, Any] = {}
         _all.add(self)

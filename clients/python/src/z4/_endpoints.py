@@ -107,6 +107,10 @@ class Endpoints:
                 if other is self._current:
                     self._current = self._find(address) or other
 
+    def knows(self, address: str) -> bool:
+        """Returns whether an address was given, or is still announced."""
+        return self._find(address) is not None
+
     def count(self) -> int:
         """Returns how many addresses we know."""
         return len(self._list)
