@@ -96,6 +96,8 @@ class Shop:
         z4t("user grant shop --role key-writer --keys celery/*")
         self._keys = dict(line.split("=", 1) for line in z4t("user token shop --access-key").splitlines())
         self.client = z4.Client(cluster.addresses(), token=token, ca_file=cluster.ca, timeout=300)
+        #: For the checks at the end. They must not wait for a cluster that a bug has broken.
+        self.auditor = z4.Client(cluster.addresses(), token=token, ca_file=cluster.ca, timeout=15)
         self._create_queues()
         outbox.sql("CREATE TABLE orders (id int PRIMARY KEY)")
 
@@ -137,7 +139,7 @@ class Shop:
             assert host.server.process.poll() is None, f"{host.name} has ended by itself"
 
     def is_drained(self) -> bool:
-        stats = map(self.client.queue_stats, QUEUES)
+        stats = map(self.auditor.queue_stats, QUEUES)
         return not any(each.waiting + each.leased for each in stats) and self.outbox.waiting() == 0
 
     def _create_queues(self) -> None:

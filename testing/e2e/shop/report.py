@@ -95,8 +95,8 @@ class Report:
         miscounted: list[object] = []
         try:
             for queue in QUEUES:
-                dead += [(queue, task.id, task.last_error) for task in self._shop.client.tasks(queue, "dead")]
-                created, seen = self._shop.client.queue_stats(queue).created_total, len(ledger.ids(queue))
+                dead += [(queue, task.id, task.last_error) for task in self._shop.auditor.tasks(queue, "dead")]
+                created, seen = self._shop.auditor.queue_stats(queue).created_total, len(ledger.ids(queue))
                 if created != seen:
                     miscounted.append(f"{queue} has created {created} tasks, and the ledger has {seen}")
         except Error as error:
