@@ -216,6 +216,15 @@ impl Router {
                 Ok(next) => next,
                 Err(error) => break error,
             };
+
+            // The others have elected a leader by now, and the client can ask one of them. The short wait is for a host
+            // that has stood still itself, and is about to hear them again.
+            let is_retry = last.is_some() || next.is_none();
+            let has_waited = is_retry && began.elapsed() >= ELECTION_WAIT;
+            if has_waited && route.room.is_some() && route.who == Who::Leader && self.is_isolated(shard) {
+                break self.unanswered(route, shard, last);
+            }
+
             if let Some((at, until)) = next {
                 let attempted = {
                     // Every future around the attempt would copy it, unless it is pinned.

@@ -374,7 +374,9 @@ impl Worker {
         }
         self.checked_at = now;
 
-        let Some(queue) = self.dispatcher.unreachable(now) else { return Ok(()) };
+        // The registry stands for the whole cluster, because a worker has queues in many shards.
+        let is_isolated = || self.session.service().handle().router().is_isolated(z4_types::ShardId(0));
+        let Some(queue) = self.dispatcher.unreachable(now, is_isolated) else { return Ok(()) };
         let what =
             format!("this host cannot reach the leader of queue {queue}; open the stream at another host");
         Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, what))

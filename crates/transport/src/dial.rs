@@ -118,7 +118,7 @@ fn jitter(config: &Config, outgoing: &Outgoing) -> SeededRng {
 
 fn failed(shared: &Shared, outgoing: &Outgoing, address: &str, error: &Error) {
     outgoing.queue.age();
-    let news = outgoing.link.failed(error.to_string());
+    let news = outgoing.link.failed(error);
     if news && !matches!(error, Error::Moved) {
         tracing::warn!(peer = %outgoing.host, lane = %outgoing.lane, %address, "not connected: {error}");
     }

@@ -75,6 +75,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns whether the other machine has answered that nothing listens on the port.
+    #[must_use]
+    pub fn is_port_closed(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if source.kind() == std::io::ErrorKind::ConnectionRefused)
+    }
+
     /// Returns what the caller should do next.
     #[must_use]
     pub fn kind(&self) -> Kind {

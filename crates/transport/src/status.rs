@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use z4_env::Clock;
 use z4_types::HostId;
 
+use crate::error::Error;
 use crate::hello::Lane;
 
 /// A number of frames, and the length of their bodies.
@@ -51,6 +52,8 @@ pub struct PeerStatus {
 pub struct OutgoingStatus {
     /// Whether the lane is connected.
     pub connected: bool,
+    /// Whether the last attempt to connect has found the port closed. Then the host is down, and not merely silent.
+    pub is_port_closed: bool,
     /// How many times the lane was connected.
     pub connects: u64,
     /// How many attempts to connect have failed, and how many connections have broken.
@@ -157,6 +160,7 @@ pub(crate) struct Link(Mutex<LinkState>);
 #[derive(Default, Clone)]
 pub(crate) struct LinkState {
     pub connected: bool,
+    pub is_port_closed: bool,
     pub connects: u64,
     pub failures: u64,
     pub last_error: Option<String>,
@@ -168,7 +172,11 @@ impl Link {
     }
 
     pub(crate) fn up(&self) {
-        self.change(|state| (state.connected, state.connects) = (true, state.connects + 1));
+        self.change(|state| {
+            state.connected = true;
+            state.is_port_closed = false;
+            state.connects += 1;
+        });
     }
 
     pub(crate) fn down(&self) {
@@ -177,10 +185,13 @@ impl Link {
 
     /// Records a failed connection. Returns whether the error differs from the last one, so that the same error is
     /// logged only once.
-    pub(crate) fn failed(&self, error: String) -> bool {
+    pub(crate) fn failed(&self, error: &Error) -> bool {
         self.change(|state| {
             state.connected = false;
             state.failures += 1;
+            state.is_port_closed = error.is_port_closed();
+
+            let error = error.to_string();
             let news = state.last_error.as_ref() != Some(&error);
             state.last_error = Some(error);
             news

@@ -266,6 +266,7 @@ impl Outgoing {
         let (seen, link) = (self.queue.counters(), self.link.state());
         OutgoingStatus {
             connected: link.connected,
+            is_port_closed: link.is_port_closed,
             connects: link.connects,
             failures: link.failures,
             sent: seen.sent,

@@ -181,11 +181,15 @@ impl<T, O: Clone> Dispatcher<T, O> {
 
     /// Returns a queue whose leader has been out of reach for so long that the worker should try another host. This
     /// looks at all lanes, so ask about once a second.
+    ///
+    /// A host that `is_isolated` will not hear of the next leader, so it does not wait for one that it has lost.
     #[must_use]
-    pub fn unreachable(&self, now: Millis) -> Option<&QueueName> {
+    pub fn unreachable(&self, now: Millis, is_isolated: impl FnOnce() -> bool) -> Option<&QueueName> {
         let lanes = || self.handlers.values().flat_map(Handler::lanes);
         let none_works = lanes().all(|lane| !lane.is_open());
-        lanes().find(|lane| lane.is_unreachable(none_works, now)).map(|lane| &lane.queue)
+        let overdue = lanes().find(|lane| lane.is_unreachable(none_works, now));
+        let hopeless = || lanes().find(|lane| lane.has_lost_its_leader()).filter(|_| is_isolated());
+        overdue.or_else(hopeless).map(|lane| &lane.queue)
     }
 
     /// Returns whether all settlements were answered.

@@ -73,3 +73,20 @@ async fn p13_a_frozen_leader_fails_no_task_and_every_client_leaves_it() {
         },
     );
 }
+
+/// To the third host, two frozen ones look as if it were cut off from them.
+#[tokio::test]
+async fn p17_an_isolated_host_sends_a_long_poll_away_before_its_deadline() {
+    let mut cluster = Cluster::start(3).await;
+    let id = cluster.push(once("")).await;
+    cluster.servers[1..].iter_mut().for_each(|host| host.signal(Signal::STOP).expect("it runs"));
+
+    let address = cluster.servers[0].service.address();
+    let headers = ["Content-Type: application/json", "Connect-Timeout-Ms: 600000"];
+    let request = format!(r#"{{"id": "{id}", "wait": "60s"}}"#);
+    let answer = z4_testkit::http(&address, "POST /z4.v1.Tasks/WaitTask", &headers, &request);
+    let answer =
+        tokio::time::timeout(Duration::from_secs(50), answer).await.expect("before the wait is over");
+    let (status, body) = answer.expect("it answers");
+    assert_eq!(status, 503, "{body}");
+}

@@ -8,7 +8,6 @@
 //! says the same.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -207,11 +206,7 @@ impl Cluster {
                 // Our registry may be too old to know that directory.
                 _ => Sighting::Unknown("it answers with other data than we know of".into()),
             },
-            Err(TransportError::Unreachable { source, .. })
-                if source.kind() == ErrorKind::ConnectionRefused =>
-            {
-                Sighting::Stopped
-            }
+            Err(error) if error.is_port_closed() => Sighting::Stopped,
             Err(TransportError::Unresolved { .. }) => {
                 Sighting::Unknown(format!("DNS does not resolve {address}"))
             }

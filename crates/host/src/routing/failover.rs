@@ -44,6 +44,9 @@ const GRACE: Duration = Duration::from_millis(100);
 /// The same for calls that cannot be repeated. Their callers gain nothing from an early "outcome unknown".
 const UNSAFE_GRACE: Duration = Duration::from_secs(5);
 
+/// Hosts send something at least once a second. After this long without that, their leaders step down too.
+const SILENCE_MS: u64 = 2_000;
+
 /// See the documentation of the module.
 #[derive(Default)]
 pub(super) struct Failover {
@@ -175,6 +178,21 @@ impl Router {
 
     pub(super) fn is_outlier(&self, host: &HostId) -> bool {
         self.impaired_hosts().get(host).is_some_and(|impairment| impairment.is_outlier)
+    }
+
+    /// Returns whether most voters of a shard are silent, and may be working without this host. Those whose port
+    /// is closed do not count: if most are down, a client gains nothing from another host.
+    #[must_use]
+    pub fn is_isolated(&self, shard: ShardId) -> bool {
+        let registry = self.local.registry();
+        let (Ok(transport), Some(shard)) = (self.transport(), registry.shard(shard)) else {
+            return false;
+        };
+
+        let peers = transport.status().peers;
+        let others = shard.voters().filter_map(|voter| peers.get(&voter.host));
+        let unheard = others.filter(|peer| peer.last_contact_ms.is_none_or(|age| age >= SILENCE_MS));
+        unheard.filter(|peer| !peer.urgent.is_port_closed).count() > shard.voters().count() / 2
     }
 
     /// Returns whether large calls do not get from here to `host`, although they would from other hosts.

@@ -199,6 +199,10 @@ impl<O: Clone> Lane<O> {
         self.held.is_empty() && self.running.is_empty() && self.is_settled()
     }
 
+    pub(super) fn has_lost_its_leader(&self) -> bool {
+        self.was_open && self.down_since.is_some()
+    }
+
     pub(super) fn is_unreachable(&self, none_works: bool, now: Millis) -> bool {
         // If it has never worked here, the worker may have come from a host where it did not work either.
         let is_urgent = none_works || (self.was_open && !self.is_idle());

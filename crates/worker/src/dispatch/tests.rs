@@ -238,9 +238,22 @@ fn a_worker_is_sent_on_after_an_outage_but_not_after_a_refusal() {
     for (setback, expected) in [(Setback::Outage, Some(&queue())), (Setback::Refused(Duration(100)), None)] {
         let mut host = Host::open(RULES);
         host.dispatcher.disconnected(KEY, setback, host.now);
-        assert_eq!(host.dispatcher.unreachable(Millis(2_999)), None);
-        assert_eq!(host.dispatcher.unreachable(Millis(3_000)), expected);
+        assert_eq!(host.dispatcher.unreachable(Millis(2_999), || false), None);
+        assert_eq!(host.dispatcher.unreachable(Millis(3_000), || false), expected);
     }
+}
+
+#[test]
+fn an_isolated_host_sends_a_worker_on_as_soon_as_it_loses_a_leader() {
+    let mut host = Host::open(RULES);
+    assert_eq!(host.dispatcher.unreachable(host.now, || true), None);
+    host.dispatcher.disconnected(KEY, Setback::Outage, host.now);
+    assert_eq!(host.dispatcher.unreachable(host.now, || true), Some(&queue()));
+
+    // If all hosts are isolated, the worker must not race from one to the next.
+    let mut next = Host::new(2, RULES);
+    next.step();
+    assert_eq!(next.dispatcher.unreachable(Millis(2_999), || true), None);
 }
 
 #[test]
@@ -250,8 +263,8 @@ fn a_run_from_a_shard_without_a_leader_does_not_stop_the_other_queues() {
         Ticket { queue: QueueName::new("down").expect("a valid name"), was_alone: true, ..ticket(10) };
     host.dispatcher.adopt(RunId(1), &stranded, None, host.now);
     assert_eq!(host.step().opened().at(3_000).asked, [Request::Credit(1)]);
-    assert_eq!(host.dispatcher.unreachable(Millis(29_999)), None);
-    assert_eq!(host.dispatcher.unreachable(Millis(30_000)), Some(&stranded.queue));
+    assert_eq!(host.dispatcher.unreachable(Millis(29_999), || false), None);
+    assert_eq!(host.dispatcher.unreachable(Millis(30_000), || false), Some(&stranded.queue));
 }
 
 proptest! {

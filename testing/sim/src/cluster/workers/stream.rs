@@ -183,7 +183,7 @@ impl Stream {
 
         match self.phase {
             Phase::Cut => self.leave(world, Departure::Broken),
-            Phase::Open if self.dispatcher.unreachable(now).is_some() => {
+            Phase::Open if self.dispatcher.unreachable(now, || false).is_some() => {
                 self.leave(world, Departure::Displaced)
             }
             Phase::LeavingUntil(until) if until <= now => self.phase = Phase::Over,
