@@ -514,6 +514,7 @@ mod tests {
         let builder = Client::builder([address]).tls(z4_net::ClientTls { hashes, ..Default::default() });
         let client = builder.timeout(Duration::from_secs(600)).fail_fast(true).build().expect("address");
 
+        #[allow(clippy::disallowed_methods, reason = "our own listener would answer the handshake")]
         let attempts = async { [starting.accept().await, starting.accept().await, starting.accept().await] };
         tokio::select! {
             answer = client.ping() => panic!("it has given up: {answer:?}"),
