@@ -19,7 +19,6 @@ pub fn arrived(task: Delivery) -> Arrived<Delivery> {
         z4_tasks::Care::Isolate => Care::Isolate,
     };
     Arrived {
-        has_time_limit: task.pick.has_time_limit,
         bytes: task.weight(),
         delivery: z4_worker::Delivery {
             id: task.pick.id,
@@ -27,6 +26,7 @@ pub fn arrived(task: Delivery) -> Arrived<Delivery> {
             care,
             interruptions: task.pick.interruptions.into(),
             expires_soon: task.pick.expires_soon,
+            has_time_limit: task.pick.has_time_limit,
             payload: xxh3_64(&task.body.payload),
             task,
         },

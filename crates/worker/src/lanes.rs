@@ -35,6 +35,7 @@ pub(crate) struct Ready<T, P> {
     pub(crate) care: Care,
     pub(crate) interruptions: u32,
     pub(crate) expires_soon: bool,
+    pub(crate) has_time_limit: bool,
     pub(crate) since: Millis,
     pub(crate) payload: P,
     pub(crate) task: T,

@@ -43,6 +43,7 @@
 //!     care,
 //!     interruptions: 0,
 //!     expires_soon: false,
+//!     has_time_limit: false,
 //!     payload: (),
 //!     task: "mail",
 //! };

@@ -19,6 +19,8 @@ pub const BEGUN_AFTER: Duration = Duration(READY_WAIT_MAX.0 + 20);
 pub const TIME_LIMIT_GRACE: Duration = Duration(5_000);
 /// How long the process stands still for an answer about `alone`. That is enough for a change of leader.
 pub const ANSWER_WAIT_MAX: Duration = Duration(10_000);
+/// How much of its time limit a task may lose while it waits for that answer.
+const START_DELAY_MAX: Duration = Duration(1_000);
 /// Beyond its places, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
 const AHEAD_US: u64 = 50_000;
 /// After a shorter run, the estimate moves towards it by one part in this many.
@@ -69,6 +71,8 @@ pub struct Pool<T, P = ()> {
     /// The time of the last step.
     stepped_at: Millis,
     claim: Option<Claim<T, P>>,
+    /// Whether the last claim with a time limit has taken more than [`START_DELAY_MAX`].
+    was_claim_late: bool,
     /// Tasks that were alone, and whose settlements are not answered yet, with the time since when. If another task
     /// crashed the process now, they would be blamed.
     unsettled: BTreeMap<Lease, Option<Millis>>,
@@ -97,6 +101,7 @@ impl<T, P: PartialEq> Pool<T, P> {
             isolation: Isolation::default(),
             stepped_at: Millis(0),
             claim: None,
+            was_claim_late: false,
             unsettled: BTreeMap::new(),
             running: BTreeMap::new(),
             counted: 0,
@@ -130,10 +135,12 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// Takes the tasks of one message.
     pub fn delivered(&mut self, lane: LaneId, tasks: impl IntoIterator<Item = Delivery<T, P>>, now: Millis) {
         let mut count = 0;
-        for Delivery { id, token, care, interruptions, expires_soon, payload, task } in tasks {
+        for Delivery { id, token, care, interruptions, expires_soon, has_time_limit, payload, task } in tasks
+        {
             count += 1;
             let lease = Lease { id, lane, token };
-            let ready = Ready { lease, care, interruptions, expires_soon, since: now, payload, task };
+            let ready =
+                Ready { lease, care, interruptions, expires_soon, has_time_limit, since: now, payload, task };
             match self.old_run(id, lane) {
                 Some(old) => {
                     // The new delivery proves that the old lease is over, even if we have not heard of it yet.
@@ -233,6 +240,7 @@ impl<T, P: PartialEq> Pool<T, P> {
     pub fn step(&mut self, process: &mut Process, now: Millis) -> Vec<Action<T>> {
         self.stepped_at = now;
         self.expire(now);
+        self.give_back_late_claim(now);
         self.choose_suspect(process, now);
         self.publish(process);
         let waits = self.begin(process, now);
@@ -378,6 +386,24 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.unsettled.retain(|_, since| !is_late(*since));
     }
 
+    /// Gives back a task that could begin now, if its time limit has been running during an outage. The next delivery
+    /// has the full time again.
+    fn give_back_late_claim(&mut self, now: Millis) {
+        let answered = self.claim.as_ref().filter(|claim| claim.asked.is_none() && self.unsettled.is_empty());
+        let Some(&Ready { lease, since, has_time_limit: true, .. }) =
+            answered.and_then(|claim| claim.ready.as_ref())
+        else {
+            return;
+        };
+
+        // If the server is always this slow, the task would never run.
+        let is_late = since + START_DELAY_MAX < now;
+        if is_late && !self.was_claim_late {
+            self.give_back(|ready| ready.lease == lease);
+        }
+        self.was_claim_late = is_late;
+    }
+
     /// Decides whether the process makes room for a suspect, and gives back those that other workers may run sooner.
     fn choose_suspect(&mut self, process: &mut Process, now: Millis) {
         // A long suspect stays alone only until another task wants to begin.
@@ -460,6 +486,7 @@ impl<T, P: PartialEq> Pool<T, P> {
         };
         if let Some(ready) = claimed {
             let (lease, isolated) = (ready.lease, ready.is_suspect());
+            let ready = Ready { since: now, ..ready };
             self.claim = Some(Claim { lease, isolated, ready: Some(ready), asked: Some(now) });
             self.isolation.set_isolated(isolated, now);
             self.actions.push(Action::Alone { lease, alone: true });

@@ -33,6 +33,7 @@ struct Worker {
     /// How often the next suspects were interrupted.
     interruptions: u32,
     expires_soon: bool,
+    has_time_limit: bool,
 }
 
 impl Worker {
@@ -41,8 +42,15 @@ impl Worker {
         let mut pool = Pool::new(Rules { concurrency, hold: 100, total }, &mut process);
         pool.add_lane(Share::default());
         pool.connected(LANE);
-        let mut worker =
-            Self { process, pool, now: Millis(0), credit: 0, interruptions: 2, expires_soon: false };
+        let mut worker = Self {
+            process,
+            pool,
+            now: Millis(0),
+            credit: 0,
+            interruptions: 2,
+            expires_soon: false,
+            has_time_limit: false,
+        };
         worker.step();
         worker
     }
@@ -66,6 +74,7 @@ impl Worker {
             care,
             interruptions: if care == Isolate { self.interruptions } else { 0 },
             expires_soon: self.expires_soon,
+            has_time_limit: self.has_time_limit,
             payload: 0,
             task: (),
         };
@@ -281,6 +290,7 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
             care: Ordinary,
             interruptions: 0,
             expires_soon: false,
+            has_time_limit: false,
             payload,
             task: (),
         };
@@ -316,4 +326,20 @@ fn p13_a_task_is_not_blamed_if_its_worker_is_killed_while_it_drains() {
     worker.answer(10);
     worker.pool.drain();
     assert_eq!(worker.step().last(), Some(&alone(10, false)));
+}
+
+/// Found by `z4-sim workers --seed 52000131`.
+#[test]
+fn p13_a_task_does_not_begin_after_an_outage_has_used_up_its_time() {
+    for care in [Confirm, Isolate] {
+        let mut worker = Worker { has_time_limit: true, ..Worker::new(1, None) };
+        worker.deliver(&[(10, care)]);
+        worker.at(8_000);
+        assert_eq!(worker.answer(10), [GiveBack(lease(10))]);
+        worker.pool.settled(lease(10));
+
+        worker.deliver(&[(11, care)]);
+        worker.at(16_000);
+        assert_eq!(worker.answer(11), [begin(11)], "work goes on if the server is always slow");
+    }
 }

@@ -70,6 +70,8 @@ pub struct Delivery<T, P = ()> {
     pub interruptions: u32,
     /// Whether its TTL ends too soon to wait for isolation.
     pub expires_soon: bool,
+    /// Whether the attempt has a time limit.
+    pub has_time_limit: bool,
     /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
     pub payload: P,
     /// What the handler gets.

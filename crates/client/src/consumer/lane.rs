@@ -323,8 +323,17 @@ impl Lane {
                     let is_unknown = care == Care::Isolate && task.interruptions == 0;
                     let interruptions =
                         if is_unknown { task.deliveries.saturating_sub(1) } else { task.interruptions };
-                    let expires_soon = task.expires_soon;
-                    deliveries.push(Delivery { id, token, care, interruptions, expires_soon, payload, task });
+                    let (expires_soon, has_time_limit) = (task.expires_soon, task.has_time_limit);
+                    deliveries.push(Delivery {
+                        id,
+                        token,
+                        care,
+                        interruptions,
+                        expires_soon,
+                        has_time_limit,
+                        payload,
+                        task,
+                    });
                 }
                 // We cannot settle a task without an id. It is delivered again when this stream ends.
                 Err(error) => tracing::warn!(%error, "delivery cannot be read"),

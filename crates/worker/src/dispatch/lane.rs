@@ -224,12 +224,13 @@ impl<O: Clone> Lane<O> {
 /// The leases.
 impl<O: Clone> Lane<O> {
     pub(super) fn hold<T>(&mut self, task: &Arrived<T>, now: Millis) {
-        let Arrived { delivery, has_time_limit, bytes } = task;
+        let Arrived { delivery, bytes } = task;
         let lease = Lease { id: delivery.id, lane: self.key.lane, token: delivery.token };
-        let mut held = Held { bytes: *bytes, ..Held::new(lease, delivery.payload, *has_time_limit, now) };
+        let mut held =
+            Held { bytes: *bytes, ..Held::new(lease, delivery.payload, delivery.has_time_limit, now) };
 
         // The time limit of a suspect has not started, and the leader does not renew its lease for us.
-        if !has_time_limit || delivery.care == Care::Isolate {
+        if !delivery.has_time_limit || delivery.care == Care::Isolate {
             held.extend_at = now + Duration(self.lease_duration.0 / 2);
         }
         self.insert(held);

@@ -46,10 +46,11 @@ fn task(token: u64) -> Arrived<()> {
         care: Care::Ordinary,
         interruptions: 0,
         expires_soon: false,
+        has_time_limit: false,
         payload: 0,
         task: (),
     };
-    Arrived { delivery, has_time_limit: false, bytes: 1 }
+    Arrived { delivery, bytes: 1 }
 }
 
 fn settle(token: u64, verdict: Verdict<()>) -> Request<()> {
@@ -160,7 +161,9 @@ fn an_adopted_run_settles_its_twin_unless_it_is_past_its_time_limit() {
 #[test]
 fn p13_a_task_with_a_time_limit_is_extended_only_after_it_has_begun() {
     let mut host = Host::open(RULES);
-    host.deliver([Arrived { has_time_limit: true, ..task(10) }]);
+    let mut limited = task(10);
+    limited.delivery.has_time_limit = true;
+    host.deliver([limited]);
     assert_eq!(host.at(5_000).asked, []);
     host.dispatcher.begun(RunId(1));
     assert_eq!(host.step().asked, [settle(10, Verdict::Extend(None))]);

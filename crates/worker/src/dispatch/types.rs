@@ -68,8 +68,6 @@ pub struct Ticket {
 pub struct Arrived<T> {
     /// The task, with a hash in place of its payload.
     pub delivery: Delivery<T, u64>,
-    /// Whether the attempt has a time limit.
-    pub has_time_limit: bool,
     /// How much memory it takes.
     pub bytes: usize,
 }

@@ -181,6 +181,7 @@ impl World {
                 care: task.0,
                 interruptions: 2,
                 expires_soon: false,
+                has_time_limit: false,
                 payload: (),
                 task,
             });
