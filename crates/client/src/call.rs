@@ -505,7 +505,7 @@ mod tests {
         }
     }
 
-    /// A host that starts has opened its port, but does not shake hands yet.
+    /// While a host is starting, its port is open, but it does not answer the TLS handshake yet.
     #[tokio::test]
     async fn a_slow_handshake_is_tried_again_even_with_fail_fast() {
         let starting = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");

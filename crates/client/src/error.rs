@@ -147,8 +147,8 @@ impl From<tonic::Status> for Error {
     }
 }
 
-/// Recognises both timers for connecting: ours, and that of tonic, whose error is no `ConnectError`. They end a
-/// handshake with a host that is frozen, and nothing was sent then.
+/// Returns whether our connect timeout or tonic's has expired. tonic does not report its own as a `ConnectError`. In
+/// both cases, the request was not sent.
 fn is_connect_timeout(cause: &(dyn std::error::Error + 'static)) -> bool {
     if let Some(z4_net::Error::Unreachable(error)) = cause.downcast_ref() {
         return error.kind() == std::io::ErrorKind::TimedOut;

@@ -8,7 +8,7 @@ pub const BATCH: &str = "z4.batch";
 pub const CALLBACK_OF: &str = "z4.batch.id";
 /// The name of the schedule that has created a task.
 pub const SCHEDULE: &str = "z4.schedule";
-/// The time at which the schedule should create it, as RFC 3339 in UTC.
+/// The time at which the schedule should create the task, as RFC 3339 in UTC.
 pub const SLOT: &str = "z4.slot";
 /// The set in which the schedule was declared. It is stored in the schedule's task (ADR-0055).
 pub const SET: &str = "z4.set";

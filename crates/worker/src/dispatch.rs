@@ -182,7 +182,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     /// Returns a queue whose leader has been out of reach for so long that the worker should try another host. This
     /// looks at all lanes, so ask about once a second.
     ///
-    /// A host that `is_isolated` will not hear of the next leader, so it does not wait for one that it has lost.
+    /// If this host `is_isolated`, a lost leader counts at once, because the host cannot learn who leads next.
     #[must_use]
     pub fn unreachable(&self, now: Millis, is_isolated: impl FnOnce() -> bool) -> Option<&QueueName> {
         let lanes = || self.handlers.values().flat_map(Handler::lanes);

@@ -59,7 +59,7 @@ impl Problem {
 struct View {
     /// None if the user may not see it.
     cluster: Option<(Info, Vec<ShardPlacement>)>,
-    /// The hosts that do not answer it, although they count as up.
+    /// The hosts that are listed as up, but did not answer.
     unheard: Vec<String>,
     warnings: Vec<String>,
 }

@@ -44,7 +44,7 @@ const GRACE: Duration = Duration::from_millis(100);
 /// The same for calls that cannot be repeated. Their callers gain nothing from an early "outcome unknown".
 const UNSAFE_GRACE: Duration = Duration::from_secs(5);
 
-/// Hosts send something at least once a second. After this long without that, their leaders step down too.
+/// A host counts as silent after this long without a message. That is two heartbeats of the transport.
 const SILENCE_MS: u64 = 2_000;
 
 /// See the documentation of the module.
