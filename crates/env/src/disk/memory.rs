@@ -387,9 +387,7 @@ impl Disk for MemoryDisk {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
         state.begin_whole(Op::SyncDir)?;
-        state.directory(dir)?.sync();
-        state.collect();
-        Ok(())
+        state.sync_dir(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {

@@ -125,10 +125,6 @@ impl Drop for MemoryFile {
         if state.generation != self.generation {
             return;
         }
-        let inode = state.inode_mut(self.inode);
-        inode.handles -= 1;
-        if inode.handles == 0 {
-            state.collect();
-        }
+        state.close(self.inode);
     }
 }

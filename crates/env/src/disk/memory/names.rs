@@ -9,7 +9,7 @@
 //! # Caveats
 //! - On ext4, syncing a new file also makes its name durable. POSIX does not promise this, so it is not the case here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::faults::{Counters, Injected};
 use crate::{Rng, SeededRng};
@@ -78,11 +78,18 @@ impl Directory {
         self.pending.push(op);
     }
 
-    pub(crate) fn sync(&mut self) {
+    /// Makes all operations durable. Returns the files that have lost their last name for good.
+    pub(crate) fn sync(&mut self) -> BTreeSet<InodeId> {
+        let mut nameless = BTreeSet::from_iter(self.reachable());
         for op in self.pending.drain(..) {
             op.apply(&mut self.durable);
         }
         assert_eq!(self.durable, self.now, "synced names are the names readers see");
+
+        for named in self.now.values() {
+            nameless.remove(named);
+        }
+        nameless
     }
 
     /// Simulates a crash: keeps only the first few of the operations that are not durable yet, anything from none to
@@ -102,9 +109,12 @@ impl Directory {
         self.now.clone_from(&self.durable);
     }
 
-    /// Returns whether the file `inode` has a name in this directory, or could have one after a crash.
-    pub(crate) fn reaches(&self, inode: InodeId) -> bool {
-        self.now.values().chain(self.durable.values()).any(|named| *named == inode)
-            || self.pending.iter().any(|op| matches!(op, NameOp::Link(_, linked) if *linked == inode))
+    /// Returns the files that have a name in this directory, or could have one after a crash.
+    pub(crate) fn reachable(&self) -> impl Iterator<Item = InodeId> {
+        let linked = self.pending.iter().filter_map(|op| match op {
+            NameOp::Link(_, inode) => Some(inode),
+            NameOp::Rename(..) | NameOp::Unlink(_) => None,
+        });
+        self.durable.values().chain(linked).copied()
     }
 }

@@ -47,6 +47,8 @@ pub(crate) struct State {
     pub(crate) up: bool,
     dirs: BTreeMap<PathBuf, Directory>,
     inodes: BTreeMap<InodeId, Inode>,
+    /// The open files that have no name, and would have none after a crash.
+    orphans: Vec<InodeId>,
     next_inode: InodeId,
     pub(crate) locks: BTreeSet<PathBuf>,
     capacity_blocks: u64,
@@ -78,6 +80,7 @@ impl State {
             up: true,
             dirs: BTreeMap::new(),
             inodes: BTreeMap::new(),
+            orphans: Vec::new(),
             next_inode: 1,
             locks: BTreeSet::new(),
             capacity_blocks,
@@ -175,21 +178,45 @@ impl State {
         self.up = false;
         self.generation += 1;
         self.locks.clear();
-        self.collect();
+
+        // No file is open now, and a crash may have undone any creation.
+        let reachable = BTreeSet::from_iter(self.dirs.values().flat_map(Directory::reachable));
+        self.inodes.retain(|id, _| reachable.contains(id));
+        self.orphans.clear();
+        self.count_free_blocks();
     }
 
-    /// Deletes files that nobody can reach any more: they have no name and no open handle, and no crash could bring
-    /// a name back. Then counts the free blocks again.
-    pub(crate) fn collect(&mut self) {
-        let dirs = &self.dirs;
-        self.inodes.retain(|id, inode| inode.handles > 0 || dirs.values().any(|dir| dir.reaches(*id)));
-        let used = self.inodes.values().map(Inode::allocated).sum();
-        self.free_blocks = self.capacity_blocks.saturating_sub(used);
+    /// Gives up one handle of a file.
+    pub(crate) fn close(&mut self, id: InodeId) {
+        self.inode_mut(id).handles -= 1;
+        self.delete_orphans();
+    }
+
+    /// Makes the names in a directory durable.
+    pub(crate) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
+        let nameless = self.directory(path)?.sync();
+        self.orphans.extend(nameless);
+        self.delete_orphans();
+        Ok(())
+    }
+
+    /// Deletes the orphans that are not open.
+    fn delete_orphans(&mut self) {
+        let closed = Vec::from_iter(self.orphans.extract_if(.., |id| self.inodes[id].handles == 0));
+        for id in closed {
+            let blocks = self.inodes.remove(&id).expect("an orphan is listed once").allocated();
+            // A full disk may hold more than its capacity, if that was lowered.
+            if self.free_blocks == 0 { self.count_free_blocks() } else { self.free_blocks += blocks }
+        }
+    }
+
+    fn count_free_blocks(&mut self) {
+        self.free_blocks = self.capacity_blocks.saturating_sub(self.used_bytes() / BLOCK as u64);
     }
 
     pub(crate) fn set_capacity(&mut self, bytes: Option<u64>) {
         self.capacity_blocks = bytes.unwrap_or(CAPACITY_DEFAULT) / BLOCK as u64;
-        self.collect();
+        self.count_free_blocks();
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
