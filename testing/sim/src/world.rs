@@ -37,7 +37,8 @@ mod messages;
 
 /// After this many failed starts in a row, the next starts of the host get no more faults.
 const BAD_STARTS_MAX: u32 = 6;
-/// How often all rows of the host are checked: on average after one in this many events.
+/// How often all rows of the host are checked: on average after one in this many events. When the faults have ended,
+/// each settlement is a step of its own, and the check is ten times rarer.
 const CHECK_EVERY: u64 = 24;
 
 /// What can happen in a simulation of one host.
@@ -343,7 +344,7 @@ impl World {
         let shell = self.shell.as_mut().expect("it runs");
         self.recovered = self.recovered || shell.is_recovered();
         self.progress.check(&shell.driver.status(), self.recovered && !shell.has_seen_damage())?;
-        if self.rng.chance(1, CHECK_EVERY) {
+        if self.rng.chance(1, if self.healed { 10 * CHECK_EVERY } else { CHECK_EVERY }) {
             self.check_rows()?;
         }
         Ok(())
