@@ -347,8 +347,12 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Makes an ordinary task of the twin of a run that has ended without settling it.
     fn free_twin(&mut self, run: Run<T, P>, now: Millis) {
+        // Its time limit has run while it waited. The next delivery has the full time again.
+        let has_lost_time = |twin: &Ready<T, P>| twin.has_time_limit && twin.since + READY_WAIT_MAX <= now;
         match run.twin {
-            Some(twin) if run.twin_paused => self.actions.push(Action::GiveBack(twin.lease)),
+            Some(twin) if run.twin_paused || has_lost_time(&twin) => {
+                self.actions.push(Action::GiveBack(twin.lease))
+            }
             Some(twin) => self.admit(Ready { since: now, ..twin }),
             None => {}
         }

@@ -343,3 +343,14 @@ fn p13_a_task_does_not_begin_after_an_outage_has_used_up_its_time() {
         assert_eq!(worker.answer(11), [begin(11)], "work goes on if the server is always slow");
     }
 }
+
+#[test]
+fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
+    for (old_run_ends_at, expected) in [(100, begin(11)), (8_000, GiveBack(lease(11)))] {
+        let mut worker = Worker { has_time_limit: true, ..Worker::new(2, None) };
+        worker.deliver(&[(10, Ordinary)]);
+        worker.deliver(&[(11, Ordinary)]);
+        worker.at(old_run_ends_at);
+        assert_eq!((worker.finish(10, false), worker.step()), (None, vec![expected]));
+    }
+}
