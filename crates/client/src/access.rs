@@ -98,7 +98,18 @@ impl Client {
     /// # Errors
     /// `NotFound` if there is no such user; any other kind.
     pub async fn create_token(&self, user: &str) -> Result<AccessChanged, Error> {
-        let request = v1::CreateTokenRequest { user: user.into(), expires_in: None, access_key: false };
+        self.request_token(user, None, false).await
+    }
+
+    async fn request_token(
+        &self,
+        user: &str,
+        lifetime: Option<Duration>,
+        access_key: bool,
+    ) -> Result<AccessChanged, Error> {
+        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
+        let expires_in = lifetime.map(TryInto::try_into).transpose().map_err(too_long)?;
+        let request = v1::CreateTokenRequest { user: user.into(), expires_in, access_key };
         let send = |c, r| async move { access(c).create_token(r).await };
         self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await
     }
@@ -112,14 +123,7 @@ impl Client {
         user: &str,
         lifetime: Duration,
     ) -> Result<AccessChanged, Error> {
-        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
-        let request = v1::CreateTokenRequest {
-            user: user.into(),
-            expires_in: Some(lifetime.try_into().map_err(too_long)?),
-            access_key: false,
-        };
-        let send = |c, r| async move { access(c).create_token(r).await };
-        require_expiry(self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?)
+        require_expiry(self.request_token(user, Some(lifetime), false).await?)
     }
 
     /// Makes a token that can also sign requests to the API of SQS. The answer has its id, and the token is its secret.
@@ -131,11 +135,7 @@ impl Client {
         user: &str,
         lifetime: Option<Duration>,
     ) -> Result<AccessChanged, Error> {
-        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
-        let expires_in = lifetime.map(TryInto::try_into).transpose().map_err(too_long)?;
-        let request = v1::CreateTokenRequest { user: user.into(), expires_in, access_key: true };
-        let send = |c, r| async move { access(c).create_token(r).await };
-        let changed = self.call(RouteKey::Nothing, Idempotency::IfNotDone, request, send).await?;
+        let changed = self.request_token(user, lifetime, true).await?;
         if changed.access_key_id.is_empty() {
             let what =
                 "this host is too old for access keys, and has made a plain token; revoke that, and upgrade";

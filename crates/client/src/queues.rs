@@ -407,7 +407,7 @@ impl Client {
     }
 
     /// Returns the consumers that are connected to `queue`, or to all queues that you may read. They are ordered by
-    /// queue and name. Programs that only call [`Client::lease`] are not among them.
+    /// queue and name. Programs that call [`Client::lease`] count while they hold tasks or have polled lately.
     ///
     /// # Errors
     /// An error of any kind. A shard without a leader is no error: the answer names it.
