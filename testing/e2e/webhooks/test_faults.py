@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from hooks import Hook, z4t
 from receivers import OK, Gate, Receiver, hang
@@ -44,6 +46,23 @@ def test_leaders_are_killed(start, receiver, pytestconfig):
     repeats = len(receiver.requests) - len(ids)
     assert repeats >= kills
     print(f"\n{len(ids):,} webhooks, {kills} leaders killed: all arrived, and {repeats} repeats had the same id")
+
+
+def test_a_task_gets_its_time_limit_again_after_its_shard_has_stood_still(start, receiver, tmp_path):
+    library, source = tmp_path / "slow_calls.so", Path(__file__).parents[1] / "src/slow_calls.c"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True)
+    _, create = start(LD_PRELOAD=str(library), SLOW_CALLS=str(tmp_path / "slow"))
+    hook = create(receiver.url())
+
+    # The disk stays slow, so the second delivery is as late as the first. It must be posted all the same.
+    (tmp_path / "slow.fsync").write_bytes(bytes(1_100))
+    id = hook.push(time_limit=600)
+    until(lambda: receiver.requests, "the request", 4 * WITHIN)
+    (tmp_path / "slow.fsync").unlink()
+
+    task = hook.after(id)
+    assert (task.state, task.failures, len(receiver.requests)) == ("done", 0, 1)
+    assert hook.client.queue_stats(hook.queue).deliveries_total >= 2
 
 
 def test_a_shard_is_split(start):

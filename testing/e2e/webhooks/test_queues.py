@@ -1,5 +1,7 @@
 """The features of a queue work with a webhook as they do with any worker."""
 
+import time
+
 import pytest
 from hooks import OWN_URL
 from receivers import OK, Gate, Receiver, hang, reply
@@ -107,6 +109,17 @@ def test_the_request_ends_with_its_attempt(create, cause):
         assert "time limit" in hook.after(id).last_error
     until(request.is_closed, "a closed connection")
     assert hook.attempt().state == "done"
+
+
+def test_waiting_for_a_place_does_not_use_up_the_time_limit(create):
+    def slowly(connection):
+        time.sleep(0.5)
+        OK(connection)
+
+    # All are leased at once, but their receiver gets only one of the places.
+    hook = create(Receiver(slowly).url(), webhook_hosts="*", concurrency=8, max_attempts=1)
+    hook.client.push_many(hook.queue, [NewTask(number, time_limit=3) for number in range(8)])
+    hook.drain()
 
 
 def test_a_pause_lets_the_running_request_finish(create):

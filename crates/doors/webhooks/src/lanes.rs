@@ -31,6 +31,14 @@ struct Lane<T> {
     moved_at: Instant,
 }
 
+/// What became of a task whose turn had come.
+pub(crate) enum Turn<T> {
+    Started,
+    /// It was given back, so the next one has its turn.
+    Skipped,
+    NoRoom(T),
+}
+
 impl<R: Ord, T> Lanes<R, T> {
     pub(crate) fn new() -> Self {
         Self { lanes: BTreeMap::new(), places: None }
@@ -49,12 +57,11 @@ impl<R: Ord, T> Lanes<R, T> {
         self.lanes.get_mut(receiver).expect("a lane stays while it has tasks").running -= 1;
     }
 
-    /// Passes the tasks that may begin to `start`, which returns those that it has no room for. Returns the tasks that
-    /// should be put off, each with its delay.
+    /// Passes the tasks that may begin to `start`. Returns the tasks that should be put off, each with its delay.
     pub(crate) fn advance(
         &mut self,
         now: Instant,
-        mut start: impl FnMut(T) -> Option<T>,
+        mut start: impl FnMut(T) -> Turn<T>,
     ) -> Vec<(T, Duration)> {
         let running: usize = self.lanes.values().map(|lane| lane.running).sum();
         let mut free = self.places.unwrap_or(usize::MAX).saturating_sub(running);
@@ -63,9 +70,13 @@ impl<R: Ord, T> Lanes<R, T> {
             while lane.running * FREE_PER_USED <= free
                 && let Some(task) = lane.waiting.pop_front()
             {
-                if let Some(task) = start(task) {
-                    lane.waiting.push_front(task);
-                    break;
+                match start(task) {
+                    Turn::Started => {}
+                    Turn::Skipped => continue,
+                    Turn::NoRoom(task) => {
+                        lane.waiting.push_front(task);
+                        break;
+                    }
                 }
                 lane.running += 1;
                 lane.moved_at = now;
@@ -106,13 +117,13 @@ mod tests {
             }
             let put_off = lanes.advance(now, |receiver| {
                 started[receiver] += 1;
-                None
+                Turn::Started
             });
             assert_eq!(put_off, [], "they may only be busy");
         }
 
         let running: usize = started.iter().sum();
         assert_eq!((started[0], running < 256), (29, true));
-        assert_eq!(lanes.advance(now + STALLED_AFTER, |_| None).len(), 3_000 - running);
+        assert_eq!(lanes.advance(now + STALLED_AFTER, |_| Turn::Started).len(), 3_000 - running);
     }
 }

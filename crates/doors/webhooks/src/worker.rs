@@ -23,7 +23,7 @@ use z4_tasks::command::{Output, Settlement, Verdict};
 use z4_types::{Failure, QueueName, Token};
 
 use crate::http::Dialer;
-use crate::lanes::Lanes;
+use crate::lanes::{Lanes, Turn};
 use crate::outcome::Outcome;
 use crate::target::Target;
 use attempt::{Attempt, LEASE, Shared};
@@ -64,7 +64,7 @@ impl Worker {
         };
         Self {
             places: Places::new(session.service(), &queue),
-            shared: Arc::new(Shared { session, dialer, queue }),
+            shared: Arc::new(Shared { session, dialer, queue, is_shard_slow: false.into() }),
             subscription,
             consumer: None,
             is_stopping: false,
@@ -147,6 +147,7 @@ impl Worker {
             drop(consumer.credit(tasks.len() as u32, bytes));
         }
 
+        let arrived_at = Instant::now();
         let target = match self.present_target().await {
             Ok(target) => target,
             Err(verdict) => {
@@ -161,12 +162,9 @@ impl Worker {
                 Ok(url) => {
                     let (cancel, cancelled) = oneshot::channel();
                     self.leases.insert(task.pick.token, cancel);
-                    let origin = url.origin.clone();
-                    self.lanes.add(
-                        origin,
-                        Attempt { task, url, target: Arc::clone(&target), cancelled },
-                        Instant::now(),
-                    );
+                    let (target, ready_at) = (Arc::clone(&target), Instant::now());
+                    let attempt = Attempt { task, url, target, cancelled, arrived_at, ready_at };
+                    self.lanes.add(attempt.url.origin.clone(), attempt, ready_at);
                 }
             }
         }
@@ -192,15 +190,23 @@ impl Worker {
 
     fn start_attempts(&mut self) {
         self.places.close_old();
+        let mut skipped = Vec::new();
         let put_off = self.lanes.advance(Instant::now(), |attempt| {
             let Some(place) =
                 self.places.take(&attempt.url.origin, attempt.target.payer(), attempt.task.size())
             else {
-                return Some(attempt);
+                return Turn::NoRoom(attempt);
             };
+            if attempt.has_waited_too_long() {
+                self.places.give_back(place);
+                skipped.push(attempt.task);
+                return Turn::Skipped;
+            }
             self.running.spawn(attempt.run(Arc::clone(&self.shared), place));
-            None
+            Turn::Started
         });
+
+        self.settle(skipped.iter().map(|task| (task, Verdict::Unsent)));
         self.settle(
             put_off
                 .iter()

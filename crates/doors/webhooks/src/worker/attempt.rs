@@ -1,6 +1,7 @@
 //! One attempt: posts a task, and reports what became of it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -20,12 +21,18 @@ use crate::url::Url;
 /// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
 pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
 const SETTLE_RETRY: Duration = Duration::from_millis(200);
+/// How long a task with a time limit may wait for a place. The server has added a little more to the limit (ADR-0032).
+const READY_WAIT_MAX: Duration = Duration::from_millis(200);
+/// How much of its time limit a task may lose while it waits for its shard.
+const START_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// What all attempts of a queue need.
 pub(super) struct Shared {
     pub(super) session: Session,
     pub(super) dialer: Arc<Dialer>,
     pub(super) queue: QueueName,
+    /// Whether the last task that was announced has waited for more than [`START_DELAY_MAX`].
+    pub(super) is_shard_slow: AtomicBool,
 }
 
 pub(super) struct Attempt {
@@ -34,20 +41,26 @@ pub(super) struct Attempt {
     pub(super) target: Arc<Target>,
     /// Ends when the lease does, for example because the task was cancelled.
     pub(super) cancelled: oneshot::Receiver<()>,
+    pub(super) arrived_at: Instant,
+    /// Since when it waits only for a place.
+    pub(super) ready_at: Instant,
 }
 
 impl Attempt {
+    /// Returns whether the task must be given back instead of begun. Its next delivery has the whole time limit again.
+    pub(super) fn has_waited_too_long(&self) -> bool {
+        self.task.pick.has_time_limit && self.ready_at.elapsed() > READY_WAIT_MAX
+    }
+
     pub(super) async fn run(mut self, shared: Arc<Shared>, mut place: Place) -> (Token, Place) {
         // From here on the place counts the task. A receiver that hangs must not keep the memory for deliveries.
         self.task.held = None;
         let pick = self.task.pick;
 
-        // A time limit counts only once we have said that the task has begun, and after two interruptions only if it
-        // runs alone. We take that back at once, because a task is never to blame if our host dies.
-        if pick.has_time_limit || pick.interruptions >= INTERRUPTIONS_TO_ISOLATE {
-            let say =
-                |is_alone| Settlement::new(pick.id, pick.token, Verdict::Alone { ttl: LEASE, is_alone });
-            shared.settle(vec![say(true), say(false)]).await;
+        let must_announce = pick.has_time_limit || pick.interruptions >= INTERRUPTIONS_TO_ISOLATE;
+        if must_announce && !self.announce(&shared).await {
+            shared.settle(vec![Settlement::new(pick.id, pick.token, Verdict::Unsent)]).await;
+            return (pick.token, place);
         }
 
         let began = Instant::now();
@@ -75,6 +88,23 @@ impl Attempt {
         let report = Report { run_micros, output: Some(Box::new(Output { log, ..Output::default() })) };
         shared.settle(vec![Settlement { id: pick.id, token: pick.token, verdict, report }]).await;
         (pick.token, place)
+    }
+
+    /// Tells the shard that the task begins. Returns false if an outage has meanwhile used a part of its time limit.
+    async fn announce(&self, shared: &Shared) -> bool {
+        let pick = self.task.pick;
+        let was_slow = shared.is_shard_slow.load(Ordering::Relaxed);
+
+        // A time limit counts only once we have said that the task has begun, and after two interruptions only if it
+        // runs alone. We take that back at once, because a task is never to blame if our host dies.
+        let say = |is_alone| Settlement::new(pick.id, pick.token, Verdict::Alone { ttl: LEASE, is_alone });
+        shared.settle(vec![say(true), say(false)]).await;
+
+        // A shard that is always slow has no outage. Its tasks would never run.
+        let is_slow = self.arrived_at.elapsed() > START_DELAY_MAX;
+        shared.is_shard_slow.store(is_slow, Ordering::Relaxed);
+        let had_outage = is_slow && !was_slow;
+        !(pick.has_time_limit && had_outage)
     }
 }
 
