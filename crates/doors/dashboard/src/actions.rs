@@ -142,7 +142,7 @@ impl Action {
             Self::User(action) => action.run(visit).await?,
             Self::NewTask => see(visit, task::create(visit).await?),
             Self::EditTask => see(visit, task::edit(visit).await?),
-            Self::EditQueue => see(visit, settings::run(visit).await?),
+            Self::EditQueue => settings::run(visit).await?,
             Self::NewSchedule => see(visit, schedule::create(visit).await?),
             Self::EditSchedule => see(visit, schedule::edit(visit).await?),
         })

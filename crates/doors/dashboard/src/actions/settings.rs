@@ -6,12 +6,13 @@ use z4_proto::FieldMask;
 use z4_proto::settings::Value;
 use z4_proto::v1::{self, QueueConfig, QueueSettings};
 use z4_service::{Resource, Verb};
-use z4_types::queue_settings::{Kind, SETTINGS, Section, Setting};
+use z4_types::queue_settings::{HIDDEN, Kind, SETTINGS, Section, Setting};
 use z4_types::{Failure, reason};
 
-use super::{Question, form};
+use super::{Question, form, see};
+use crate::frame::{Answer, Page};
 use crate::link::Link;
-use crate::parts::{Field, paragraph, stack};
+use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
 use crate::visit::{Called as _, Visit};
 use crate::words::{Command, sentence};
 
@@ -47,8 +48,8 @@ pub(super) async fn question(visit: &Visit) -> Result<Question, Failure> {
     Ok(Question { title: format!("Settings of {}", config.queue), section: "queues", body })
 }
 
-/// Saves the settings, and returns their page.
-pub(super) async fn run(visit: &Visit) -> Result<Link, Failure> {
+/// Saves the settings, and shows the secret of a new webhook.
+pub(super) async fn run(visit: &Visit) -> Result<Answer, Failure> {
     let config = read(visit).await?;
     let mut settings = QueueSettings::default();
     let mut paths = Vec::new();
@@ -70,9 +71,21 @@ pub(super) async fn run(visit: &Visit) -> Result<Link, Failure> {
             etag: visit.get("etag").to_owned(),
             allow_missing: false,
         };
-        visit.queues().update_queue(request).await.answer()?;
+        let saved = visit.queues().update_queue(request).await.answer()?.config;
+        let secret = saved.and_then(|config| config.settings?.webhook_secret);
+        if let Some(secret) = secret.filter(|secret| secret != HIDDEN) {
+            return Ok(secret_page(visit, &secret).into());
+        }
     }
-    Ok(back(visit))
+    Ok(see(visit, back(visit)))
+}
+
+fn secret_page(visit: &Visit, secret: &str) -> Page {
+    let notice = Notice::new(Tone::Good, "The settings are saved.")
+        .line("The receiver needs this secret to check signatures. Copy it now. It cannot be shown again.");
+    let page = Page::new(visit.get("queue")).below("queues").narrow().add(notice);
+    page.add(Card::plain().add(code("Secret of the webhook", secret)))
+        .add(paragraph(Span::button("Continue", &back(visit)).primary()))
 }
 
 async fn read(visit: &Visit) -> Result<QueueConfig, Failure> {

@@ -199,6 +199,17 @@ def test_a_form_does_not_undo_what_somebody_else_has_changed(page: Page, cluster
     assert cluster.rows("queue", "get", queue)[0]["settings"] == {"concurrency": 3}
 
 
+def test_the_secret_of_a_new_webhook_is_shown_once(page: Page, cluster: Cluster, queue: str) -> None:
+    cluster.z4t("queue", "create", queue)
+    page.goto(cluster.url + link("edit-queue", queue=queue, webhook="https://example.com/hook"))
+    submit(page).click()
+    expect(main(page)).to_contain_text("whsec_")
+
+    main(page).get_by_role("link", name="Continue").click()
+    expect(main(page)).to_contain_text("https://example.com/hook")
+    expect(main(page)).not_to_contain_text("whsec_")
+
+
 def test_a_form_that_is_sent_twice_creates_one_task(page: Page, cluster: Cluster, queue: str) -> None:
     page.goto(cluster.url + link("new-task", queue=queue))
     form = main(page).locator("form").evaluate("form => Object.fromEntries(new FormData(form))")
