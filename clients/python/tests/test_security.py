@@ -54,8 +54,9 @@ class Secured(Server):
         super().__init__(program, folder / "a", "a", Z4_CLUSTER_SECRET_FILE=str(self.secret_file), **more)
 
     def z4t(self, *arguments: str) -> str:
-        """Runs z4t as an admin."""
-        return output(self.program.with_name("z4t"), "-t", self.address, "--secret-file", self.secret_file, *arguments)
+        """Runs z4t as an admin. A server opens its ports before it is ready, which can take seconds under load."""
+        options = ["-t", self.address, "--secret-file", self.secret_file, "--timeout", f"{WITHIN:.0f}s"]
+        return output(self.program.with_name("z4t"), *options, *arguments)
 
     def token(self, name: str, role: str, *scope: str) -> str:
         """Creates a user, by default for the queues `mail/*`, and returns its token."""
