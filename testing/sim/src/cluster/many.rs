@@ -16,6 +16,8 @@ use crate::checks::{Checked, ensure};
 
 /// How many shards are asked for in one tick.
 const CREATES_PER_TICK: usize = 1_000;
+/// After how many ticks without work the cluster must be quiet. Hosts pad their probes for five seconds after a write.
+const QUIET_AFTER_TICKS: u64 = 70;
 /// For how many ticks the idle cluster is watched.
 const IDLE_TICKS: u64 = 20;
 /// How many bytes the idle hosts may send per tick, however many shards they have.
@@ -80,7 +82,7 @@ impl World {
 
     fn stay_idle(&mut self) -> Checked {
         // First the hosts tell each other that the last claims have arrived.
-        (0..IDLE_TICKS).try_for_each(|_| self.tick())?;
+        (0..QUIET_AFTER_TICKS).try_for_each(|_| self.tick())?;
         let before = self.received_bytes;
         (0..IDLE_TICKS).try_for_each(|_| self.tick())?;
         let bytes = (self.received_bytes - before) / IDLE_TICKS;
