@@ -182,8 +182,10 @@ fn learner(etcdctl: &Etcdctl, fleet: &mut Processes) -> Result<()> {
     let name = fleet.id(HOSTS);
     let members = etcdctl.started()?;
     let (id, _) = members.iter().find(|(_, member)| *member == name).context("it has joined")?;
-    // As in etcd, this is refused until the learner has its copy of the data.
-    let promote = || Ok(etcdctl.run(&["member", "promote", id])?.contains("promoted"));
+    // As in etcd, this is refused until the learner has its copy of the data. But an attempt that times out may
+    // have worked, and then all further ones are refused.
+    let promote =
+        || Ok(etcdctl.run(&["--command-timeout=60s", "member", "promote", id])?.contains("promoted"));
     fleet.wait("the learner is promoted", TIMEOUT, |_| promote())?;
     etcdctl.run(&["member", "update", id, &format!("--peer-urls=http://{}", fleet.peer(HOSTS))])?;
     fleet.wait("it has replicas", TIMEOUT, |fleet| fleet.is_placed(0, HOSTS + 1))?;
