@@ -113,6 +113,7 @@ def test_the_request_ends_with_its_attempt(create, cause):
 
 def test_waiting_for_a_place_does_not_use_up_the_time_limit(create):
     def slowly(connection):
+        # This delay is the input of the test: one request fits into the time limit, but eight in a row do not.
         time.sleep(0.5)
         OK(connection)
 

@@ -16,7 +16,7 @@ use crate::checks::{Checked, ensure};
 
 /// How many shards are asked for in one tick.
 const CREATES_PER_TICK: usize = 1_000;
-/// After how many ticks without work the cluster must be quiet. Hosts pad their probes for five seconds after a write.
+/// The cluster must be quiet after this many idle ticks. Hosts pad their probes for five seconds after a write.
 const QUIET_AFTER_TICKS: u64 = 70;
 /// For how many ticks the idle cluster is watched.
 const IDLE_TICKS: u64 = 20;

@@ -21,7 +21,7 @@ use crate::url::Url;
 /// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
 pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
 const SETTLE_RETRY: Duration = Duration::from_millis(200);
-/// How long a task with a time limit may wait for a place. The server has added a little more to the limit (ADR-0032).
+/// How long a task with a time limit may wait for a place. The server adds 250 ms to each limit (ADR-0032).
 const READY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How much of its time limit a task may lose while it waits for its shard.
 const START_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// Returns whether the task must be given back instead of begun. Its next delivery has the whole time limit again.
+    /// Returns whether the task has waited too long to start. If it is given back, its time limit starts over.
     pub(super) fn has_waited_too_long(&self) -> bool {
         self.task.pick.has_time_limit && self.ready_at.elapsed() > READY_WAIT_MAX
     }
@@ -90,7 +90,7 @@ impl Attempt {
         (pick.token, place)
     }
 
-    /// Tells the shard that the task begins. Returns false if an outage has meanwhile used a part of its time limit.
+    /// Tells the shard that the task is starting. Returns false if an outage has cost it too much of its time limit.
     async fn announce(&self, shared: &Shared) -> bool {
         let pick = self.task.pick;
         let was_slow = shared.is_shard_slow.load(Ordering::Relaxed);

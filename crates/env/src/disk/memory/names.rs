@@ -78,7 +78,7 @@ impl Directory {
         self.pending.push(op);
     }
 
-    /// Makes all operations durable. Returns the files that have lost their last name for good.
+    /// Makes all operations durable. Returns the files that are now unlinked for good.
     pub(crate) fn sync(&mut self) -> BTreeSet<InodeId> {
         let mut nameless = BTreeSet::from_iter(self.reachable());
         for op in self.pending.drain(..) {

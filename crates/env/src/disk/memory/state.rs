@@ -47,7 +47,7 @@ pub(crate) struct State {
     pub(crate) up: bool,
     dirs: BTreeMap<PathBuf, Directory>,
     inodes: BTreeMap<InodeId, Inode>,
-    /// The open files that have no name, and would have none after a crash.
+    /// Files that are durably unlinked, but still open.
     orphans: Vec<InodeId>,
     next_inode: InodeId,
     pub(crate) locks: BTreeSet<PathBuf>,
