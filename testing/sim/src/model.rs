@@ -155,10 +155,10 @@ impl Model {
         self.tasks.len() as u64
     }
 
-    /// Returns how many tasks clients have asked to create. There cannot be more.
+    /// Returns how many tasks there can be at most. Each repeat of a create counts, because a request id expires.
     #[must_use]
     pub fn wanted(&self) -> u64 {
-        self.wanted.len() as u64
+        self.wanted.values().map(|wanted| u64::from(wanted.possible)).sum()
     }
 
     /// Notes that a create request is about to be sent.
