@@ -281,7 +281,10 @@ impl State {
     /// Returns the names of files and directories in `dir`, sorted.
     pub(crate) fn list(&mut self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names: Vec<String> = self.directory(dir)?.names().keys().cloned().collect();
-        let children = self.dirs.keys().filter(|path| path.parent() == Some(dir));
+        // Paths are ordered by their components, so all that are below a directory follow it.
+        let later = self.dirs.range(dir.to_owned()..).map(|(path, _)| path);
+        let below = later.take_while(|path| path.starts_with(dir));
+        let children = below.filter(|path| path.parent() == Some(dir));
         names.extend(children.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())));
         names.sort_unstable();
         Ok(names)
