@@ -159,14 +159,14 @@ where
         }
 
         // A host that is starting or busy has not refused, so it gets further attempts for as long as they fit.
-        let may_yet_connect = error.is_slow_to_connect() && Instant::now() + 2 * CONNECT_TIMEOUT < until;
+        let wait = backoff.next(endpoints.asked_to_wait(&error));
+        let may_yet_connect = error.is_slow_to_connect() && Instant::now() + wait + CONNECT_TIMEOUT < until;
         if error.reason() == reason::UNREACHABLE && !may_yet_connect {
             refused += 1;
             if rules.fail_fast && refused >= endpoints.len() {
                 return Err(error);
             }
         }
-        let wait = backoff.next(endpoints.asked_to_wait(&error));
         told = Some(error.clone());
         if Instant::now() + wait + ATTEMPT_MIN >= until {
             return Err(error);
@@ -520,6 +520,28 @@ mod tests {
             answer = client.ping() => panic!("it has given up: {answer:?}"),
             _ = attempts => {}
         }
+    }
+
+    /// Five seconds are the default of z4t.
+    #[tokio::test(start_paused = true)]
+    async fn two_slow_connections_fit_into_five_seconds() {
+        let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
+        let attempts = std::cell::Cell::new(0);
+        let connect = |_: Channel, _: Request<()>| {
+            attempts.set(attempts.get() + 1);
+            async {
+                sleep(CONNECT_TIMEOUT).await;
+                let timeout = z4_net::Error::Unreachable(std::io::ErrorKind::TimedOut.into());
+                Err::<Response<()>, _>(Status::from_error(Box::new(timeout)))
+            }
+        };
+
+        let rules = Rules { timeout: Duration::from_secs(5), fail_fast: true };
+        let answer = call(&endpoints, rules, RouteKey::Nothing, Idempotency::IfNotDone, (), connect).await;
+        assert_eq!(
+            (answer.expect_err("it never connects").reason(), attempts.get()),
+            (reason::UNREACHABLE, 2)
+        );
     }
 
     #[tokio::test]
