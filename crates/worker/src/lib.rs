@@ -75,6 +75,6 @@ mod tests;
 mod types;
 
 pub use isolation::isolation_wait;
-pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, TIME_LIMIT_GRACE};
+pub use pool::{ANSWER_WAIT_MAX, BEGUN_AFTER, Pool, READY_WAIT_MAX, START_DELAY_MAX, TIME_LIMIT_GRACE};
 pub use process::Process;
 pub use types::{Action, BESIDE_WARNING, Care, Delivery, LaneId, Lease, Rules, SUSPECT_WARNING, Share, Stop};

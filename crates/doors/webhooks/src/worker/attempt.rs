@@ -21,10 +21,9 @@ use crate::url::Url;
 /// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
 pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
 const SETTLE_RETRY: Duration = Duration::from_millis(200);
-/// How long a task with a time limit may wait for a place. The server adds 250 ms to each limit (ADR-0032).
-const READY_WAIT_MAX: Duration = Duration::from_millis(200);
-/// How much of its time limit a task may lose while it waits for its shard.
-const START_DELAY_MAX: Duration = Duration::from_secs(1);
+// The limits on waiting are those of every worker.
+const READY_WAIT_MAX: Duration = Duration::from_millis(z4_worker::READY_WAIT_MAX.0);
+const START_DELAY_MAX: Duration = Duration::from_millis(z4_worker::START_DELAY_MAX.0);
 
 /// What all attempts of a queue need.
 pub(super) struct Shared {
