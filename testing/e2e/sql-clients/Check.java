@@ -35,7 +35,10 @@ public class Check {
     static void browse(Connection connection) throws SQLException {
         DatabaseMetaData about = connection.getMetaData();
         same(column(about.getCatalogs(), "TABLE_CAT").contains("z4"), true);
-        same(column(about.getTables("z4", null, "%", new String[] {"TABLE"}), "TABLE_NAME").size(), 10);
+        List<String> tables = column(about.getTables("z4", null, "%", new String[] {"TABLE"}), "TABLE_NAME");
+        List<String> shown = column(connection.createStatement().executeQuery("SHOW TABLES FROM z4"), "Tables_in_z4");
+        same(tables.contains("tasks"), true);
+        same(tables.stream().sorted().toList(), shown.stream().sorted().toList());
         same(column(about.getColumns("z4", null, "tasks", "deliver_at"), "DATA_TYPE"), List.of("" + Types.TIMESTAMP));
         about.getPrimaryKeys("z4", null, "tasks");
         about.getIndexInfo("z4", null, "tasks", false, true);
