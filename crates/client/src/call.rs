@@ -522,7 +522,7 @@ mod tests {
         }
     }
 
-    /// Five seconds are the default of z4t.
+    /// z4t's default timeout is five seconds.
     #[tokio::test(start_paused = true)]
     async fn two_slow_connections_fit_into_five_seconds() {
         let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");

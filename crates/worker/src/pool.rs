@@ -19,7 +19,7 @@ pub const BEGUN_AFTER: Duration = Duration(READY_WAIT_MAX.0 + 20);
 pub const TIME_LIMIT_GRACE: Duration = Duration(5_000);
 /// How long the process stands still for an answer about `alone`. That is enough for a change of leader.
 pub const ANSWER_WAIT_MAX: Duration = Duration(10_000);
-/// How much of its time limit a task may lose while it waits for that answer.
+/// How much of its time limit a task may lose while it waits for an answer about `alone`.
 pub const START_DELAY_MAX: Duration = Duration(1_000);
 /// Beyond its places, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
 const AHEAD_US: u64 = 50_000;

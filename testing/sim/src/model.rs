@@ -155,7 +155,7 @@ impl Model {
         self.tasks.len() as u64
     }
 
-    /// Returns how many tasks there can be at most. Each repeat of a create counts, because a request id expires.
+    /// Returns an upper bound on the number of tasks. Retries count too, because their request id may have expired.
     #[must_use]
     pub fn wanted(&self) -> u64 {
         self.wanted.values().map(|wanted| u64::from(wanted.possible)).sum()

@@ -21,7 +21,7 @@ use crate::url::Url;
 /// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
 pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
 const SETTLE_RETRY: Duration = Duration::from_millis(200);
-// The limits on waiting are those of every worker.
+// Webhooks use the same wait limits as other workers.
 const READY_WAIT_MAX: Duration = Duration::from_millis(z4_worker::READY_WAIT_MAX.0);
 const START_DELAY_MAX: Duration = Duration::from_millis(z4_worker::START_DELAY_MAX.0);
 

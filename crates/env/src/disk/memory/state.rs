@@ -281,7 +281,7 @@ impl State {
     /// Returns the names of files and directories in `dir`, sorted.
     pub(crate) fn list(&mut self, dir: &Path) -> io::Result<Vec<String>> {
         let mut names: Vec<String> = self.directory(dir)?.names().keys().cloned().collect();
-        // Paths are ordered by their components, so all that are below a directory follow it.
+        // Paths sort by component, so a directory's descendants come right after it.
         let later = self.dirs.range(dir.to_owned()..).map(|(path, _)| path);
         let below = later.take_while(|path| path.starts_with(dir));
         let children = below.filter(|path| path.parent() == Some(dir));
