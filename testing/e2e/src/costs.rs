@@ -64,6 +64,8 @@ struct Fuzzer {
 pub(super) async fn run(programs: &Path, is_long: bool, minutes: u64, seed: Option<u64>) -> Result<()> {
     let seed = seed.unwrap_or(u128::from_le_bytes(z4_env::entropy()?) as u64);
     let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(programs.join("z4")))?;
+    // One of the last requests compacts the keys. During a long search, the host would do that by itself.
+    servers[0].set("Z4_KV_HISTORY_SECONDS", "0");
     servers.start().await?;
     let mut fuzzer = Fuzzer { servers, grammar: Grammar::new(is_long), attempts: Vec::new() };
 
