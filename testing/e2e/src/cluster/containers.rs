@@ -51,7 +51,7 @@ impl Containers {
 
 fn make(target: &str) -> Result<()> {
     println!("make {target}");
-    let status = Command::new("make").arg(target).current_dir(workspace::root()).status()?;
+    let status = workspace::command("make").arg(target).status()?;
     ensure!(status.success(), "make {target}: {status}");
     Ok(())
 }
