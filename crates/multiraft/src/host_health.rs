@@ -34,6 +34,7 @@ mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
 use z4_types::HostId;
@@ -73,6 +74,8 @@ pub struct HealthBoard {
     pub(crate) verdicts: RwLock<Verdicts>,
     /// Set by the watchdog while the driver stands still. The driver clears it.
     pub(crate) hang: RwLock<Option<Impairment>>,
+    /// Set by the watchdog while a shard's turn hangs in a read, on whichever thread.
+    pub(crate) has_hung_turn: AtomicBool,
 }
 
 /// The result of the monitor's last check.

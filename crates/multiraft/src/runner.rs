@@ -174,6 +174,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         let watchdog = Watchdog {
             progress: Arc::clone(&progress),
             health: Arc::clone(&health),
+            store: driver.store().clone(),
             net: Arc::clone(&config.net),
             log_mode: config.log_mode,
         };

@@ -83,7 +83,7 @@ mod store;
 mod view;
 mod working_set;
 
-pub use base::{Keys, Patch, Pinned, Row, Salvage};
+pub use base::{Keys, Patch, Pinned, Row, Salvage, with_urgent_reads};
 pub use error::Error;
 pub use frozen::{Done, Frozen};
 pub use history::History;

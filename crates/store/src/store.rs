@@ -181,6 +181,12 @@ impl Store {
         self.base().check_reads()
     }
 
+    /// Does the same for the reads within [`crate::with_urgent_reads`]. Its one thread may be another one.
+    #[must_use]
+    pub fn check_urgent_reads(&self) -> bool {
+        self.base().check_urgent_reads()
+    }
+
     /// Returns the ranges of keys that the last checkpoint of a shard cannot read. This reads all its damaged runs.
     #[must_use]
     pub fn gaps(&self, shard: ShardId) -> Vec<crate::Keys> {

@@ -5,6 +5,8 @@
 #include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <sys/statfs.h>
 #include <sys/syscall.h>
@@ -16,7 +18,7 @@ static void delay(const char *kind) {
     snprintf(path, sizeof path, "%s.%s", getenv("SLOW_CALLS"), kind);
     struct stat file;
     for (long waited = 0; stat(path, &file) == 0 && waited < file.st_size; waited += 50) {
-        usleep(50000);
+        usleep(1000 * (file.st_size < 50 ? file.st_size : 50));
     }
 }
 
@@ -41,6 +43,12 @@ ssize_t pread64(int file, void *buffer, size_t length, off64_t offset) {
     struct statfs system;
     if (fstatfs(file, &system) == 0 && system.f_blocks > 0) {
         delay("read");
+
+        char thread[16] = "";
+        prctl(PR_GET_NAME, thread);
+        if (strcmp(thread, "z4-machine") == 0) {
+            delay("poolread");
+        }
     }
     return syscall(SYS_pread64, file, buffer, length, offset);
 }

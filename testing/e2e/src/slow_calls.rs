@@ -15,6 +15,8 @@ pub(crate) const FOR_EVER: Duration = Duration::from_secs(3_600);
 pub(crate) enum SlowCall {
     Fsync,
     Read,
+    /// Only the reads of the threads that run long turns.
+    PoolRead,
     Stderr,
     Dns,
 }

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use z4_types::{HostId, PlantedBug};
 
@@ -83,6 +84,7 @@ impl<M: StateMachine> Driver<M> {
         }
 
         self.monitor.set_awaits_read(!self.store.check_reads());
+        self.monitor.set_has_hung_turn(self.health.has_hung_turn.load(Relaxed));
         let was_outlier = self.monitor.is_outlier();
         let mut before = self.monitor.check();
         if before != *self.monitor.verdicts() {

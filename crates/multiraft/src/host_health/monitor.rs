@@ -36,7 +36,7 @@ const RETEST_MS: u64 = 1_000;
 const ASKED_MS: u64 = 250;
 /// How long all changes can wait for a checkpoint. In a flood, a second or two are usual.
 const CHECKPOINT_MS: u64 = 5_000;
-/// How long a read outside the driver can take. On a busy disk, a low-priority read may wait ten seconds.
+/// How long a read outside a turn can take. On a busy disk, a low-priority read may wait ten seconds.
 const READ_MS: u64 = 15_000;
 /// An outlier takes no more entries when a write has taken this long, because they would pile up in memory.
 const DECLINE_MS: u64 = 5_000;
@@ -63,6 +63,7 @@ pub(crate) struct Monitor {
     slow_writes: u32,
     checkpoint_awaited_since_ms: Option<u64>,
     read_awaited_since_ms: Option<u64>,
+    has_hung_turn: bool,
     links_broken_since_ms: Option<u64>,
     /// The length of the current or last probation, and its end.
     probation_ms: u64,
@@ -139,6 +140,11 @@ impl Monitor {
     /// Notes whether a read is still pending that was so at the last call too.
     pub(crate) fn set_awaits_read(&mut self, awaits: bool) {
         self.read_awaited_since_ms = awaits.then(|| self.read_awaited_since_ms.unwrap_or(self.now_ms));
+    }
+
+    /// Notes whether the watchdog has seen a turn hang in a read. That counts only while a read is still awaited.
+    pub(crate) fn set_has_hung_turn(&mut self, has_hung_turn: bool) {
+        self.has_hung_turn = has_hung_turn;
     }
 
     /// Takes a report. Returns whether its sender has just given up shards.
@@ -296,7 +302,7 @@ impl Monitor {
             (Cause::Log, log_ms, faster)
         } else if checkpoint_ms >= CHECKPOINT_MS {
             (Cause::Checkpoint, checkpoint_ms, well)
-        } else if read_ms >= READ_MS {
+        } else if read_ms >= READ_MS || (self.has_hung_turn && read_ms > 0) {
             (Cause::Read, read_ms, well)
         } else {
             return (None, well);

@@ -229,6 +229,18 @@ fn a_read_may_wait_as_long_as_a_busy_disk_can_put_it_off() {
 }
 
 #[test]
+fn a_read_that_holds_up_a_shard_counts_at_once() {
+    let mut cluster = Cluster::new();
+    cluster.hosts[0].monitor.set_has_hung_turn(true);
+    cluster.run(300);
+    assert_eq!(cluster.verdict(), None, "the read has ended meanwhile");
+
+    cluster.hosts[0].monitor.set_awaits_read(true);
+    cluster.run(200);
+    assert_eq!(cluster.verdict(), Some((Cause::Read, true)));
+}
+
+#[test]
 fn reports_and_probes_have_their_golden_bytes() {
     let report = HealthReport {
         probe: 1,

@@ -12,7 +12,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use z4_store::ShardStore;
+use z4_store::{ShardStore, with_urgent_reads};
 use z4_types::{Entry, EntryKind, Fault, Kind, Millis, ShardId, Time};
 
 use super::{APPLIED_BYTES_MAX, Replica};
@@ -50,7 +50,7 @@ impl<M: StateMachine> Turn<M> {
     /// next turn.
     pub fn run(&mut self, is_late: &dyn Fn() -> bool) {
         let what = "a state machine panicked; see its message above";
-        self.fault = match catch_unwind(AssertUnwindSafe(|| self.try_run(is_late))) {
+        self.fault = match with_urgent_reads(|| catch_unwind(AssertUnwindSafe(|| self.try_run(is_late)))) {
             Ok(result) => result.err(),
             Err(_) => Some(Fault { kind: Kind::Internal, what: what.into() }),
         };

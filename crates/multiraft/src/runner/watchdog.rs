@@ -3,6 +3,8 @@
 //! The driver reads rows from the disk itself, so a read that hangs stops all replicas of the host. The followers would
 //! elect new leaders after their timeout. But nobody would know why, and the clients of this host would keep waiting.
 //!
+//! If a shard's turn hangs in a read on another thread, only that shard stops. The watchdog then tells the driver.
+//!
 //! The watchdog counts its own checks, not time. So it does not blame the driver for a pause of the whole process.
 
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use z4_env::{Frame, Net, ThreadState};
+use z4_store::Store;
 use z4_types::ShardId;
 
 use super::LogMode;
@@ -36,6 +39,7 @@ pub(super) struct Progress {
 pub(super) struct Watchdog {
     pub(super) progress: Arc<Progress>,
     pub(super) health: Arc<HealthBoard>,
+    pub(super) store: Store,
     pub(super) net: Arc<Mutex<Box<dyn Net>>>,
     pub(super) log_mode: LogMode,
 }
@@ -58,11 +62,17 @@ impl Watchdog {
         let mut seen = 0;
         let mut checks = 0_u32;
         let mut blocked = 0_u32;
+        let mut read_checks = 0_u32;
 
         while matches!(
             driver.recv_timeout(Duration::from_millis(CHECK_MS.into())),
             Err(RecvTimeoutError::Timeout)
         ) {
+            // A read can be pending at a check that succeeds, so that one counts too.
+            read_checks = if self.store.check_urgent_reads() { 1 } else { read_checks.saturating_add(1) };
+            let has_hung_turn = read_checks >= BLOCKED_CHECKS;
+            self.health.has_hung_turn.store(has_hung_turn, Relaxed);
+
             let passes = self.progress.passes.load(Relaxed);
             if std::mem::replace(&mut seen, passes) != passes || passes % 2 == 1 {
                 checks = 0;
@@ -73,7 +83,10 @@ impl Watchdog {
             // A driver that writes the log itself is blocked by each fsync, also when all disks are slow.
             checks += 1;
             blocked += u32::from(self.log_mode == LogMode::Thread && thread.is_blocked());
-            if blocked >= BLOCKED_CHECKS || checks >= BUSY_CHECKS {
+
+            // If the driver runs into the same disk as the turn, the time must not begin again.
+            let blocked_max = if has_hung_turn { 1 } else { BLOCKED_CHECKS };
+            if blocked >= blocked_max || checks >= BUSY_CHECKS {
                 self.report(checks.saturating_mul(CHECK_MS));
             }
         }

@@ -165,6 +165,10 @@ impl Base {
         self.directory.caches.pending_reads.advance()
     }
 
+    pub(crate) fn check_urgent_reads(&self) -> bool {
+        self.directory.caches.pending_reads.advance_urgent()
+    }
+
     pub(crate) fn scrub(&self, goes_on: &mut dyn FnMut(u64) -> bool) {
         if let Ok(mut writing) = self.writing()
             && !super::manifest::is_whole(&self.directory)

@@ -70,6 +70,7 @@ pub use damage::{Keys, Patch, Row};
 use files::{Directory, RunFile};
 use manifest::Manifest;
 pub(crate) use manifest::NAME_COPY;
+pub use pending_reads::with_urgent_reads;
 pub use pinned::Pinned;
 use plan::{Job, Merge, Planner};
 pub use salvage::Salvage;

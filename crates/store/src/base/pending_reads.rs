@@ -4,8 +4,12 @@
 //! round before the current one have ended. So one read that hangs stops the rounds, however many others succeed, and
 //! reads that merely overlap do not. Sleepable RCU waits for its readers in the same way.
 //!
+//! A busy disk may put off the reads of a merge for seconds, but not those that a whole shard waits for. So these
+//! *urgent* reads are also counted in rounds of their own.
+//!
 //! The rounds also tell whether lookups have often had to wait for the disk lately.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The base is cold if lookups wait this often in one round. Below that, reading ahead is not worth its CPU time.
@@ -13,19 +17,65 @@ const COLD_WAITS: usize = 8;
 /// It stays cold for so many rounds. With one for each tick, that is half a minute.
 const COLD_ROUNDS: usize = 300;
 
+thread_local! {
+    static IS_URGENT: Cell<bool> = const { Cell::new(false) };
+}
+
 /// See the documentation of the module.
 #[derive(Default)]
 pub(super) struct PendingReads {
+    all: Rounds,
+    urgent: Rounds,
+    waits_in_round: AtomicUsize,
+    cold_until_round: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Rounds {
     round: AtomicUsize,
     /// The unfinished reads of the even round and of the odd one.
     counts: [AtomicUsize; 2],
-    waits_in_round: AtomicUsize,
-    cold_until_round: AtomicUsize,
+}
+
+/// Runs `work`, whose reads [`crate::Store::check_urgent_reads`] then watches. It must catch its own panics.
+pub fn with_urgent_reads<T>(work: impl FnOnce() -> T) -> T {
+    let was_urgent = IS_URGENT.replace(true);
+    let result = work();
+    IS_URGENT.set(was_urgent);
+    result
 }
 
 impl PendingReads {
     /// Counts `read` while it runs.
     pub(super) fn during<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.all.during(|| if IS_URGENT.get() { self.urgent.during(read) } else { read() })
+    }
+
+    pub(super) fn note_wait(&self) {
+        if self.waits_in_round.fetch_add(1, Relaxed) + 1 >= COLD_WAITS {
+            self.cold_until_round.store(self.all.round.load(Relaxed) + COLD_ROUNDS, Relaxed);
+        }
+    }
+
+    pub(super) fn is_cold(&self) -> bool {
+        self.all.round.load(Relaxed) < self.cold_until_round.load(Relaxed)
+    }
+
+    pub(super) fn advance(&self) -> bool {
+        let has_drained = self.all.advance();
+        if has_drained {
+            self.waits_in_round.store(0, Relaxed);
+        }
+        has_drained
+    }
+
+    pub(super) fn advance_urgent(&self) -> bool {
+        self.urgent.advance()
+    }
+}
+
+impl Rounds {
+    fn during<T>(&self, read: impl FnOnce() -> T) -> T {
         let count = &self.counts[self.round.load(Relaxed) % 2];
         count.fetch_add(1, Relaxed);
         let result = read();
@@ -33,23 +83,12 @@ impl PendingReads {
         result
     }
 
-    pub(super) fn note_wait(&self) {
-        if self.waits_in_round.fetch_add(1, Relaxed) + 1 >= COLD_WAITS {
-            self.cold_until_round.store(self.round.load(Relaxed) + COLD_ROUNDS, Relaxed);
-        }
-    }
-
-    pub(super) fn is_cold(&self) -> bool {
-        self.round.load(Relaxed) < self.cold_until_round.load(Relaxed)
-    }
-
     /// Begins the next round, unless a read of the previous one is still pending. Returns false in that case.
-    pub(super) fn advance(&self) -> bool {
+    fn advance(&self) -> bool {
         let next = self.round.load(Relaxed).wrapping_add(1);
         let has_drained = self.counts[next % 2].load(Relaxed) == 0;
         if has_drained {
             self.round.store(next, Relaxed);
-            self.waits_in_round.store(0, Relaxed);
         }
         has_drained
     }
@@ -74,5 +113,13 @@ mod tests {
             }
         });
         assert!(reads.advance());
+    }
+
+    #[test]
+    fn an_urgent_read_is_told_apart_from_others() {
+        let reads = PendingReads::default();
+        let hang = || reads.during(|| [reads.advance_urgent(), reads.advance_urgent()]);
+        assert_eq!(with_urgent_reads(hang), [true, false]);
+        assert_eq!(hang(), [true, true]);
     }
 }

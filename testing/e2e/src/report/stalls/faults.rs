@@ -38,6 +38,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::new("packets-in", &[PacketsIn]),
     Row::new("slow-fsync", &[SlowFsync]),
     Row::new("hung-reads", &[HungReads]),
+    Row::new("hung-pool-reads", &[HungPoolReads]),
     Row::new("unread-stderr+kill", &[UnreadStderr, Kill]),
     Row::new("slow-dns+restart", &[SlowDns, Kill, Start]),
     Row::new("empty-disk", &[Kill, EmptyDisk, Start]),
@@ -82,6 +83,8 @@ enum Fault {
     PacketsToClients,
     SlowFsync,
     HungReads,
+    /// Reads take as long as on a cloud disk, which sends their shards to the pool. There they hang.
+    HungPoolReads,
     /// On all hosts.
     UnreadStderr,
     /// On all hosts.
@@ -114,7 +117,8 @@ impl Row {
 
     /// Returns whether the host must say that it is impaired. It cannot if its long answers are lost.
     pub(super) fn impairs(&self) -> bool {
-        self.has(&[FrozenDisk, PacketsOut, PacketsIn, SlowFsync, HungReads]) && !self.has(&[PacketsToClients])
+        self.has(&[FrozenDisk, PacketsOut, PacketsIn, SlowFsync, HungReads, HungPoolReads])
+            && !self.has(&[PacketsToClients])
     }
 
     /// Returns whether the host cannot even tell its clients to leave.
@@ -164,7 +168,7 @@ impl Stage {
             NewTask::new(payload).delay(FOR_EVER)
         };
         let admin = stage.servers[0].admin();
-        for _ in 0..if row.has(&[HungReads]) { 20 } else { 1 } {
+        for _ in 0..if row.has(&[HungReads, HungPoolReads]) { 20 } else { 1 } {
             let ids = admin.create_batch(PROBE, Vec::from_iter((0..50).map(|_| task()))).await?;
             stage.faults.cold.extend(ids.into_iter().flatten());
         }
@@ -220,7 +224,8 @@ impl Faults {
         shell(servers.folder(), "nft flush ruleset").await?;
         for at in 0..servers.len() {
             self.disks[at].heal();
-            for call in [SlowCall::Fsync, SlowCall::Read, SlowCall::Stderr, SlowCall::Dns] {
+            for call in [SlowCall::Fsync, SlowCall::Read, SlowCall::PoolRead, SlowCall::Stderr, SlowCall::Dns]
+            {
                 call.set(servers, at, Duration::ZERO)?;
             }
             match servers[at].pid() {
@@ -247,14 +252,18 @@ impl Faults {
             SlowFsync => SlowCall::Fsync.set(servers, at, Duration::from_secs(3)),
             UnreadStderr => all.try_for_each(|at| SlowCall::Stderr.set(servers, at, FOR_EVER)),
             SlowDns => all.try_for_each(|at| SlowCall::Dns.set(servers, at, Duration::from_secs(5))),
-            HungReads => self.hang_reads(servers, at),
+            HungReads => self.hang_reads(SlowCall::Read, servers, at),
+            HungPoolReads => {
+                SlowCall::Read.set(servers, at, Duration::from_millis(1))?;
+                self.hang_reads(SlowCall::PoolRead, servers, at)
+            }
             Connections => self.flood(&servers[at].service.address()),
         }
     }
 
     /// Also lets a client read old tasks there, because the load alone may find all that it needs in memory.
-    fn hang_reads(&mut self, servers: &Servers, at: usize) -> Result<()> {
-        SlowCall::Read.set(servers, at, FOR_EVER)?;
+    fn hang_reads(&mut self, reads: SlowCall, servers: &Servers, at: usize) -> Result<()> {
+        reads.set(servers, at, FOR_EVER)?;
         let client = servers[at].admin();
         let cold = self.cold.clone();
         self.clients.spawn(async move {
