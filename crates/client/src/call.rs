@@ -143,6 +143,8 @@ where
             let is_in_doubt = error.is_refusal() && doubt.is_some() && idempotency.minds_doubt();
             return Err(if is_in_doubt { error.after_doubt() } else { error });
         }
+
+        let error = round.most_telling(error);
         let error = match &doubt {
             Some(earlier) => in_doubt(earlier, &error),
             None => error,
@@ -502,6 +504,23 @@ mod tests {
             assert_eq!((error.kind(), error.reason()), (Kind::Unavailable, reason::UNREACHABLE), "{error}");
             assert!(error.message().contains(&address), "{error}");
             assert!(start.elapsed() < timeout + Duration::from_secs(3), "{:?}", start.elapsed());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_last_host_of_three_says_more_than_the_two_that_are_down() {
+        for (fail_fast, ms) in [true, false].into_iter().cycle().zip((2_000..5_000).step_by(100)) {
+            let endpoints = Endpoints::new(&["a:1", "b:1", "c:1"].map(String::from)).expect("address");
+            endpoints.searched.set(()).expect("these hosts need no ping");
+            let answer = |_: Channel, _: Request<()>| {
+                let is_up = endpoints.to(RouteKey::Nothing).0 == "b:1";
+                let reason = if is_up { reason::NO_LEADER } else { reason::UNREACHABLE };
+                async move { Err::<Response<()>, _>(Failure::new(Kind::Unavailable, reason, "").to_status()) }
+            };
+
+            let rules = Rules { timeout: Duration::from_millis(ms), fail_fast };
+            let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer).await;
+            assert_eq!(error.expect_err("no majority").reason(), reason::NO_LEADER, "{rules:?}");
         }
     }
 

@@ -78,7 +78,7 @@ impl ClusterWatch {
             };
             self.open = None;
             if !error.is_retryable() || Instant::now() >= until {
-                return Err(error);
+                return Err(round.most_telling(error));
             }
             self.client.endpoints().failed(&address);
             sleep(backoff.next(None)).await;

@@ -269,6 +269,7 @@ impl EventStream {
             let endpoints = self.client.endpoints();
             let error = round.failed(endpoints, &address, error);
             let led = learn(endpoints, RouteKey::Queue(&self.wish.queue), &address, &error);
+            let error = round.most_telling(error);
             refused += usize::from(error.reason() == reason::UNREACHABLE);
             let nobody = !self.began && self.client.fails_fast() && refused >= endpoints.len();
             if !error.is_retryable() || nobody {

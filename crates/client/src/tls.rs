@@ -42,6 +42,8 @@ pub(crate) struct Round {
     tried: Vec<String>,
     /// The first of these failures that was about TLS.
     refusal: Option<Error>,
+    /// The host that was last reached, and its answer, if it had no leader.
+    leaderless: Option<(String, Error)>,
 }
 
 impl Round {
@@ -55,9 +57,13 @@ impl Round {
             let unreachable = Error::new(Kind::Unavailable, reason::UNREACHABLE, error.message());
             self.refusal.get_or_insert(std::mem::replace(&mut error, unreachable));
         } else if error.reason() != reason::UNREACHABLE {
-            *self = Self::default();
+            let leaderless =
+                (error.reason() == reason::NO_LEADER).then(|| (address.to_owned(), error.clone()));
+            *self = Self { leaderless, ..Self::default() };
             return error;
         }
+
+        self.leaderless.take_if(|(reached, _)| reached == address);
         if !self.tried.iter().any(|tried| tried == address) {
             self.tried.push(address.to_owned());
         }
@@ -65,6 +71,15 @@ impl Round {
             return std::mem::take(self).refusal.unwrap_or(error);
         }
         error
+    }
+
+    /// Returns what to tell the caller after `error`. If a majority is down, a host that is left knows more about that
+    /// than a port that is closed.
+    pub(crate) fn most_telling(&self, error: Error) -> Error {
+        match &self.leaderless {
+            Some((_, answer)) if error.reason() == reason::UNREACHABLE => answer.clone(),
+            _ => error,
+        }
     }
 
     /// Returns whether TLS has failed with one host, and others are left. There is no reason to wait before they are

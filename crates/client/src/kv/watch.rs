@@ -86,7 +86,7 @@ impl KeyWatch {
             let Err(error) = taken else { return taken };
             self.stream = None;
             if !error.is_retryable() || Instant::now() >= until {
-                return Err(error);
+                return Err(round.most_telling(error));
             }
             self.client.endpoints().failed(&self.address);
             sleep(backoff.next(None)).await;
