@@ -29,6 +29,20 @@ const DIVISIONS_MAX: usize = 64;
 const NESTING_MAX: usize = 64;
 /// The version of MySQL that decides whether a comment like `/*!80000 … */` is a part of the statement.
 const VERSION: u32 = 80036;
+/// Forms of MySQL that sqlparser cannot read: the function in which they stand, if any, their words, and their name in
+/// the refusal.
+const UNPARSED: [(&str, &str, &str); 10] = [
+    ("", "LOCK IN SHARE MODE", "LOCK IN SHARE MODE: SQL only reads"),
+    ("", "SOUNDS LIKE", "SOUNDS LIKE"),
+    ("", "INTO", "INTO: let your client keep the result"),
+    ("", ") FROM FIRST OVER", "FROM FIRST: leave it out"),
+    ("CAST", "CHARACTER SET|CHARSET", "a character set in CAST: use CONVERT(… USING utf8mb4)"),
+    ("CONVERT", "CHARSET", "CHARSET in CONVERT: use CONVERT(… USING utf8mb4)"),
+    ("CHAR", "USING", "CHAR(… USING …)"),
+    ("INTERVAL", ",", "the function INTERVAL: use CASE"),
+    ("JSON_VALUE", "ON EMPTY|ON ERROR", "ON EMPTY and ON ERROR: use COALESCE()"),
+    ("WEIGHT_STRING", "AS", "the function WEIGHT_STRING"),
+];
 
 /// A statement as tokens, without white space and comments. Parameters are numbered from 0.
 pub(crate) struct Tokens {
@@ -124,18 +138,49 @@ impl Tokens {
 
     /// Parses the tokens from `start` on as a query.
     pub(crate) fn query(&self, start: usize) -> Result<Box<Query>> {
-        let mut parser = Parser::new(&Z4Dialect)
-            .with_recursion_limit(NESTING_MAX)
-            .with_tokens_with_locations(self.tokens[start..].to_vec());
+        let mut tokens = Vec::new();
+        for (at, token) in self.tokens.iter().enumerate().skip(start) {
+            tokens.push(token.clone());
+
+            // sqlparser needs to be told what TRIM removes.
+            let is_in_trim = at >= 2 && self.is(at - 2, "TRIM");
+            if is_in_trim && (Words { tokens: self, at }).sees("LEADING FROM|TRAILING FROM|BOTH FROM") {
+                tokens.push(TokenWithSpan::new(Token::SingleQuotedString(" ".into()), token.span));
+            }
+        }
+
+        let mut parser =
+            Parser::new(&Z4Dialect).with_recursion_limit(NESTING_MAX).with_tokens_with_locations(tokens);
         let query = parser.parse_query().and_then(|query| parser.expect_token(&Token::EOF).map(|_| query));
         query.map_err(|error| match error {
             ParserError::RecursionLimitExceeded => {
                 Error::limit(format!("the statement nests deeper than {NESTING_MAX} levels: simplify it"))
             }
             ParserError::ParserError(message) | ParserError::TokenizerError(message) => {
-                Error::syntax(message)
+                self.unparsed_form().map_or_else(|| Error::syntax(message), Error::unsupported)
             }
         })
+    }
+
+    /// Returns the name of the first form in the statement that is among [`UNPARSED`].
+    fn unparsed_form(&self) -> Option<&'static str> {
+        let mut open_calls = Vec::new();
+        for (at, token) in self.tokens.iter().enumerate() {
+            match token.token {
+                Token::LParen => open_calls.push(at.saturating_sub(1)),
+                Token::RParen => drop(open_calls.pop()),
+                _ => {}
+            }
+
+            for (function, phrases, name) in UNPARSED {
+                let is_inside =
+                    function.is_empty() || open_calls.last().is_some_and(|call| self.is(*call, function));
+                if is_inside && (Words { tokens: self, at }).sees(phrases) {
+                    return Some(name);
+                }
+            }
+        }
+        None
     }
 
     /// Returns where the item of a list ends that starts at a token.

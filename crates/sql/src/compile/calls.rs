@@ -101,6 +101,8 @@ impl Compiler<'_> {
                 let members = arguments.chunks(2).map(|pair| self.json_member(pair, true));
                 call("_sort_members", [enclose('{', &members.collect::<Result<Vec<_>>>()?, '}')])
             }
+            // Its first argument looks like a column.
+            ("get_format", _) => Err(unknown_function(name, arguments.len())),
             ("grouping", [_, ..]) => self.grouping(arguments),
             _ => {
                 let arguments = self.raws(arguments.iter().copied())?;

@@ -10,7 +10,7 @@
 
 use sqlparser::ast::{BinaryOperator, Expr, InTarget, Query};
 
-use super::pushdown::{as_match, day_bounds, implied_match, without_cast};
+use super::pushdown::{as_match, day_bounds, implied_equality, implied_match, without_cast};
 use super::query::{Block, bare};
 use super::scope::{Compiler, Condition};
 use super::typed::{Origin, Typed, call, list};
@@ -49,7 +49,7 @@ pub(super) fn compare(left: Typed, operator: &str, right: Typed) -> Result<Typed
     {
         return Ok(condition(sql));
     }
-    let bounds = day_bounds(&left, operator, &right);
+    let bounds = day_bounds(&left, operator, &right) + &implied_equality(&left, operator, &right);
     Ok(condition(format!("{implied}{} {operator} {}{bounds}", left.sql, right.sql)))
 }
 

@@ -67,6 +67,19 @@ pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String 
     bounds
 }
 
+/// If `left operator right` is a `<=>` of a column and a constant that is not NULL, returns an AND and the `=` that
+/// follows from it.
+pub(super) fn implied_equality(left: &Typed, operator: &str, right: &Typed) -> String {
+    let is_bound = |column: &Typed, value: &Typed| {
+        is_bare_column(&column.sql) && !matches!(value.constant, None | Some(Cell::Null))
+    };
+    if operator == "IS" && (is_bound(left, right) || is_bound(right, left)) {
+        format!(" AND {} = {}", left.sql, right.sql)
+    } else {
+        String::new()
+    }
+}
+
 /// Returns the text within `CAST(text AS BINARY)`, or a plain text as it is. Texts compare by their bytes anyway.
 pub(super) fn without_cast(value: &Typed) -> Option<Typed> {
     match &value.constant {

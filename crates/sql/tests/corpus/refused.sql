@@ -88,6 +88,22 @@ USE nothing -- 1049
 DESCRIBE z4.nothing -- 1146
 SELECT 'open -- 1064
 
+# MySQL accepts these, so they are no syntax errors.
+SELECT CHAR(ABS(65) USING utf8mb4) -- support CHAR(
+SELECT name FROM queues LOCK IN SHARE MODE -- SQL only reads
+SELECT INTERVAL(2, 1, 3) -- the function INTERVAL
+SELECT 'a' SOUNDS LIKE 'b' -- support SOUNDS LIKE
+SELECT GET_FORMAT(DATE, 'ISO') -- the function GET_FORMAT
+SELECT WEIGHT_STRING('a' AS CHAR(2)) -- the function WEIGHT_STRING
+SELECT name FROM queues INTO OUTFILE 'x' -- 1235
+SELECT name FROM queues LIMIT 1 INTO @x -- 1235
+SELECT CAST(name AS CHAR CHARACTER SET latin1) FROM queues -- 1235
+SELECT CAST(name AS CHAR(3) CHARSET latin1) FROM queues -- 1235
+SELECT JSON_VALUE('{}', '$.a' DEFAULT 1 ON EMPTY) -- 1235
+SELECT NTH_VALUE(name, 1) FROM FIRST OVER () FROM queues -- 1235
+# But this one is.
+SELECT NOW() + INTERVAL (MOD(1, 2)) DAY, FROM FROM -- 1064
+
 # Nothing of SQLite can be reached.
 SELECT * FROM sqlite_schema -- 1146
 SELECT * FROM pragma_table_info('x') -- 1235

@@ -44,6 +44,7 @@ fn a_queue_may_come_from_in_or_a_join_or_a_parameter() {
     for from in [
         "tasks WHERE queue IN ('sms', 'mail', 'sms', NULL)",
         "tasks WHERE (queue = 'mail' OR namespace = 'sms')",
+        "tasks WHERE (queue <=> 'mail' OR 'sms' <=> queue)",
         "tasks WHERE CAST(queue AS BINARY) IN ('sms', 'mail')",
         "all_tasks WHERE (CAST(queue AS BINARY) = 'mail' OR BINARY queue = BINARY 'sms')",
         "tasks WHERE queue IN (SELECT name FROM queues WHERE waiting > 0)",

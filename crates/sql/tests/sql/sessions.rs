@@ -142,3 +142,9 @@ fn what_the_odbc_drivers_need_of_the_catalog() {
                WHERE TABLE_NAME = 'kv' ORDER BY ORDINAL_POSITION LIMIT 1, 2";
     assert_eq!(client.rows(sql), ["12|24|25", "-5|-10|-9"]);
 }
+
+#[test]
+fn trim_removes_spaces_if_it_names_only_a_side() {
+    let sql = "SELECT TRIM(LEADING FROM ' a '), TRIM(TRAILING FROM ' a '), TRIM(BOTH FROM ' a ')";
+    assert_eq!(Client::new().rows(sql), ["a | a|a"]);
+}
