@@ -3,10 +3,11 @@
 //! A pattern stands for the queues that exist now. It leaves those alone that somebody has paused before, so their
 //! notes stay. A resume by a pattern shows these notes first, because it ends such pauses too.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use z4_client::{Error, QueueStatus};
+use z4_client::{Error, Obstacle, QueueStatus};
 
 use super::matched::tell_of_error;
 use super::queue_list::Queues;
@@ -14,7 +15,7 @@ use super::{author, pattern};
 use crate::args::QueuePause;
 use crate::ask::{Consent, Preview, some_of};
 use crate::failure::{Failure, code_of};
-use crate::output;
+use crate::output::{self, Mark};
 use crate::session::Session;
 
 pub(super) async fn pause(z4: &Session, pause: QueuePause) -> Result<(), Failure> {
@@ -25,7 +26,28 @@ pub(super) async fn pause(z4: &Session, pause: QueuePause) -> Result<(), Failure
 }
 
 pub(super) async fn resume(z4: &Session, queue: &str, consent: Consent) -> Result<(), Failure> {
-    change(z4, queue, false, consent, async |name| z4.client.resume_queue(name).await.map(drop)).await
+    let last = Cell::new(None);
+    let call =
+        async |name: &str| z4.client.resume_queue(name).await.map(|()| last.set(Some(name.to_owned())));
+    change(z4, queue, false, consent, call).await?;
+
+    // A restore holds all queues, so it is enough to ask about one.
+    if let Some(queue) = last.take() {
+        tell_of_pause(z4, &queue).await;
+    }
+    Ok(())
+}
+
+/// Says so if `queue` is still paused after a resume. That has succeeded, so an error here is ignored.
+pub(super) async fn tell_of_pause(z4: &Session, queue: &str) {
+    let obstacles = z4.client.explain_queue(queue).await.unwrap_or_default().obstacles;
+    if let Some(pause) = obstacles.iter().find(|each| each.obstacle() == Obstacle::QueuePaused) {
+        output::talk_of(
+            "note",
+            Mark::Warn,
+            format_args!("nothing is delivered yet: {}; {}", pause.because, pause.remedy),
+        );
+    }
 }
 
 async fn change(

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::author;
+use super::queue_pause::tell_of_pause;
 use crate::args::Named;
 use crate::failure::Failure;
 use crate::output;
@@ -20,7 +21,9 @@ pub(super) async fn pause(
 
 pub(super) async fn resume(z4: &Session, named: &Named) -> Result<(), Failure> {
     let etag = z4.client.resume_schedule(&named.queue, &named.name).await?;
-    said(z4, named, &etag, false)
+    said(z4, named, &etag, false)?;
+    tell_of_pause(z4, &named.queue).await;
+    Ok(())
 }
 
 fn said(z4: &Session, named: &Named, etag: &str, paused: bool) -> Result<(), Failure> {
