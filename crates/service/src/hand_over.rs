@@ -136,7 +136,7 @@ impl Call<'_> {
     pub async fn may_hand_over(self) -> Result<(), Failure> {
         self.service().require_open()?;
         if self.handle().registry().policies.is_held {
-            let what = "the cluster is held after a restore; see `z4t status`";
+            let what = "the cluster is held after a restore; when you are ready, run `z4t restore --release`";
             return Err(Failure::new(Kind::Unavailable, reason::RESTORING, what));
         }
         self.require_version(ClusterVersion::SECOND, "a hand-over of tasks").await

@@ -298,6 +298,7 @@ pub(crate) fn login_failed(what: &str) -> Failure {
 
 fn tls_required() -> Failure {
     let what = "this cluster is secured, and the connection has no TLS; set Z4_URL to the one that `z4t user create` has printed, \
-                or give your client the CA (`z4t ca`) and a token";
+                or give your client the CA (`z4t ca`) and a token. If there is no user yet, give z4t the cluster \
+                secret with --secret-file";
     Failure::new(Kind::Unauthenticated, reason::TLS_REQUIRED, what)
 }

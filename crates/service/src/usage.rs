@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_access::Quota;
 use z4_types::HostId;
+use z4_types::values::{count, things};
 
 /// After how long a user should try again who has too many tasks or connections.
 pub(crate) const QUOTA_WAIT: Duration = Duration::from_secs(1);
@@ -94,11 +95,11 @@ impl Pushes {
     ) -> Admitted {
         let stored = self.stored.0.plus(self.here.minus(self.stored.1)).plus(push);
         for (limit, stored, unit) in
-            [(quota.tasks, stored.tasks, "tasks"), (quota.bytes, stored.bytes, "bytes")]
+            [(quota.tasks, stored.tasks, "stored task"), (quota.bytes, stored.bytes, "stored byte")]
         {
             if limit > 0 && stored > limit.saturating_mul(factor) {
                 return Err((
-                    format!("{limit} stored {unit}, and its queues would have {stored}"),
+                    format!("{}, and its queues would have {}", things(limit, unit), count(stored)),
                     QUOTA_WAIT,
                 ));
             }

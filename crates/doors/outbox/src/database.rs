@@ -107,7 +107,8 @@ impl Address {
         let connect = async {
             match &self.host {
                 Host::Tcp(name) => {
-                    let stream = z4_net::dial(&address, limit).await.map_err(unavailable)?;
+                    let stream =
+                        z4_net::dial(&address, limit).await.map_err(|error| unavailable(causes(&error)))?;
                     Connection::open(stream, name, login).await
                 }
                 Host::Unix(_) => {

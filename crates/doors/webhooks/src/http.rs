@@ -96,9 +96,9 @@ impl Dialer {
             .addresses(origin)
             .await
             .map_err(|(Unreachable::Unresolved(why) | Unreachable::Forbidden(why))| why)?;
-        let stream = z4_net::connect(&addresses, CONNECT_MAX)
-            .await
-            .map_err(|error| format!("cannot connect to {origin}: {error}"))?;
+        let stream = z4_net::connect(&addresses, CONNECT_MAX).await.map_err(|error| {
+            format!("cannot connect to {origin}: {}", std::error::Error::source(&error).unwrap_or(&error))
+        })?;
         if !origin.has_tls {
             return Connection::over(stream).await;
         }

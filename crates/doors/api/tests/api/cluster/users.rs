@@ -411,12 +411,12 @@ async fn quotas_hold_over_all_hosts() {
     cluster.admin.create("mail/b", NewTask::new(vec![0; 700_000])).await.expect("is created");
     set(Quota { bytes: 600_000, ..Quota::default() }).await;
     for at in 0..3 {
-        refused(at, 0, "600000 stored bytes").await;
+        refused(at, 0, "600,000 stored bytes").await;
     }
     cluster.admin.purge_queue("mail/b", &[v1::PurgeState::Waiting]).await.expect("purges");
     until("there is room again", async || push(1, 6).await.is_none()).await;
     set(Quota { tasks: 1, ..Quota::default() }).await;
-    refused(2, 0, "1 stored tasks").await;
+    refused(2, 0, "1 stored task,").await;
     set(Quota { pushes_per_second: 1, ..Quota::default() }).await;
     refused(0, 0, "1 pushes a second").await;
 
