@@ -250,7 +250,10 @@ def test_job_the_type_that_fails_most_and_its_line(page: Page, click: Callable[[
 def test_job_the_slowest_type(page: Page, click: Callable[[Locator], None]) -> None:
     click(named(page, "Types"))
     click(named(page, "Run time"))
-    expect(rows(page, "Types").first).to_contain_text(re.compile(r"build_report.*\d\d s"), timeout=1_000 * WITHIN)
+
+    # Reports that were running during a change of leader have a row of their own, which may be the slower one.
+    slowest = rows(page, "Types").filter(has_not_text="other types").first
+    expect(slowest).to_contain_text(re.compile(r"build_report.*\d\d s"), timeout=1_000 * WITHIN)
 
 
 def test_job_retry_three_chosen_tasks(page: Page, demo: Demo, click: Callable[[Locator], None]) -> None:
