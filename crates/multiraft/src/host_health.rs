@@ -74,7 +74,7 @@ pub struct HealthBoard {
     pub(crate) verdicts: RwLock<Verdicts>,
     /// Set by the watchdog while the driver stands still. The driver clears it.
     pub(crate) hang: RwLock<Option<Impairment>>,
-    /// Set by the watchdog while a shard's turn hangs in a read, on whichever thread.
+    /// Set by the watchdog while a shard's turn hangs in a disk read.
     pub(crate) has_hung_turn: AtomicBool,
 }
 

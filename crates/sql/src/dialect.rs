@@ -29,8 +29,8 @@ const DIVISIONS_MAX: usize = 64;
 const NESTING_MAX: usize = 64;
 /// The version of MySQL that decides whether a comment like `/*!80000 … */` is a part of the statement.
 const VERSION: u32 = 80036;
-/// Forms of MySQL that sqlparser cannot read: the function in which they stand, if any, their words, and their name in
-/// the refusal.
+/// Valid MySQL that sqlparser cannot parse. Each row has the enclosing function (empty for anywhere), the keywords to
+/// look for, and the error text.
 const UNPARSED: [(&str, &str, &str); 10] = [
     ("", "LOCK IN SHARE MODE", "LOCK IN SHARE MODE: SQL only reads"),
     ("", "SOUNDS LIKE", "SOUNDS LIKE"),
@@ -162,7 +162,7 @@ impl Tokens {
         })
     }
 
-    /// Returns the name of the first form in the statement that is among [`UNPARSED`].
+    /// Searches the statement for syntax that is listed in [`UNPARSED`], and returns its error text.
     fn unparsed_form(&self) -> Option<&'static str> {
         let mut open_calls = Vec::new();
         for (at, token) in self.tokens.iter().enumerate() {

@@ -181,7 +181,8 @@ impl Store {
         self.base().check_reads()
     }
 
-    /// Does the same for the reads within [`crate::with_urgent_reads`]. Its one thread may be another one.
+    /// Like [`Store::check_reads`], but only for reads inside [`crate::with_urgent_reads`]. Only one thread may call
+    /// it.
     #[must_use]
     pub fn check_urgent_reads(&self) -> bool {
         self.base().check_urgent_reads()

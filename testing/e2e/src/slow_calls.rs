@@ -15,7 +15,7 @@ pub(crate) const FOR_EVER: Duration = Duration::from_secs(3_600);
 pub(crate) enum SlowCall {
     Fsync,
     Read,
-    /// Only the reads of the threads that run long turns.
+    /// Reads in the thread pool, where long turns run.
     PoolRead,
     Stderr,
     Dns,

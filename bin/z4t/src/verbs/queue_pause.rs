@@ -38,7 +38,7 @@ pub(super) async fn resume(z4: &Session, queue: &str, consent: Consent) -> Resul
     Ok(())
 }
 
-/// Says so if `queue` is still paused after a resume. That has succeeded, so an error here is ignored.
+/// Prints a note if `queue` is still paused. Errors are ignored, because the resume itself has succeeded.
 pub(super) async fn tell_of_pause(z4: &Session, queue: &str) {
     let obstacles = z4.client.explain_queue(queue).await.unwrap_or_default().obstacles;
     if let Some(pause) = obstacles.iter().find(|each| each.obstacle() == Obstacle::QueuePaused) {

@@ -142,7 +142,7 @@ impl Monitor {
         self.read_awaited_since_ms = awaits.then(|| self.read_awaited_since_ms.unwrap_or(self.now_ms));
     }
 
-    /// Notes whether the watchdog has seen a turn hang in a read. That counts only while a read is still awaited.
+    /// Notes whether the watchdog has seen a turn hang in a read. This is ignored once no read is pending.
     pub(crate) fn set_has_hung_turn(&mut self, has_hung_turn: bool) {
         self.has_hung_turn = has_hung_turn;
     }

@@ -67,8 +67,8 @@ pub(super) fn day_bounds(left: &Typed, operator: &str, right: &Typed) -> String 
     bounds
 }
 
-/// If `left operator right` is a `<=>` of a column and a constant that is not NULL, returns an AND and the `=` that
-/// follows from it.
+/// For `column <=> constant`, returns ` AND column = constant`, which a scan can use. Returns an empty string for NULL,
+/// and for all other comparisons.
 pub(super) fn implied_equality(left: &Typed, operator: &str, right: &Typed) -> String {
     let is_bound = |column: &Typed, value: &Typed| {
         is_bare_column(&column.sql) && !matches!(value.constant, None | Some(Cell::Null))

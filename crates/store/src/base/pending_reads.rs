@@ -4,8 +4,8 @@
 //! round before the current one have ended. So one read that hangs stops the rounds, however many others succeed, and
 //! reads that merely overlap do not. Sleepable RCU waits for its readers in the same way.
 //!
-//! A busy disk may put off the reads of a merge for seconds, but not those that a whole shard waits for. So these
-//! *urgent* reads are also counted in rounds of their own.
+//! A merge can wait seconds for a busy disk. But a read that blocks a whole shard is *urgent*, and has a shorter
+//! timeout. So urgent reads are also counted separately.
 //!
 //! The rounds also tell whether lookups have often had to wait for the disk lately.
 
@@ -37,7 +37,7 @@ struct Rounds {
     counts: [AtomicUsize; 2],
 }
 
-/// Runs `work`, whose reads [`crate::Store::check_urgent_reads`] then watches. It must catch its own panics.
+/// Runs `work`, and marks its reads as urgent for [`crate::Store::check_urgent_reads`]. `work` must not panic.
 pub fn with_urgent_reads<T>(work: impl FnOnce() -> T) -> T {
     let was_urgent = IS_URGENT.replace(true);
     let result = work();
