@@ -23,7 +23,7 @@ fn find(bytes: &[u8], is_wanted: impl Fn(u8) -> bool) -> Option<usize> {
         let rest = bytes.get(at..)?;
         at += match *rest {
             [] => return None,
-            [b'#', ..] | [b'-', b'-', ..=b' ', ..] => rest.iter().position(|byte| *byte == b'\n')?,
+            [b'#', ..] | [b'-', b'-', 0..=b' ', ..] => rest.iter().position(|byte| *byte == b'\n')?,
             // MySQL runs what is in a comment with an exclamation mark.
             [b'/', b'*', b'!', ..] if is_wanted(b'/') => return Some(at),
             [b'/', b'*', ..] => rest[2..].windows(2).position(|pair| pair == b"*/")? + 4,
