@@ -29,7 +29,8 @@ pub fn batch(store: &dyn Read, id: TaskId) -> Result<Option<Batch>, Fault> {
     }
 }
 
-/// Returns up to `limit` finished or unfinished batches of a queue that follow `after`, the oldest first.
+/// Returns up to `limit` finished or unfinished batches of a queue that follow `after`, the oldest first. It may
+/// read all unfinished ones, so do not call it on a shard's thread.
 ///
 /// # Errors
 /// If storage fails.
@@ -41,10 +42,26 @@ pub fn batches(
     limit: usize,
 ) -> Result<Vec<Batch>, Fault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
-    page(store, key::of_queue(if are_finished { b'j' } else { b'c' }, number), after, limit)
+
+    // A batch is archived some time after it has finished, and its callback may look for it before that.
+    let mut found = Vec::new();
+    let mut read_to = after;
+    while found.len() < limit {
+        let unarchived = page(store, key::of_queue(b'c', number), read_to, limit)?;
+        let Some(last) = unarchived.last() else { break };
+        read_to = Some(last.id);
+        found.extend(unarchived.into_iter().filter(|batch| batch.finished.is_some() == are_finished));
+    }
+
+    if are_finished {
+        found.extend(page(store, key::of_queue(b'j', number), after, limit)?);
+        found.sort_by_key(|batch| batch.id);
+    }
+    found.truncate(limit);
+    Ok(found)
 }
 
-/// Returns up to `limit` unfinished batches of a bucket that follow `after`.
+/// Returns up to `limit` batches of a bucket that follow `after` and are not archived yet.
 ///
 /// # Errors
 /// If storage fails.

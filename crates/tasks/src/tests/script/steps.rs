@@ -141,6 +141,16 @@ impl Runner {
     fn look(&mut self, id: TaskId) {
         for _ in 0..100 {
             let batch = batch(&self.store, id).expect("reads").expect("exists");
+            for are_finished in [false, true] {
+                let listed =
+                    crate::batches(&self.store, &batch.queues[0], are_finished, None, 100).expect("reads");
+                assert_eq!(
+                    listed.contains(&batch),
+                    are_finished == batch.finished.is_some(),
+                    "it is in the wrong list"
+                );
+            }
+
             let part = |bucket| (bucket, batch_part(&self.store, bucket, id).expect("reads"));
             let parts = batch.buckets().into_iter().map(part).collect();
             let steps = batch.next_steps(&parts);
