@@ -194,5 +194,5 @@ fn takes_next(command: &Command, text: &str) -> bool {
     let mut letters = text.chars().skip(1);
     let of = |letter| command.get_arguments().find(|arg| arg.get_short() == Some(letter));
     // In -ohjson the value is joined to the o.
-    letters.find(|letter| of(*letter).is_some_and(takes)).is_some() && letters.next().is_none()
+    letters.any(|letter| of(letter).is_some_and(takes)) && letters.next().is_none()
 }

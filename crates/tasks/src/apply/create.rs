@@ -170,7 +170,7 @@ impl Bucket {
                     return Ok(Err(Refusal::KeyOutsideBatch { key: key.name.into(), id }));
                 }
                 Claim::Kept(id) => return Ok(Ok(Made { id, existed: true })),
-                claim @ (Claim::Debounced(id) | Claim::Coalesced(id)) => {
+                ref claim @ (Claim::Debounced(id) | Claim::Coalesced(id)) => {
                     let mut item = item;
                     self.defaults(effective, &item).fill(&mut item);
                     self.debounce(store, id, &item, matches!(claim, Claim::Debounced(_)))?;
