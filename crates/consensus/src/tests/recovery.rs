@@ -149,8 +149,10 @@ fn leaders_after_a_forgotten_vote(terms_ahead: u64) -> Vec<u64> {
 
     // 2 forgets its vote, and 3 asks for it in the same term.
     shard.lose_log(2, &[1, 3, 4]);
-    while shard.node(3).term() < term {
-        shard.pre_vote(3, &[1, 2]);
+    for _ in 0..10 {
+        if shard.node(3).term() < term {
+            shard.pre_vote(3, &[1, 2]);
+        }
     }
     shard.round_trip(3, &[1, 2]);
     assert_eq!(shard.node(3).term(), term);
