@@ -102,6 +102,7 @@ pub(super) fn trouble(concern: &Concern) -> Text {
 
 /// Returns the command that shows more.
 pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
+    let queue = quoted(queue);
     match concern.attention() {
         Attention::Failing => format!("z4t queue failures {queue}"),
         Attention::Interrupted => format!("z4t consumer list {queue}"),
@@ -112,8 +113,8 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
         Attention::BatchOpen => format!("z4t batch list {queue}"),
         // The cause is in the other queue, which only the text names.
         Attention::OutgoingStuck => {
-            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| target);
-            format!("z4t queue get {}", quoted(target))
+            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| quoted(target));
+            format!("z4t queue get {target}")
         }
         _ => format!("z4t queue explain {queue}"),
     }
