@@ -171,7 +171,7 @@ class Places:
         if hung > HUNG_MAX:
             log.error("task %s keeps its place, as %d functions hang; restart this worker", run.begin.task.id, hung)
         else:
-            log.warning("task %s still runs after its time limit, and has lost its place", run.begin.task.id)
+            log.warning("task %s still runs after its time limit, and is given up", run.begin.task.id)
 
     def running(self) -> List[Run]:
         """Returns the runs that have a place."""

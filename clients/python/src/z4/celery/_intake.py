@@ -300,6 +300,8 @@ class Intake:
     def _hang(self, attempt: Attempt) -> None:
         with self._lock:
             if run := self._find(attempt):
+                advice = "restart this worker if that lasts. The pool prefork can end tasks"
+                log.error("task %s blocks a place in Celery's pool until it returns; %s", run.task.id, advice)
                 self._hung.add(run.tag)
                 self._resize()
 
