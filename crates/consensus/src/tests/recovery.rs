@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use raft::ProgressState;
+use raft::eraftpb::{Message as RaftMessage, MessageType};
 use z4_types::{Entry, EntryKind, HardState, Index, Renewal, Term};
 
 use super::at;
 use super::single::Nothing;
 use super::world::SHARD;
+use crate::votes::ELECTION_TICKS;
 use crate::{
     Config, Evidence, LogReport, LogReports, Membership, Message, Node, Position, Recovered, SnapshotMark,
     Takeover,
@@ -172,6 +175,32 @@ fn a_silent_candidate_keeps_our_vote_if_it_has_campaigned_twice() {
 }
 
 #[test]
+fn a_pre_vote_unseats_only_a_silent_leader_of_an_earlier_term() {
+    let keeps_leader = |silent_ticks, their_term: u64| {
+        let mut shard = Shard::new(3);
+        assert!(shard.elect(1, &[2, 3]));
+        let follower = shard.node(2);
+        follower.resume(silent_ticks);
+
+        let mut request = RaftMessage {
+            from: 3,
+            to: 2,
+            term: their_term + 1,
+            log_term: 2,
+            index: 2,
+            ..RaftMessage::default()
+        };
+        request.set_msg_type(MessageType::MsgRequestPreVote);
+        follower.step(Message(request)).expect("it is accepted");
+        follower.engine.raft.leader_id == 1
+    };
+
+    assert!(keeps_leader(ELECTION_TICKS - 1, 3));
+    assert!(keeps_leader(ELECTION_TICKS, 2));
+    assert!(!keeps_leader(ELECTION_TICKS, 3));
+}
+
+#[test]
 fn only_the_last_copy_of_a_committed_entry_can_be_elected() {
     let mut shard = Shard::new(3);
     assert!(shard.elect(1, &[2]));
@@ -306,6 +335,27 @@ fn a_request_for_a_snapshot_can_be_withdrawn() {
     assert!(shard.node(2).needs_snapshot(Index(2)));
     shard.node(2).withdraw_snapshot_request();
     assert!(!shard.node(2).needs_snapshot(Index(2)));
+}
+
+#[test]
+fn a_requested_snapshot_ends_with_an_answer_that_confirms_nothing_new() {
+    let has_ended = |requested, confirmed| {
+        let mut shard = Shard::new(3);
+        assert!(shard.elect(1, &[2]));
+        let leader = shard.node(1);
+        let progress = leader.engine.raft.mut_prs().get_mut(2).expect("a voter");
+        progress.become_snapshot(2);
+        progress.pending_request_snapshot = requested;
+
+        let mut answer = RaftMessage { from: 2, to: 1, term: 2, index: confirmed, ..RaftMessage::default() };
+        answer.set_msg_type(MessageType::MsgAppendResponse);
+        leader.step(Message(answer)).expect("it is accepted");
+        leader.engine.raft.prs().get(2).expect("a voter").state != ProgressState::Snapshot
+    };
+
+    assert!(has_ended(2, 2));
+    assert!(!has_ended(2, 1), "the answer is older than the snapshot");
+    assert!(!has_ended(0, 2), "other snapshots are left to the engine");
 }
 
 fn takeover() -> Takeover {
