@@ -181,6 +181,24 @@ def test_a_function_that_ignores_its_time_limit_loses_its_place(
         end.set()
 
 
+def test_a_function_that_ignores_a_cancel_loses_its_place_after_its_time_limit(
+    client: Client, server: Server, queue: str
+) -> None:
+    client.push(queue, "hangs", time_limit=2, max_attempts=1)
+    client.push(queue, "next")
+    next_has_run, end = threading.Event(), threading.Event()
+
+    def work(task: Task) -> None:
+        if task.text == "next":
+            return next_has_run.set()
+        client.cancel(task.id)
+        end.wait(2 * WITHIN)
+
+    with consuming(server.address, "threads", queue, work, concurrency=1):
+        until(next_has_run.is_set, "the next task begun")
+        end.set()
+
+
 @both_clients
 def test_progress_is_shown_and_the_latest_wins(client: Client, server: Server, queue: str, kind: str) -> None:
     id = client.push(queue, "a")

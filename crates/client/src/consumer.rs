@@ -196,7 +196,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Says where to report what holds up the work: an isolated task, or a quota. Default: a warning of `tracing`.
+    /// Says where to report what holds up the work: an isolated task, a quota, or refused follow-ups. Default: a
+    /// warning of `tracing`.
     pub fn on_warning(mut self, warn: fn(&str)) -> Self {
         self.warn = warn;
         self

@@ -157,9 +157,6 @@ impl StoredTask {
     pub(crate) fn from_pb(task: v1::Task) -> Result<Self, Error> {
         let state = task.state();
         let optional = |at: Option<_>, field| at.map(|at| convert::millis(at, field)).transpose();
-        let span = |span: Option<_>, field| {
-            span.map(|span| convert::duration(span, field).map(|ms| Duration::from_millis(ms.0))).transpose()
-        };
         Ok(Self {
             id: convert::task_id(&task.id, "task.id")?,
             state,
@@ -261,6 +258,11 @@ impl Queue {
             finished: queue.finished,
         })
     }
+}
+
+pub(crate) fn span(span: Option<z4_proto::Duration>, field: &str) -> Result<Option<Duration>, Error> {
+    let millis = span.map(|span| convert::duration(span, field)).transpose()?;
+    Ok(millis.map(|millis| Duration::from_millis(millis.0)))
 }
 
 pub(crate) fn time(at: Option<z4_proto::Timestamp>, field: &str) -> Result<Millis, Error> {

@@ -10,7 +10,7 @@ use z4_proto::v1;
 use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTES_MAX};
 use z4_types::{Millis, TaskId, Token, cut_middle, labels};
 
-use crate::stored::time;
+use crate::stored::{span, time};
 use crate::{Attempt, Care, Error, FollowUp};
 
 /// A task to create. The server checks the values, and its error names the field.
@@ -334,6 +334,8 @@ pub struct Task {
     pub expires_soon: bool,
     /// Whether the attempt has a time limit.
     pub has_time_limit: bool,
+    /// How long the attempt may take. A server of 0.1.0 does not say that.
+    pub time_limit: Option<Duration>,
     /// In a handler: says when to stop, and takes reports of progress and lines for the log.
     pub attempt: Attempt,
 }
@@ -367,6 +369,7 @@ impl Task {
             interruptions: 0,
             expires_soon: false,
             has_time_limit: false,
+            time_limit: None,
             attempt: Attempt::default(),
         }
     }
@@ -381,6 +384,7 @@ impl Task {
             },
             expires_soon: task.expires_soon,
             has_time_limit: task.has_time_limit,
+            time_limit: span(task.time_limit, "tasks.time_limit")?,
             attempt: Attempt::default(),
             id: convert::task_id(&task.id, "tasks.id")?,
             token: Token(task.token),
@@ -602,8 +606,13 @@ pub(crate) fn cut(reason: &str) -> &str {
 
 /// Converts a duration to protobuf. Durations of more than 10,000 years become 10,000 years.
 pub(crate) fn pb_duration(span: Duration) -> z4_proto::Duration {
+    convert::pb_duration(whole_millis(span))
+}
+
+/// Rounds up to whole milliseconds.
+pub(crate) fn whole_millis(span: Duration) -> z4_types::Duration {
     let ms = span.as_nanos().div_ceil(1_000_000);
-    convert::pb_duration(z4_types::Duration(u64::try_from(ms).unwrap_or(u64::MAX)))
+    z4_types::Duration(u64::try_from(ms).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

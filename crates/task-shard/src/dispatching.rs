@@ -27,6 +27,7 @@ pub fn arrived(task: Delivery) -> Arrived<Delivery> {
             interruptions: task.pick.interruptions.into(),
             expires_soon: task.pick.expires_soon,
             has_time_limit: task.pick.has_time_limit,
+            time_limit: task.pick.time_limit,
             payload: xxh3_64(&task.body.payload),
             task,
         },

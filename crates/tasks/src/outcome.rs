@@ -1,7 +1,7 @@
 //! Outcomes: the answers of the state machine to commands. They are the same on every replica.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Millis, QueueName, TaskId, Token};
+use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
 use crate::hand_over::{Receipt, RowId};
@@ -199,6 +199,9 @@ pub struct Pick {
     /// Whether its TTL leaves no time to wait for a chance to run alone.
     #[serde(with = "z4_types::Since::<2>")]
     pub expires_soon: bool,
+    /// How long the attempt may take, also if that time has not started yet.
+    #[serde(with = "z4_types::Since::<2>")]
+    pub time_limit: Option<Duration>,
 }
 
 /// What a settlement has done.

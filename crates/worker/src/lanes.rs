@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Duration, Millis};
 
-use crate::{Action, Care, LaneId, Lease, Share};
+use crate::{Action, Care, Delivery, LaneId, Lease, Share};
 
 /// A queue with tasks answers within one commit. So a lane is dry if its credit has been unused for two round trips,
 /// but at least and at most for this many milliseconds.
@@ -36,12 +36,27 @@ pub(crate) struct Ready<T, P> {
     pub(crate) interruptions: u32,
     pub(crate) expires_soon: bool,
     pub(crate) has_time_limit: bool,
+    pub(crate) time_limit: Option<Duration>,
     pub(crate) since: Millis,
     pub(crate) payload: P,
     pub(crate) task: T,
 }
 
 impl<T, P> Ready<T, P> {
+    pub(crate) fn new(delivery: Delivery<T, P>, lane: LaneId, since: Millis) -> Self {
+        Self {
+            lease: Lease { id: delivery.id, lane, token: delivery.token },
+            care: delivery.care,
+            interruptions: delivery.interruptions,
+            expires_soon: delivery.expires_soon,
+            has_time_limit: delivery.has_time_limit,
+            time_limit: delivery.time_limit,
+            since,
+            payload: delivery.payload,
+            task: delivery.task,
+        }
+    }
+
     /// Returns whether it should run alone. `care` is not enough, because a forking handler ignores two interruptions.
     pub(crate) fn is_suspect(&self) -> bool {
         self.care == Care::Isolate && self.interruptions >= INTERRUPTIONS_TO_ISOLATE.into()

@@ -24,7 +24,8 @@
 //! # Leases that end early
 //! If the server ends a lease, a task that has not begun is dropped, and a running handler is told why. If the lease
 //! was only lost, the server may deliver the same task to us again while the old run goes on. This *twin* waits behind
-//! the old run. If that succeeds, its result settles the twin, and the work is done once.
+//! the old run. If that succeeds, its result settles the twin, and the work is done once. The pool itself
+//! enforces the time limit of a run without a lease.
 //!
 //! ```
 //! use z4_worker::{Action, Care, Delivery, Pool, Process, Rules, Share};
@@ -44,6 +45,7 @@
 //!     interruptions: 0,
 //!     expires_soon: false,
 //!     has_time_limit: false,
+//!     time_limit: None,
 //!     payload: (),
 //!     task: "mail",
 //! };

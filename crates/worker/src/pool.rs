@@ -32,6 +32,9 @@ struct Run<T, P> {
     since: Millis,
     /// From then on, nobody waits for its end.
     long_at: Millis,
+    time_limit: Option<Duration>,
+    /// Its entry in `Pool::overdue`.
+    overdue_at: Option<Millis>,
     payload: P,
     told: Option<Stop>,
     /// A later delivery of the same task, which waits for this run.
@@ -79,7 +82,7 @@ pub struct Pool<T, P = ()> {
     running: BTreeMap<Lease, Run<T, P>>,
     /// How many of `running` the process knows of.
     counted: usize,
-    /// When handlers that are past their time limit lose their places.
+    /// When handlers without a lease are told of their time limit, or lose their places.
     overdue: BTreeSet<(Millis, Lease)>,
     /// How long a handler takes, in microseconds.
     estimate_us: Option<u64>,
@@ -135,13 +138,10 @@ impl<T, P: PartialEq> Pool<T, P> {
     /// Takes the tasks of one message.
     pub fn delivered(&mut self, lane: LaneId, tasks: impl IntoIterator<Item = Delivery<T, P>>, now: Millis) {
         let mut count = 0;
-        for Delivery { id, token, care, interruptions, expires_soon, has_time_limit, payload, task } in tasks
-        {
+        for delivery in tasks {
             count += 1;
-            let lease = Lease { id, lane, token };
-            let ready =
-                Ready { lease, care, interruptions, expires_soon, has_time_limit, since: now, payload, task };
-            match self.old_run(id, lane) {
+            let ready = Ready::new(delivery, lane, now);
+            match self.old_run(ready.lease.id, lane) {
                 Some(old) => {
                     // The new delivery proves that the old lease is over, even if we have not heard of it yet.
                     self.revoked(old, Stop::LeaseLost, now);
@@ -160,6 +160,10 @@ impl<T, P: PartialEq> Pool<T, P> {
     pub fn finished(&mut self, lease: Lease, succeeded: bool, now: Millis) -> Option<Lease> {
         let run = self.running.remove(&lease)?;
         self.isolation.ended(run.long_at);
+        if let Some(at) = run.overdue_at {
+            self.overdue.remove(&(at, lease));
+        }
+
         let took_us = now.since(run.since).0.saturating_mul(1_000);
         self.estimate_us = Some(estimate_after(self.estimate_us, took_us));
         if self.claim.take_if(|claim| claim.lease == lease).is_some() {
@@ -193,9 +197,19 @@ impl<T, P: PartialEq> Pool<T, P> {
         if run.told != Some(stop) && matches!(run.told, None | Some(Stop::Stopping | Stop::LeaseLost)) {
             run.told = Some(stop);
             self.actions.push(Action::Tell { lease, stop });
-            if stop == Stop::TimeLimit {
-                self.overdue.insert((now + TIME_LIMIT_GRACE, lease));
+
+            // Without a lease, the server will not say when the time is over. A hung handler would keep its place.
+            let limit_at = run.time_limit.map(|limit| (run.since + limit).max(now));
+            let overdue_at = match stop {
+                Stop::TimeLimit => Some(now + TIME_LIMIT_GRACE),
+                Stop::Cancelled | Stop::Expired => limit_at.map(|at| at + TIME_LIMIT_GRACE),
+                Stop::LeaseLost => limit_at,
+                Stop::Stopping => None,
+            };
+            if let Some(before) = std::mem::replace(&mut run.overdue_at, overdue_at) {
+                self.overdue.remove(&(before, lease));
             }
+            self.overdue.extend(overdue_at.map(|at| (at, lease)));
         }
     }
 
@@ -308,9 +322,17 @@ impl<T, P: PartialEq> Pool<T, P> {
         self.lanes.set_share(lane, share);
     }
 
-    /// Takes over a handler that another pool has begun. It may have been running for long.
-    pub(crate) fn adopt(&mut self, lease: Lease, payload: P, told: Option<Stop>, now: Millis) {
-        self.enter(lease, payload, Duration(0), now);
+    /// Takes over a handler that another pool has begun. It may have been running for long. `time_limit` counts from
+    /// `now`.
+    pub(crate) fn adopt(
+        &mut self,
+        lease: Lease,
+        payload: P,
+        time_limit: Option<Duration>,
+        told: Option<Stop>,
+        now: Millis,
+    ) {
+        self.enter(lease, payload, time_limit, Duration(0), now);
         if let Some(stop) = told {
             self.revoked(lease, stop, now);
         }
@@ -375,7 +397,11 @@ impl<T, P: PartialEq> Pool<T, P> {
             && at <= now
         {
             self.overdue.pop_first();
-            if self.running.contains_key(&lease) {
+            let Some(run) = self.running.get(&lease) else { continue };
+            if run.told == Some(Stop::LeaseLost) {
+                // It was allowed to go on until now, so it still needs time to clean up.
+                self.revoked(lease, Stop::TimeLimit, now);
+            } else {
                 self.finished(lease, false, now);
                 self.actions.push(Action::Abandon(lease));
             }
@@ -498,16 +524,33 @@ impl<T, P: PartialEq> Pool<T, P> {
         false
     }
 
-    fn run(&mut self, Ready { lease, payload, task, .. }: Ready<T, P>, long_after: Duration, now: Millis) {
+    fn run(&mut self, ready: Ready<T, P>, long_after: Duration, now: Millis) {
+        let Ready { lease, payload, time_limit, task, .. } = ready;
         self.left -= 1;
-        self.enter(lease, payload, long_after, now);
+        self.enter(lease, payload, time_limit, long_after, now);
         self.actions.push(Action::Begin { lease, task });
     }
 
-    fn enter(&mut self, lease: Lease, payload: P, long_after: Duration, now: Millis) {
+    fn enter(
+        &mut self,
+        lease: Lease,
+        payload: P,
+        time_limit: Option<Duration>,
+        long_after: Duration,
+        now: Millis,
+    ) {
         let long_at = now + long_after;
         self.isolation.begun(long_at);
-        let run = Run { since: now, long_at, payload, told: None, twin: None, twin_paused: false };
+        let run = Run {
+            since: now,
+            long_at,
+            time_limit,
+            overdue_at: None,
+            payload,
+            told: None,
+            twin: None,
+            twin_paused: false,
+        };
         self.running.insert(lease, run);
     }
 

@@ -2,7 +2,7 @@
 
 mod world;
 
-use z4_types::{Millis, TaskId, Token};
+use z4_types::{Duration, Millis, TaskId, Token};
 
 use crate::Action::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
 use crate::Care::{Confirm, Isolate, Ordinary};
@@ -34,6 +34,7 @@ struct Worker {
     interruptions: u32,
     expires_soon: bool,
     has_time_limit: bool,
+    time_limit: Option<Duration>,
 }
 
 impl Worker {
@@ -50,6 +51,7 @@ impl Worker {
             interruptions: 2,
             expires_soon: false,
             has_time_limit: false,
+            time_limit: None,
         };
         worker.step();
         worker
@@ -75,6 +77,7 @@ impl Worker {
             interruptions: if care == Isolate { self.interruptions } else { 0 },
             expires_soon: self.expires_soon,
             has_time_limit: self.has_time_limit,
+            time_limit: self.time_limit,
             payload: 0,
             task: (),
         };
@@ -291,6 +294,7 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
             interruptions: 0,
             expires_soon: false,
             has_time_limit: false,
+            time_limit: None,
             payload,
             task: (),
         };
@@ -353,4 +357,30 @@ fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
         worker.at(old_run_ends_at);
         assert_eq!((worker.finish(10, false), worker.step()), (None, vec![expected]));
     }
+}
+
+/// Found by `z4-sim workers --seed 143`.
+#[test]
+fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit() {
+    for stop in [Stop::LeaseLost, Stop::Cancelled, Stop::Expired] {
+        let mut worker = Worker { time_limit: Some(Duration(60_000)), ..Worker::new(1, None) };
+        worker.deliver(&[(10, Ordinary)]);
+        worker.revoke(10, stop);
+        assert_eq!(worker.at(59_999), []);
+
+        let told = (stop == Stop::LeaseLost).then_some(Tell { lease: lease(10), stop: Stop::TimeLimit });
+        assert_eq!(worker.at(60_000), Vec::from_iter(told));
+        assert_eq!(worker.at(64_999), []);
+        assert_eq!((worker.at(65_000), worker.credit), (vec![Abandon(lease(10))], 1));
+    }
+}
+
+#[test]
+fn a_run_without_a_lease_counts_within_its_time_limit_and_leaves_no_timer() {
+    let mut worker = Worker { time_limit: Some(Duration(60_000)), ..Worker::new(1, None) };
+    worker.deliver(&[(10, Ordinary)]);
+    worker.revoke(10, Stop::LeaseLost);
+    worker.at(30_000);
+    assert_eq!(worker.pool.timer(), Some(Millis(60_000)));
+    assert_eq!((worker.finish(10, true), worker.pool.timer()), (Some(10), None));
 }

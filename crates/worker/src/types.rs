@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use z4_types::{TaskId, Token};
+use z4_types::{Duration, TaskId, Token};
 
 /// The size of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,8 +70,10 @@ pub struct Delivery<T, P = ()> {
     pub interruptions: u32,
     /// Whether its TTL ends too soon to wait for isolation.
     pub expires_soon: bool,
-    /// Whether the attempt has a time limit.
+    /// Whether the attempt's time limit was running at the delivery. That of a suspect starts later.
     pub has_time_limit: bool,
+    /// How long the attempt may take. A server of 0.1.0 does not say that.
+    pub time_limit: Option<Duration>,
     /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
     pub payload: P,
     /// What the handler gets.

@@ -101,6 +101,27 @@ async fn a_handler_that_ignores_its_time_limit_is_told_and_then_loses_its_place(
     cluster.done_once(next).await;
 }
 
+#[tokio::test]
+async fn a_handler_that_ignores_a_cancel_loses_its_place_after_its_time_limit() {
+    let _turn = PROCESS.lock().await;
+    let cluster = Cluster::start(1).await;
+    cluster.push(once("hang").time_limit(Duration::from_secs(2))).await;
+    let next = cluster.push(once("next")).await;
+
+    let client = cluster.client.clone();
+    let _consumer = cluster.client.consumer(QUEUE).concurrency(1).run(move |task: Task| {
+        let client = client.clone();
+        async move {
+            if task.payload == "hang" {
+                client.cancel(&[task.id]).await?;
+                std::future::pending::<()>().await;
+            }
+            Ok(())
+        }
+    });
+    cluster.done_once(next).await;
+}
+
 /// The runtime of this test has one thread. The handler blocks it for longer than the server lets a consumer be silent.
 #[tokio::test]
 async fn p13_a_handler_that_blocks_the_runtime_keeps_its_lease() {

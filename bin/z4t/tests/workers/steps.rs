@@ -110,10 +110,12 @@ async fn only_the_ack_that_counts_creates_its_follow_up() {
 
 #[tokio::test]
 async fn bad_follow_ups_fail_their_attempt_and_no_other() {
+    static WARNINGS: parking_lot::Mutex<String> = parking_lot::Mutex::new(String::new());
     let z4 = Cluster::start(1).await;
     let batch = z4.client.open_batch(NewBatch::new("other")).await.expect("a batch");
     let ids = z4.push_all(QUEUE, ["good", "after", "batch", "large", "huge"].map(once)).await;
-    let consumer = z4.client.consumer(QUEUE).concurrency(5).total(5).run(move |task: Task| async move {
+    let consumer = z4.client.consumer(QUEUE).on_warning(|text| WARNINGS.lock().push_str(text));
+    let consumer = consumer.concurrency(5).total(5).run(move |task: Task| async move {
         let next = match &task.payload[..] {
             b"after" => NewTask::new("").after([task.id]),
             b"batch" => NewTask::new("").batch(batch),
@@ -125,6 +127,7 @@ async fn bad_follow_ups_fail_their_attempt_and_no_other() {
     });
     let counts = consumer.expect("it starts").wait().await.expect("it ends");
     assert_eq!((counts.acked, counts.failed, counts.lost), (1, 4, 0));
+    assert!(WARNINGS.lock().contains("an ack does not count"));
 
     assert_eq!(z4.ended(ids[0]).await.result, Some("done".into()));
     for id in &ids[1..] {

@@ -31,6 +31,7 @@ use crate::backoff::Backoff;
 use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
 use crate::endpoints::{CONNECT_TIMEOUT, RouteKey};
 use crate::pull::{Pull, lease_of, over, revocations};
+use crate::task::whole_millis;
 use crate::tls::Round;
 use crate::{Client, Error, Settlement, Task, Verdict, random};
 
@@ -76,7 +77,7 @@ pub(super) struct Lane {
     leases: Leases,
     outbox: Outbox,
     warn: fn(&str),
-    /// When a quota that keeps refusing is mentioned again.
+    /// When the next warning about refused settlements may come.
     warn_at: Instant,
 }
 
@@ -323,14 +324,14 @@ impl Lane {
                     let is_unknown = care == Care::Isolate && task.interruptions == 0;
                     let interruptions =
                         if is_unknown { task.deliveries.saturating_sub(1) } else { task.interruptions };
-                    let (expires_soon, has_time_limit) = (task.expires_soon, task.has_time_limit);
                     deliveries.push(Delivery {
                         id,
                         token,
                         care,
                         interruptions,
-                        expires_soon,
-                        has_time_limit,
+                        expires_soon: task.expires_soon,
+                        has_time_limit: task.has_time_limit,
+                        time_limit: task.time_limit.map(whole_millis),
                         payload,
                         task,
                     });
@@ -367,7 +368,16 @@ impl Lane {
     /// Handles the server's answer to a frame. `failure` returns the error of the settlement at a position.
     fn answered(&mut self, seq: u64, mut failure: impl FnMut(usize) -> Option<Error>, books: &mut Books) {
         let mut again = false;
-        let failure = |index| failure(index).inspect(|error| again |= error.is_retryable());
+        let mut refusal = None;
+        let failure = |index| {
+            let error = failure(index)?;
+            again |= error.is_retryable();
+            if error.reason() == reason::FOLLOW_UPS_REFUSED {
+                refusal = Some(error.clone());
+            }
+            Some(error)
+        };
+
         for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
             let lease = Lease { id: settlement.id, lane: self.id, token: settlement.token };
             match (settlement.verdict, over) {
@@ -377,10 +387,23 @@ impl Lane {
                 (_, None) => self.leases.extended(lease.token, &mut self.outbox),
             }
         }
+
+        // The handler has succeeded, so nothing else in the worker's log would show this failure.
+        if let Some(error) = refusal {
+            self.warn_rarely(&format!("an ack does not count: {error}"));
+        }
         if again {
             self.paused_until = Instant::now() + self.backoff.next(None);
         } else {
             self.backoff.reset();
+        }
+    }
+
+    /// Warns, unless the last warning was less than [`WARN_EVERY`] ago.
+    fn warn_rarely(&mut self, text: &str) {
+        if self.warn_at <= Instant::now() {
+            self.warn_at = Instant::now() + WARN_EVERY;
+            (self.warn)(text);
         }
     }
 
@@ -390,9 +413,8 @@ impl Lane {
             return self.answered(seq, |_| Some(error.clone()), books);
         }
         tracing::debug!(%error, "settlements will be sent again");
-        if error.reason() == reason::QUOTA_EXCEEDED && self.warn_at <= Instant::now() {
-            self.warn_at = Instant::now() + WARN_EVERY;
-            (self.warn)(&format!("cannot store outcomes, and will try again: {error}"));
+        if error.reason() == reason::QUOTA_EXCEEDED {
+            self.warn_rarely(&format!("cannot store outcomes, and will try again: {error}"));
         }
 
         match error.kind() {

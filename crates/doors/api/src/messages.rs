@@ -43,6 +43,7 @@ pub(crate) fn leased_task(delivery: Delivery) -> v1::LeasedTask {
         interruptions: pick.interruptions.into(),
         expires_soon: pick.expires_soon,
         has_time_limit: pick.has_time_limit,
+        time_limit: pick.time_limit.map(pb_duration),
         care: match body.care {
             Care::Ordinary => v1::Care::Unspecified,
             Care::Confirm => v1::Care::Confirm,

@@ -324,14 +324,20 @@ impl Bucket {
             max_attempts: state.policy.map(|(attempts, _)| attempts),
             payload_bytes: row.payload_bytes,
             expires_soon: row.ttl_at <= self.time().wall + Duration(EXPIRES_SOON_MS),
+            time_limit: self.time_limit_of(&state)?,
         })
+    }
+
+    /// Returns the task's own time limit, or else that of its queue.
+    fn time_limit_of(&self, state: &State) -> Result<Option<Duration>, Fault> {
+        let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
+        Ok(own.or(self.queue(state.queue)?.effective.time_limit))
     }
 
     /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the
     /// task `may_wait` at its consumer, it gets a little longer.
     pub(super) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
-        let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
-        if let Some(limit) = own.or(self.queue(state.queue)?.effective.time_limit) {
+        if let Some(limit) = self.time_limit_of(state)? {
             let slack = Duration(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
             state.deadline = (self.time().elapsed + limit + slack).min(Millis::MAX_NAMEABLE);
             state.at = state.at.min(state.deadline);

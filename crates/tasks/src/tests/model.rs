@@ -534,6 +534,7 @@ impl Model {
                 failures: task.failures,
                 interruptions: task.interruptions,
                 has_time_limit: false,
+                time_limit: None,
                 expires_soon: task.ttl_at <= self.now + z4_types::limits::EXPIRES_SOON_MS,
                 max_attempts: None,
                 payload_bytes: task.new.payload.len() as u32,

@@ -141,7 +141,7 @@ impl<T, O: Clone> Handler<T, O> {
             lane.adopt(lease, ticket, now);
         }
         runs.leases.insert(run, (self.id, lease));
-        self.pool.adopt(lease, ticket.payload_hash, told, now);
+        self.pool.adopt(lease, ticket.payload_hash, ticket.time_limit, told, now);
     }
 
     pub(super) fn finished(

@@ -48,6 +48,7 @@ struct Held {
     /// The size of its task, while that waits here.
     bytes: usize,
     has_time_limit: bool,
+    time_limit: Option<Duration>,
     was_alone: bool,
     /// `Millis::NEVER` while it must not be extended.
     extend_at: Millis,
@@ -226,8 +227,11 @@ impl<O: Clone> Lane<O> {
     pub(super) fn hold<T>(&mut self, task: &Arrived<T>, now: Millis) {
         let Arrived { delivery, bytes } = task;
         let lease = Lease { id: delivery.id, lane: self.key.lane, token: delivery.token };
-        let mut held =
-            Held { bytes: *bytes, ..Held::new(lease, delivery.payload, delivery.has_time_limit, now) };
+        let mut held = Held {
+            bytes: *bytes,
+            time_limit: delivery.time_limit,
+            ..Held::new(lease, delivery.payload, delivery.has_time_limit, now)
+        };
 
         // The time limit of a suspect has not started, and the leader does not renew its lease for us.
         if !delivery.has_time_limit || delivery.care == Care::Isolate {
@@ -262,6 +266,7 @@ impl<O: Clone> Lane<O> {
             token: lease.token,
             payload_hash: held.payload_hash,
             has_time_limit: held.has_time_limit,
+            time_limit: held.time_limit,
             was_alone: held.was_alone,
         }
     }
@@ -398,6 +403,7 @@ impl Held {
             payload_hash,
             bytes: 0,
             has_time_limit,
+            time_limit: None,
             was_alone: false,
             extend_at: Millis::NEVER,
             is_extending: false,

@@ -34,6 +34,7 @@ fn ticket(token: u64) -> Ticket {
         token,
         payload_hash: 0,
         has_time_limit: false,
+        time_limit: None,
         was_alone: false,
     }
 }
@@ -47,6 +48,7 @@ fn task(token: u64) -> Arrived<()> {
         interruptions: 0,
         expires_soon: false,
         has_time_limit: false,
+        time_limit: None,
         payload: 0,
         task: (),
     };
@@ -156,6 +158,20 @@ fn an_adopted_run_settles_its_twin_unless_it_is_past_its_time_limit() {
     assert_eq!(host.finish(1, Ending::Done).asked[0], settle(11, Verdict::Outcome(())));
     assert!(matches!(host.deliver([task(21)]).told[..], [Begin(..)]));
     assert_eq!(host.at(5_000).told, [Abandon(RunId(2))]);
+}
+
+#[test]
+fn the_next_host_enforces_the_time_limit_of_a_run_without_a_lease() {
+    let mut first = Host::open(RULES);
+    let mut limited = task(10);
+    limited.delivery.time_limit = Some(Duration(1_000));
+    let [Begin(run, ticket, ())] = &first.deliver([limited]).told[..] else { panic!("it has not begun") };
+
+    let mut next = Host::new(2, RULES);
+    next.dispatcher.adopt(*run, ticket, Some(Stop::LeaseLost), next.now);
+    next.step().opened();
+    assert_eq!(next.at(1_000).told, [Instruction::Stop(*run, Stop::TimeLimit)]);
+    assert_eq!(next.at(6_000).told, [Abandon(*run)]);
 }
 
 #[test]

@@ -182,6 +182,7 @@ impl World {
                 interruptions: 2,
                 expires_soon: false,
                 has_time_limit: false,
+                time_limit: None,
                 payload: (),
                 task,
             });

@@ -48,6 +48,7 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
         payload_bytes: 8,
         interruptions: 0,
         has_time_limit: false,
+        time_limit: None,
         expires_soon: false,
         max_attempts: None,
     };

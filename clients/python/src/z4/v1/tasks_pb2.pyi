@@ -424,7 +424,7 @@ class Revocation(_message.Message):
     def __init__(self, token: _Optional[int] = ..., reason: _Optional[_Union[RevocationReason, str]] = ...) -> None: ...
 
 class LeasedTask(_message.Message):
-    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit", "type", "is_last_attempt", "interruptions", "expires_soon")
+    __slots__ = ("id", "token", "payload", "metadata", "priority", "deliver_at", "created_at", "lease_until", "deliveries", "failures", "group", "key", "care", "has_time_limit", "type", "is_last_attempt", "interruptions", "expires_soon", "time_limit")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -450,6 +450,7 @@ class LeasedTask(_message.Message):
     IS_LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     INTERRUPTIONS_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_SOON_FIELD_NUMBER: _ClassVar[int]
+    TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     id: str
     token: int
     payload: bytes
@@ -468,7 +469,8 @@ class LeasedTask(_message.Message):
     is_last_attempt: bool
     interruptions: int
     expires_soon: bool
-    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ..., type: _Optional[str] = ..., is_last_attempt: bool = ..., interruptions: _Optional[int] = ..., expires_soon: bool = ...) -> None: ...
+    time_limit: _duration_pb2.Duration
+    def __init__(self, id: _Optional[str] = ..., token: _Optional[int] = ..., payload: _Optional[bytes] = ..., metadata: _Optional[_Mapping[str, str]] = ..., priority: _Optional[int] = ..., deliver_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., created_at: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., lease_until: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ..., deliveries: _Optional[int] = ..., failures: _Optional[int] = ..., group: _Optional[str] = ..., key: _Optional[str] = ..., care: _Optional[_Union[Care, str]] = ..., has_time_limit: bool = ..., type: _Optional[str] = ..., is_last_attempt: bool = ..., interruptions: _Optional[int] = ..., expires_soon: bool = ..., time_limit: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class LeaseTasksRequest(_message.Message):
     __slots__ = ("queue", "consumer", "max_tasks", "max_bytes", "lease_duration", "wait")

@@ -136,9 +136,10 @@ impl Stream {
         let mut stream = Self { session, link, worker, unsent: VecDeque::new(), member };
         stream.set_handlers(std::mem::take(&mut first.handlers))?;
 
+        let now = stream.session.service().handle().wall();
         let mut lanes = BTreeSet::new();
         for run in open.runs {
-            let ticket = convert::ticket(&run.ticket)?;
+            let ticket = convert::ticket(&run.ticket, now)?;
             lanes.insert((ticket.handler, ticket.queue.clone()));
             if lanes.len() > 2 * WORKER_QUEUES_MAX {
                 return Err(protocol("the runs are from more queues than a worker can have"));
@@ -225,11 +226,12 @@ impl Stream {
     fn reply(&mut self) -> v1::WorkReply {
         let mut reply =
             v1::WorkReply { spread: self.member.new_spread().map(pb_duration), ..Default::default() };
+        let now = self.session.service().handle().wall();
         let mut bytes = 0;
         while bytes < REPLY_BYTES_TARGET
             && let Some(instruction) = self.unsent.pop_front()
         {
-            bytes += convert::add(&mut reply, instruction, |handler| self.worker.take_failure(handler));
+            bytes += convert::add(&mut reply, instruction, now, |handler| self.worker.take_failure(handler));
         }
         reply
     }

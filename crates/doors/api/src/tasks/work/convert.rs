@@ -11,7 +11,7 @@ use z4_service::{Consuming, Delivery, Handler, Sources};
 use z4_task_shard::Origin;
 use z4_tasks::command::{Report, Verdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
-use z4_types::{Failure, QueueName, TaskId, Token, reason};
+use z4_types::{Duration, Failure, Millis, QueueName, TaskId, Token, reason};
 use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
 use z4_worker::{Rules, Share, Stop};
 
@@ -46,6 +46,11 @@ struct PbTicket {
     has_time_limit: bool,
     #[prost(bool, tag = "8")]
     was_alone: bool,
+    #[prost(uint64, optional, tag = "9")]
+    time_limit_ms: Option<u64>,
+    /// The wall time at which the run began. It is set only with a time limit.
+    #[prost(uint64, tag = "10")]
+    begun_at: u64,
 }
 
 /// Checks `open`, and returns where the worker runs.
@@ -129,9 +134,11 @@ fn sources(given: &[work_request::Source]) -> Result<Sources, Failure> {
     Ok(sources)
 }
 
-pub(super) fn ticket(bytes: &[u8]) -> Result<Ticket, Failure> {
+/// Reads a ticket. Its time limit is what is left at the wall time `now`.
+pub(super) fn ticket(bytes: &[u8], now: Millis) -> Result<Ticket, Failure> {
     let damaged = || protocol("a ticket is damaged; send it as it came with `Begin`");
     let ticket = PbTicket::decode(bytes).map_err(|_| damaged())?;
+    let used = now.since(Millis(ticket.begun_at));
     Ok(Ticket {
         handler: HandlerId(ticket.handler),
         queue: QueueName::new(&ticket.queue).map_err(|_| damaged())?,
@@ -140,6 +147,7 @@ pub(super) fn ticket(bytes: &[u8]) -> Result<Ticket, Failure> {
         payload_hash: ticket.payload_hash,
         has_time_limit: ticket.has_time_limit,
         was_alone: ticket.was_alone,
+        time_limit: ticket.time_limit_ms.map(|limit| Duration(limit.saturating_sub(used.0))),
     })
 }
 
@@ -184,6 +192,7 @@ pub(super) fn outcome(finished: work_request::Finished) -> Result<(Verdict, Repo
 pub(super) fn add(
     reply: &mut v1::WorkReply,
     instruction: Instruction<Delivery>,
+    now: Millis,
     failure_of: impl FnOnce(HandlerId) -> Option<Failure>,
 ) -> usize {
     let stop = |run: RunId, reason: StopReason| work_reply::Stop { run: run.0, reason: reason.into() };
@@ -191,7 +200,7 @@ pub(super) fn add(
     match instruction {
         Instruction::Ready(handler) => reply.ready.push(handler.0),
         Instruction::Begin(run, ticket, task) => {
-            let begin = begin(run, &ticket, task);
+            let begin = begin(run, &ticket, task, now);
             bytes += begin.encoded_len();
             reply.begin.push(begin);
         }
@@ -213,7 +222,7 @@ pub(super) fn add(
     bytes
 }
 
-fn begin(run: RunId, ticket: &Ticket, task: Delivery) -> work_reply::Begin {
+fn begin(run: RunId, ticket: &Ticket, task: Delivery, now: Millis) -> work_reply::Begin {
     let ticket = PbTicket {
         handler: ticket.handler.0,
         queue: ticket.queue.as_str().to_owned(),
@@ -223,6 +232,8 @@ fn begin(run: RunId, ticket: &Ticket, task: Delivery) -> work_reply::Begin {
         payload_hash: ticket.payload_hash,
         has_time_limit: ticket.has_time_limit,
         was_alone: ticket.was_alone,
+        time_limit_ms: ticket.time_limit.map(|limit| limit.0),
+        begun_at: ticket.time_limit.map_or(0, |_| now.0),
     };
     work_reply::Begin {
         run: run.0,
@@ -249,8 +260,16 @@ mod tests {
     #[test]
     fn a_ticket_with_the_released_bytes_can_be_read() {
         let fields = "08011201611902000000000000002103000000000000002804310500000000000000";
-        for (flag, has_time_limit, was_alone) in [("3801", true, false), ("4001", false, true)] {
-            let bytes = z4_types::unhex(&format!("{fields}{flag}")).expect("is hexadecimal");
+        let endings = [
+            ("3801", true, false, None),
+            ("4001", false, true, None),
+            // A limit of 9 ms for a run that began 4 ms ago, long ago, or by a clock that is ahead.
+            ("48095060", false, false, Some(Duration(5))),
+            ("48095001", false, false, Some(Duration(0))),
+            ("48095070", false, false, Some(Duration(9))),
+        ];
+        for (ending, has_time_limit, was_alone, time_limit) in endings {
+            let bytes = z4_types::unhex(&format!("{fields}{ending}")).expect("is hexadecimal");
             let expected = Ticket {
                 handler: HandlerId(1),
                 queue: QueueName::new("a").expect("is valid"),
@@ -258,9 +277,10 @@ mod tests {
                 token: Token(4),
                 payload_hash: 5,
                 has_time_limit,
+                time_limit,
                 was_alone,
             };
-            assert_eq!(ticket(&bytes).ok(), Some(expected));
+            assert_eq!(ticket(&bytes, Millis(100)).ok(), Some(expected));
         }
     }
 }
