@@ -196,7 +196,7 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Says where to report what holds up the work: an isolated task, a quota, or refused follow-ups. Default: a
+    /// Sets the function that gets warnings about isolated tasks, quotas and refused follow-ups. Default: a
     /// warning of `tracing`.
     pub fn on_warning(mut self, warn: fn(&str)) -> Self {
         self.warn = warn;

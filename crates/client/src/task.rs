@@ -334,7 +334,7 @@ pub struct Task {
     pub expires_soon: bool,
     /// Whether the attempt has a time limit.
     pub has_time_limit: bool,
-    /// How long the attempt may take. A server of 0.1.0 does not say that.
+    /// How long the attempt may take. `None` if there is no limit, or if the server runs 0.1.0.
     pub time_limit: Option<Duration>,
     /// In a handler: says when to stop, and takes reports of progress and lines for the log.
     pub attempt: Attempt,

@@ -82,7 +82,7 @@ pub struct Pool<T, P = ()> {
     running: BTreeMap<Lease, Run<T, P>>,
     /// How many of `running` the process knows of.
     counted: usize,
-    /// When handlers without a lease are told of their time limit, or lose their places.
+    /// Timers for runs whose lease has ended. Each one signals the time limit, or abandons the run.
     overdue: BTreeSet<(Millis, Lease)>,
     /// How long a handler takes, in microseconds.
     estimate_us: Option<u64>,

@@ -70,9 +70,9 @@ pub struct Delivery<T, P = ()> {
     pub interruptions: u32,
     /// Whether its TTL ends too soon to wait for isolation.
     pub expires_soon: bool,
-    /// Whether the attempt's time limit was running at the delivery. That of a suspect starts later.
+    /// Whether the time limit started at delivery. A suspect's limit starts later.
     pub has_time_limit: bool,
-    /// How long the attempt may take. A server of 0.1.0 does not say that.
+    /// How long the attempt may take. `None` if there is no limit, or if the server runs 0.1.0.
     pub time_limit: Option<Duration>,
     /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
     pub payload: P,

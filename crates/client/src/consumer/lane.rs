@@ -77,7 +77,7 @@ pub(super) struct Lane {
     leases: Leases,
     outbox: Outbox,
     warn: fn(&str),
-    /// When the next warning about refused settlements may come.
+    /// The earliest time at which we warn about refused settlements again.
     warn_at: Instant,
 }
 

@@ -328,7 +328,7 @@ impl Bucket {
         })
     }
 
-    /// Returns the task's own time limit, or else that of its queue.
+    /// Returns the task's time limit, which defaults to the queue's.
     fn time_limit_of(&self, state: &State) -> Result<Option<Duration>, Fault> {
         let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
         Ok(own.or(self.queue(state.queue)?.effective.time_limit))

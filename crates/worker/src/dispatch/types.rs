@@ -57,9 +57,9 @@ pub struct Ticket {
     pub token: Token,
     /// A hash of its payload, to compare it with a twin.
     pub payload_hash: u64,
-    /// Whether the attempt's time limit was running at the delivery. That of a suspect starts later.
+    /// Whether the time limit started at delivery. A suspect's limit starts later.
     pub has_time_limit: bool,
-    /// How much longer the attempt may take. A server of 0.1.0 does not say that.
+    /// How much longer the attempt may take. `None` if there is no limit, or if the server runs 0.1.0.
     pub time_limit: Option<Duration>,
     /// Whether its leader was told that it runs alone.
     pub was_alone: bool,
