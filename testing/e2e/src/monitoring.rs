@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use z4_client::{Client, HandlerError, Millis, NewTask, PurgeState, QueuePatch, SchedulePatch, Task};
 use z4_env::{Clock as _, RealClock};
@@ -33,6 +34,9 @@ const DAY: Duration = Duration::from_secs(86_400);
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
 /// The pause between two pushes of the load.
 const PUSH_EVERY: Duration = Duration::from_millis(50);
+/// The pause between two pushes to a slow disk, and how many of them may be unanswered.
+const FLOOD_EVERY: Duration = Duration::from_millis(5);
+const FLOOD_CALLS_MAX: usize = 64;
 
 /// Runs the test with the programs in this folder.
 pub(super) async fn run(programs: &Path) -> Result<()> {
@@ -174,15 +178,20 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     prometheus.expect("there is room again", &[]).await?;
 
     // With a slower disk, the host would count as impaired.
-    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(20))?;
-    let flood = async |queue| loop {
-        drop(hosts.admin.create(queue, NewTask::new("later").delay(DAY)).await);
-    };
+    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(40))?;
+    // Producers that wait for their answers fall into step, and the disk rests while they all make their next calls.
+    let flood = (0..).map(|number| format!("tomorrow/{}", number % 21));
+    let flood = stream::iter(flood)
+        .then(async |queue| {
+            tokio::time::sleep(FLOOD_EVERY).await;
+            queue
+        })
+        .for_each_concurrent(FLOOD_CALLS_MAX, async |queue| {
+            drop(hosts.admin.create(&queue, NewTask::new("later").delay(DAY)).await);
+        });
     tokio::select! {
         fired = prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]) => fired?,
-        () = flood("tomorrow/0") => {}
-        () = flood("tomorrow/1") => {}
-        () = flood("tomorrow/2") => {}
+        () = flood => {}
     }
 
     SlowCall::Fsync.set(&hosts.servers, 0, FOR_EVER)?;
