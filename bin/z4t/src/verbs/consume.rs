@@ -15,9 +15,10 @@ use z4_client::{
     Task,
 };
 use z4_proto::reason;
+use z4_types::limits::RESULT_BYTES_MAX;
 
 use super::consume_print::Printer;
-use super::exec::Commands;
+use super::exec::{Commands, Stdout};
 use super::follow::{Signals, at, reader_gone, retry_timeout};
 use super::push::task_for_each_line;
 use crate::args::Consume;
@@ -116,7 +117,9 @@ async fn execute(
             success = success.follow_up(&queue, batch.into_iter().fold(next, NewTask::batch));
         }
     }
-    Ok(success.result(printed))
+
+    // Only follow-ups can be larger than a result, and they have all of the output.
+    Ok(if printed.len() > RESULT_BYTES_MAX { success } else { success.result(printed) })
 }
 
 async fn exec(
@@ -126,7 +129,8 @@ async fn exec(
     command: &str,
     signals: &mut Signals,
 ) -> Result<(), Failure> {
-    let commands = Arc::new(Commands::prepare(command, consume.stop_signal).await?);
+    let stdout = if consume.follow_up.is_some() { Stdout::FollowUps } else { Stdout::Result };
+    let commands = Arc::new(Commands::prepare(command, stdout, consume.stop_signal).await?);
     let handler = Arc::clone(&commands);
     let follow_up = consume.follow_up.clone();
     // It takes no task in advance. Starting a command takes longer than fetching its task.

@@ -30,7 +30,9 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use z4_client::{HandlerError, Stop, Task};
-use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX};
+use z4_types::limits::{
+    ATTEMPT_LOG_BYTES_MAX, FOLLOW_UP_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX,
+};
 
 use crate::failure::Failure;
 use crate::output;
@@ -55,9 +57,38 @@ const CHECK: &str = r#"sh -n -c "$1" || exit
 case $2 in '') ;; */*) [ -f "$2" ] && [ -x "$2" ] ;; *) command -v -- "$2" ;; esac ||
     { echo "$2 was not found, or is not a program" >&2; exit 1; }"#;
 
+/// What becomes of the output of a command.
+#[derive(Clone, Copy)]
+pub(super) enum Stdout {
+    Result,
+    FollowUps,
+}
+
+impl Stdout {
+    fn bytes_max(self) -> usize {
+        match self {
+            Self::Result => RESULT_BYTES_MAX,
+            Self::FollowUps => FOLLOW_UP_BYTES_MAX,
+        }
+    }
+
+    fn too_large(self, bytes: usize) -> String {
+        let (what, advice) = match self {
+            Self::Result => ("result", "Send its output to a file, to stderr or to /dev/null"),
+            Self::FollowUps => ("follow-ups", "Split the task, or store the data elsewhere"),
+        };
+        format!(
+            "the command succeeded, but its {what} cannot be stored: it has printed {bytes} bytes, and the limit is \
+             {}. {advice}",
+            self.bytes_max()
+        )
+    }
+}
+
 /// State that the running commands share with `consume`.
 pub(super) struct Commands {
     command: String,
+    stdout: Stdout,
     /// What running commands get when the worker is stopping.
     stop_signal: Option<Signal>,
     guard: Guard,
@@ -72,7 +103,11 @@ pub(super) struct Commands {
 
 impl Commands {
     /// Checks the command without running it.
-    pub(super) async fn prepare(command: &str, stop_signal: Option<Signal>) -> Result<Self, Failure> {
+    pub(super) async fn prepare(
+        command: &str,
+        stdout: Stdout,
+        stop_signal: Option<Signal>,
+    ) -> Result<Self, Failure> {
         let no_shell = |error| Failure::Failed(format!("cannot run sh: {error}"));
         let mut check = Command::new("sh");
         check.args(["-c", CHECK, "sh", command, program(command)]).stdin(Stdio::null());
@@ -86,6 +121,7 @@ impl Commands {
         }
         Ok(Self {
             command: command.to_owned(),
+            stdout,
             stop_signal,
             guard: Guard::start().map_err(no_shell)?,
             cut_short: watch::Sender::new(false),
@@ -123,7 +159,7 @@ impl Commands {
                 let _ = stdin.write_all(&payload).await;
             }
         });
-        let mut streams = Streams::read(&mut child, task.attempt.clone());
+        let mut streams = Streams::read(&mut child, task.attempt.clone(), self.stdout.bytes_max());
         let mut warned = false;
         let status = tokio::select! {
             status = child.wait() => status,
@@ -168,10 +204,7 @@ impl Commands {
             task.attempt.log(said);
         }
         streams.result().map_err(|bytes| {
-            let why = format!(
-                "the command succeeded, but its result cannot be stored: it has printed {bytes} bytes, and the limit is \
-                 {RESULT_BYTES_MAX}. Send its output to a file, to stderr or to /dev/null"
-            );
+            let why = self.stdout.too_large(bytes);
             output::talk_of("warning", output::Mark::Warn, format_args!("task {} is dead: {why}", task.id));
             HandlerError::new(why).stack_trace("").for_good()
         })
@@ -288,10 +321,10 @@ mod tests {
             "exit 127",
         ];
         for command in good {
-            assert!(Commands::prepare(command, None).await.is_ok(), "{command}");
+            assert!(Commands::prepare(command, Stdout::Result, None).await.is_ok(), "{command}");
         }
         for command in ["no-such-program x", "./missing.sh", "/etc/passwd", "/tmp", "echo 'open"] {
-            assert!(Commands::prepare(command, None).await.is_err(), "{command}");
+            assert!(Commands::prepare(command, Stdout::Result, None).await.is_err(), "{command}");
         }
     }
 }

@@ -140,3 +140,24 @@ async fn a_pattern_follows_queues_as_they_come_and_go() {
     .await;
     cluster.done_once(cluster.push_all("mail/eu/new", [once("")]).await[0]).await;
 }
+
+#[tokio::test]
+async fn follow_ups_can_be_larger_than_a_result() {
+    let cluster = Cluster::start(1).await;
+    let id = cluster.push(once("")).await;
+    let _worker = cluster.worker("jobs --follow-up next", "seq -f %0200g 900");
+
+    cluster.done_once(id).await;
+    let created = async || cluster.client.queue_stats("next").await.map(|stats| stats.created_total == 900);
+    until("each line is a task", created).await;
+}
+
+#[tokio::test]
+async fn the_worker_warns_of_too_many_follow_ups() {
+    let cluster = Cluster::start(1).await;
+    cluster.push(once("")).await;
+    cluster.worker("jobs --count 1 --follow-up next", "seq 1001").wait().expect("ends");
+
+    let log = cluster.lines("worker.log").concat();
+    assert!(log.contains("the follow-ups were refused"), "{log}");
+}

@@ -25,6 +25,7 @@ use z4_worker::{Care, Delivery, LaneId, Lease, Stop};
 use super::leases::Leases;
 use super::link::{Link, answers, silence};
 use super::outbox::{Answer, Outbox};
+use super::outcome::refusal_of_follow_ups;
 use super::process::Books;
 use super::{Connection, ConsumerBuilder, Counts};
 use crate::backoff::Backoff;
@@ -373,12 +374,13 @@ impl Lane {
             let error = failure(index)?;
             again |= error.is_retryable();
             if error.reason() == reason::FOLLOW_UPS_REFUSED {
-                refusal = Some(error.clone());
+                refusal = Some(error.to_string());
             }
             Some(error)
         };
 
         for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
+            refusal = refusal.or_else(|| refusal_of_follow_ups(&settlement.verdict).map(str::to_owned));
             let lease = Lease { id: settlement.id, lane: self.id, token: settlement.token };
             match (settlement.verdict, over) {
                 (verdict, _) if !verdict.extends() => books.pool.settled(lease),

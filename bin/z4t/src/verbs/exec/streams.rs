@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Child;
 use tokio::task::JoinSet;
 use z4_client::Attempt;
-use z4_types::limits::{PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, STACK_TRACE_BYTES_MAX};
+use z4_types::limits::{PROGRESS_BYTES_MAX, STACK_TRACE_BYTES_MAX};
 
 const PROGRESS: &[u8] = b"z4-progress:";
 
@@ -26,6 +26,8 @@ struct Kept {
     /// The beginning of stdout, and how many bytes it has had in all.
     result: Vec<u8>,
     printed: usize,
+    /// How many bytes `result` may have.
+    result_max: usize,
     /// The end of stderr.
     said: Vec<u8>,
     /// The present line of stderr, as long as it may be a report of progress.
@@ -35,8 +37,9 @@ struct Kept {
 }
 
 impl Streams {
-    pub(super) fn read(child: &mut Child, attempt: Attempt) -> Self {
-        let (kept, mut readers) = (Arc::default(), JoinSet::new());
+    pub(super) fn read(child: &mut Child, attempt: Attempt, result_max: usize) -> Self {
+        let kept = Arc::new(Mutex::new(Kept { result_max, ..Kept::default() }));
+        let mut readers = JoinSet::new();
         readers.spawn(read(child.stdout.take(), Arc::clone(&kept), Kept::stdout));
         readers.spawn(read(child.stderr.take(), Arc::clone(&kept), move |kept, came| {
             let shown = kept.stderr(came, |progress| attempt.progress(progress));
@@ -50,10 +53,10 @@ impl Streams {
         while self.readers.join_next().await.is_some() {}
     }
 
-    /// Returns stdout, or its length if that is too much for a result.
+    /// Returns stdout, or its length if that is too much.
     pub(super) fn result(&self) -> Result<Vec<u8>, usize> {
         let mut kept = self.kept.lock();
-        if kept.printed > RESULT_BYTES_MAX { Err(kept.printed) } else { Ok(std::mem::take(&mut kept.result)) }
+        if kept.printed > kept.result_max { Err(kept.printed) } else { Ok(std::mem::take(&mut kept.result)) }
     }
 
     /// Returns the last lines of stderr, if there are any. If it was cut within a line, that line is left out.
@@ -70,7 +73,7 @@ impl Streams {
 
 impl Kept {
     fn stdout(&mut self, came: &[u8]) {
-        let room = RESULT_BYTES_MAX - self.result.len();
+        let room = self.result_max - self.result.len();
         self.result.extend_from_slice(&came[..room.min(came.len())]);
         self.printed = self.printed.saturating_add(came.len());
     }
