@@ -18,9 +18,14 @@ use crate::args::ConnectionFlags;
 /// The hidden command with which a shell asks z4t for completions.
 const COMMAND: &str = "__complete";
 
+/// Unlike the other shells, bash does not quote what it inserts.
 const BASH: &str = r#"_z4t() {
-    local IFS=$'\n'
-    COMPREPLY=($(z4t __complete "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null | cut -f 1))
+    local word _about
+    COMPREPLY=()
+    while IFS=$'\t' read -r word _about; do
+        printf -v word %q "$word"
+        COMPREPLY+=("$word")
+    done < <(z4t __complete "${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null)
     [[ ${#COMPREPLY[@]} -gt 0 ]] || compopt -o default
 }
 complete -F _z4t z4t"#;

@@ -67,12 +67,6 @@ pub(crate) fn harmless(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '\u{b7}' } else { c }).collect()
 }
 
-/// Returns a word as a shell needs it.
-pub(crate) fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|each| each.is_ascii_alphanumeric() || "/._-:,".contains(each));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 /// Prints how fresh the answer to a --stale request is.
 pub(crate) fn talk_of_freshness(freshness: Option<&Freshness>) {
     let Some(Freshness { host, applied, time, .. }) = freshness else {

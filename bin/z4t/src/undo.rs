@@ -15,12 +15,13 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Access, access, statvfs};
+use z4_types::shell::quoted;
 use z4_types::values::rough_size;
 
 pub(crate) use crate::args::Saving;
 use crate::ask::Preview;
 use crate::failure::Failure;
-use crate::output::{self, Text, quoted};
+use crate::output::{self, Text};
 use crate::session::Session;
 
 /// How long files stay in the default folder. They have payloads, and a nightly purge must not fill the disk.

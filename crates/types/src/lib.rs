@@ -25,6 +25,7 @@ mod reader;
 pub mod reason;
 mod renewal;
 mod shard_kind;
+pub mod shell;
 mod since;
 mod stored_texts;
 mod task_state;

@@ -4,8 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-
-use crate::output::quoted;
+use z4_types::shell::quoted;
 
 /// Options that every command accepts. Clap could read their variables, but would then show them in usage lines, and we
 /// could not tell an option from a variable.

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use tokio::task::JoinSet;
 use z4_client::{Attention, Client, Concern, Obstacle, OverviewRequest, QueueSummary};
+use z4_types::shell::Command;
 
-use crate::output::{Text, quoted};
+use crate::output::Text;
 use crate::session::Session;
 
 /// How many queues are requested at a time, and in all. The server allows no more.
@@ -102,22 +103,23 @@ pub(super) fn trouble(concern: &Concern) -> Text {
 
 /// Returns the command that shows more.
 pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
-    let queue = quoted(queue);
-    match concern.attention() {
-        Attention::Failing => format!("z4t queue failures {queue}"),
-        Attention::Interrupted => format!("z4t consumer list {queue}"),
-        Attention::Stuck => format!("z4t task get {}", concern.task_id),
-        Attention::ScheduleSkips => format!("z4t schedule history {queue} {}", quoted(&concern.schedule)),
-        Attention::Expiring => format!("z4t task list {queue} --state expired"),
-        Attention::Full => format!("z4t queue get {queue}"),
-        Attention::BatchOpen => format!("z4t batch list {queue}"),
+    let on_queue = |words| Command::z4t(words).value(queue);
+    let command = match concern.attention() {
+        Attention::Failing => on_queue("queue failures"),
+        Attention::Interrupted => on_queue("consumer list"),
+        Attention::Stuck => Command::z4t("task get").value(&concern.task_id),
+        Attention::ScheduleSkips => on_queue("schedule history").value(&concern.schedule),
+        Attention::Expiring => on_queue("task list").option("state", "expired"),
+        Attention::Full => on_queue("queue get"),
+        Attention::BatchOpen => on_queue("batch list"),
         // The cause is in the other queue, which only the text names.
         Attention::OutgoingStuck => {
-            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| quoted(target));
-            format!("z4t queue get {target}")
+            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| target);
+            Command::z4t("queue get").value(target)
         }
-        _ => format!("z4t queue explain {queue}"),
-    }
+        _ => on_queue("queue explain"),
+    };
+    command.text()
 }
 
 /// Returns the name of a queue and its urgent concerns, if it has any.

@@ -9,6 +9,7 @@ use z4_access::Verb;
 use z4_client::{ClusterChange, Kind, Millis};
 use z4_proto::convert::millis;
 use z4_proto::reason;
+use z4_types::shell::Command;
 
 use super::whoami::may;
 use crate::args::{Audit, ClusterEvents, Feed};
@@ -30,7 +31,8 @@ enum View {
 pub(super) async fn run(z4: &Session, events: ClusterEvents) -> Result<(), Failure> {
     if !events.cluster {
         let queue = events.queue.as_deref().unwrap_or("QUEUE");
-        return Err(Failure::Usage(format!("use `z4t events --cluster`, or `z4t queue events {queue}`")));
+        let of_queue = Command::z4t("queue events").value(queue).text();
+        return Err(Failure::Usage(format!("use `z4t events --cluster`, or `{of_queue}`")));
     }
     View::All.show(z4, events.feed).await
 }

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use z4_client::{FailureCount, Failures};
+use z4_types::shell::Command;
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Mark, Table, Text};
@@ -69,9 +70,10 @@ fn advise(queue: &str, first: &FailureCount) {
     if !first.location.is_empty() {
         output::talk(format_args!("the first cause is at {}", output::harmless(&first.location)));
     }
-    let verb = if first.dead > 0 { "redrive" } else { "run" };
+    let verb = if first.dead > 0 { "task redrive" } else { "task run" };
+    let retry = Command::z4t(verb).value(queue).option("filter", &first.filter);
     output::talk(format_args!("to see an example: z4t task get {}", first.example_id));
-    output::talk(format_args!("to retry those now: z4t task {verb} {queue} --filter '{}'", first.filter));
+    output::talk(format_args!("to retry those now: {}", retry.text()));
 }
 
 fn print_json(count: &FailureCount) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use z4_backup::{Backup, SavedQueue};
 use z4_client::{Client, Kind};
 use z4_proto::v1::ImportSetupRequest;
+use z4_types::shell::Command;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::backup::meter;
@@ -62,7 +63,8 @@ pub(super) async fn run(
         return Err(error.into());
     }
     client.pause_queue(queue, "restored from a backup", &super::author(None)).await?;
-    output::talk(format_args!("{queue} is paused; when you are ready: z4t queue resume {queue}"));
+    let resume = Command::z4t("queue resume").value(queue).text();
+    output::talk(format_args!("{queue} is paused; when you are ready: {resume}"));
 
     // The settings are first, because they decide whether finished tasks are kept.
     let mut importer = Importer::new(z4, None)?;

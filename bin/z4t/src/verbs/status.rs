@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use z4_client::{Client, Error, Info, Kind, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
+use z4_types::shell::Command;
 
 use super::attention::{self, Concerns};
 use super::queue_list::Queues;
@@ -334,7 +335,8 @@ fn incomplete(queues: &Queues) -> Option<String> {
 fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
     let ScheduleStatus { queue, name, pause, .. } = schedule;
     let trouble = Text::warn(format!("schedule {name} is paused"));
-    pause.as_ref().map(|_| Problem::new(queue, trouble, format!("z4t schedule resume {queue} {name}")))
+    let resume = Command::z4t("schedule resume").value(queue).value(name);
+    pause.as_ref().map(|_| Problem::new(queue, trouble, resume.text()))
 }
 
 fn of_host(host: &Member, shards: &[ShardPlacement]) -> Option<Problem> {
@@ -405,13 +407,14 @@ fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem>
         }
         if stats.dead > stats.moving {
             let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
-            problems.push(Problem::new(name, trouble, format!("z4t task list {name} --state dead")));
+            let list = Command::z4t("task list").value(name).option("state", "dead");
+            problems.push(Problem::new(name, trouble, list.text()));
         }
         if let Some(pause) = &queue.pause {
             problems.push(Problem::new(
                 name,
                 Text::warn(paused(pause, clock)),
-                format!("z4t queue resume {name}"),
+                Command::z4t("queue resume").value(name).text(),
             ));
         }
     }

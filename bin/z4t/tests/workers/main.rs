@@ -5,6 +5,7 @@
 mod attempts;
 mod commands;
 mod handlers;
+mod hints;
 mod outages;
 mod steps;
 

@@ -13,6 +13,7 @@ use z4_proto::v1::events_server::Events as EventsApi;
 use z4_service::{Call, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
 use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
+use z4_types::shell::Command;
 use z4_types::{Failure, Kind, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
@@ -81,9 +82,8 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
             )
         }
         Events::Off => {
-            let what = format!(
-                "queue {queue} does not keep events; turn them on with `z4t queue set {queue} --events-kept N`"
-            );
+            let set = Command::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
+            let what = format!("queue {queue} does not keep events; turn them on with `{set}`");
             Failure::new(Kind::Conflict, reason::EVENTS_OFF, what)
         }
         Events::Compacted { oldest } => {

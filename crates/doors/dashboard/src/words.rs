@@ -1,6 +1,7 @@
 //! Numbers, durations and commands as people read them.
 
 use z4_types::Duration;
+pub(crate) use z4_types::shell::Command;
 pub(crate) use z4_types::values::{count, rough_size as bytes, things};
 
 /// Returns a measured value with two or three digits: `0.25`, `12`, `1.2k`.
@@ -56,61 +57,6 @@ pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
     if start.len() < text.len() { format!("{start}…") } else { text.to_owned() }
 }
 
-/// A command line that can be pasted into a shell, whatever its values are.
-pub(crate) struct Command {
-    line: String,
-    /// The arguments from the first one on that begins with a hyphen. They come last, after `--`.
-    last: String,
-}
-
-impl Command {
-    /// Begins a `z4t` command with `words`, which are not quoted.
-    pub(crate) fn z4t(words: &str) -> Self {
-        Self { line: format!("z4t {words}"), last: String::new() }
-    }
-
-    /// Adds an argument.
-    pub(crate) fn value(self, value: &str) -> Self {
-        if self.last.is_empty() && !value.starts_with('-') {
-            return self.then(&quoted(value));
-        }
-        Self { last: format!("{} {}", self.last, quoted(value)), ..self }
-    }
-
-    /// Adds an option, unless its value is empty.
-    pub(crate) fn option(self, name: &str, value: &str) -> Self {
-        let joint = if value.starts_with('-') { '=' } else { ' ' };
-        if value.is_empty() { self } else { self.then(&format!("--{name}{joint}{}", quoted(value))) }
-    }
-
-    /// Adds a payload as the next word.
-    pub(crate) fn payload(self, text: &str) -> Self {
-        // For z4t, these would name a file, its standard input or an option.
-        if !text.starts_with(['@', '-']) {
-            return self.then(&quoted(text));
-        }
-        Self { line: format!("printf %s {} | {} -", quoted(text), self.line), ..self }
-    }
-
-    /// Adds words that are not quoted.
-    pub(crate) fn then(self, words: &str) -> Self {
-        Self { line: format!("{} {words}", self.line), ..self }
-    }
-
-    pub(crate) fn text(&self) -> String {
-        format!("{}{}{}", self.line, if self.last.is_empty() { "" } else { " --" }, self.last)
-    }
-}
-
-fn quoted(value: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:+,".contains(letter);
-    if !value.is_empty() && value.chars().all(is_plain) {
-        value.to_owned()
-    } else {
-        format!("'{}'", value.replace('\'', r"'\''"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -121,14 +67,5 @@ mod tests {
             [0.0, 0.254, 2.0, 9.99, 100.0, 1_250_000.0].map(about),
             ["0", "0.25", "2", "10", "100", "1.2M"]
         );
-    }
-
-    #[test]
-    fn a_value_cannot_break_out_of_a_command() {
-        let command =
-            Command::z4t("queue pause").value("a/b").option("note", "it's $(x)").option("author", "");
-        assert_eq!(command.text(), r"z4t queue pause a/b --note 'it'\''s $(x)'");
-        let command = Command::z4t("schedule pause").value("--help").value("daily").option("note", "-");
-        assert_eq!(command.text(), "z4t schedule pause --note=- -- --help daily");
     }
 }

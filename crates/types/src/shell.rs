@@ -1,0 +1,82 @@
+//! The commands that `z4t`, the dashboard and error messages suggest.
+//!
+//! Whoever may push chooses the name of a queue, and an admin pastes it into a shell. So a name must never get into a
+//! suggested command without this module.
+//!
+//! # Not here
+//! - The quoting of shells that do not follow POSIX.
+
+/// A command line that can be pasted into a shell, whatever its values are.
+#[derive(Debug)]
+#[must_use]
+pub struct Command {
+    line: String,
+    /// The arguments from the first one on that begins with a hyphen. They come last, after `--`.
+    last: String,
+}
+
+impl Command {
+    /// Begins a `z4t` command with `words`, which are not quoted.
+    pub fn z4t(words: &str) -> Self {
+        Self { line: format!("z4t {words}"), last: String::new() }
+    }
+
+    /// Adds an argument.
+    pub fn value(self, value: &str) -> Self {
+        if self.last.is_empty() && !value.starts_with('-') {
+            return self.then(&quoted(value));
+        }
+        Self { last: format!("{} {}", self.last, quoted(value)), ..self }
+    }
+
+    /// Adds an option, unless its value is empty.
+    pub fn option(self, name: &str, value: &str) -> Self {
+        let joint = if value.starts_with('-') { '=' } else { ' ' };
+        if value.is_empty() { self } else { self.then(&format!("--{name}{joint}{}", quoted(value))) }
+    }
+
+    /// Adds a payload as the next word.
+    pub fn payload(self, text: &str) -> Self {
+        // For z4t, these would name a file, its standard input or an option.
+        if !text.starts_with(['@', '-']) {
+            return self.then(&quoted(text));
+        }
+        Self { line: format!("printf %s {} | {} -", quoted(text), self.line), ..self }
+    }
+
+    /// Adds words that are not quoted.
+    pub fn then(self, words: &str) -> Self {
+        Self { line: format!("{} {words}", self.line), ..self }
+    }
+
+    /// Returns the whole line.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{}{}{}", self.line, if self.last.is_empty() { "" } else { " --" }, self.last)
+    }
+}
+
+/// Returns `value` as one word of a POSIX shell.
+#[must_use]
+pub fn quoted(value: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:+,".contains(letter);
+    if !value.is_empty() && value.chars().all(is_plain) {
+        value.to_owned()
+    } else {
+        format!("'{}'", value.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_cannot_break_out_of_a_command() {
+        let command =
+            Command::z4t("queue pause").value("a/b").option("note", "it's $(x)").option("author", "");
+        assert_eq!(command.text(), r"z4t queue pause a/b --note 'it'\''s $(x)'");
+        let command = Command::z4t("schedule pause").value("--help").value("daily").option("note", "-");
+        assert_eq!(command.text(), "z4t schedule pause --note=- -- --help daily");
+    }
+}
