@@ -4,7 +4,7 @@
 //! suggested command without this module.
 //!
 //! # Not here
-//! - The quoting of shells that do not follow POSIX.
+//! - The quoting of PowerShell.
 
 /// A command line that can be pasted into a shell, whatever its values are.
 #[derive(Debug)]
@@ -56,15 +56,25 @@ impl Command {
     }
 }
 
-/// Returns `value` as one word of a POSIX shell.
+/// Returns `value` as one word for sh, bash, zsh and fish.
 #[must_use]
 pub fn quoted(value: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:+,".contains(letter);
     if !value.is_empty() && value.chars().all(is_plain) {
-        value.to_owned()
-    } else {
-        format!("'{}'", value.replace('\'', r"'\''"))
+        return value.to_owned();
     }
+
+    let mut word = String::from("'");
+    let mut letters = value.chars().peekable();
+    while let Some(letter) = letters.next() {
+        match (letter, letters.peek()) {
+            ('\'', _) => word.push_str(r"'\''"),
+            // For fish, this backslash would be an escape even within single quotes.
+            ('\\', None | Some('\\' | '\'')) => word.push_str(r"'\\'"),
+            _ => word.push(letter),
+        }
+    }
+    word + "'"
 }
 
 #[cfg(test)]
@@ -78,5 +88,6 @@ mod tests {
         assert_eq!(command.text(), r"z4t queue pause a/b --note 'it'\''s $(x)'");
         let command = Command::z4t("schedule pause").value("--help").value("daily").option("note", "-");
         assert_eq!(command.text(), "z4t schedule pause --note=- -- --help daily");
+        assert_eq!(quoted(r"\n\'; x"), r"'\n'\\''\''; x'");
     }
 }
