@@ -21,6 +21,9 @@ use crate::tools;
 const FOR: &str = "8s";
 /// The range of every rule: three scrapes.
 const RANGE: &str = "6s";
+/// When the log counts as busy, in the real rule and here. Beside other tests, its thread waits for a core between
+/// two writes: we saw 0.5 to 0.75 on the slow disk then, and at most 0.15 on the others.
+const LOG_IS_BUSY: (&str, &str) = (r#""log"}[5m]) > 0.9"#, r#""log"}[5m]) > 0.5"#);
 /// The targets in `prometheus.yml`.
 const EXAMPLE_TARGETS: &str = "[peer1:2112, peer2:2112, peer3:2112]";
 
@@ -212,5 +215,5 @@ fn shortened(rules: &str) -> String {
         });
         String::from_iter(parts) + "\n"
     };
-    rules.lines().map(line).collect()
+    rules.replace(LOG_IS_BUSY.0, LOG_IS_BUSY.1).lines().map(line).collect()
 }
