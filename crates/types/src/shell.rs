@@ -1,17 +1,17 @@
 //! The commands that `z4t`, the dashboard and error messages suggest.
 //!
-//! Whoever may push chooses the name of a queue, and an admin pastes it into a shell. So a name must never get into a
-//! suggested command without this module.
+//! Any producer can choose a queue name, and admins paste our suggestions into their shells. So always use this module
+//! to put a queue name into a command.
 //!
 //! # Not here
 //! - The quoting of PowerShell.
 
-/// A command line that can be pasted into a shell, whatever its values are.
+/// A command line with quoted values, which is safe to paste into a shell.
 #[derive(Debug)]
 #[must_use]
 pub struct Command {
     line: String,
-    /// The arguments from the first one on that begins with a hyphen. They come last, after `--`.
+    /// The first argument that starts with a hyphen, and all later ones. They go at the end, after `--`.
     last: String,
 }
 
@@ -56,7 +56,7 @@ impl Command {
     }
 }
 
-/// Returns `value` as one word for sh, bash, zsh and fish.
+/// Quotes `value` so that sh, bash, zsh and fish read it as one word.
 #[must_use]
 pub fn quoted(value: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./:+,".contains(letter);

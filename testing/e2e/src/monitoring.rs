@@ -34,7 +34,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
 /// The pause between two pushes of the load.
 const PUSH_EVERY: Duration = Duration::from_millis(50);
-/// The pause between two pushes to a slow disk, and how many of them may be unanswered.
+/// The pace of the pushes that keep the slow disk busy, and how many may be in flight.
 const FLOOD_EVERY: Duration = Duration::from_millis(5);
 const FLOOD_CALLS_MAX: usize = 64;
 

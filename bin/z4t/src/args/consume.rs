@@ -53,7 +53,8 @@ pub(crate) struct Consume {
     pub(crate) parallel: usize,
 
     /// With --exec: each line of the output becomes a task in this queue, exactly once, when the command has succeeded.
-    /// It is in the same batch as the task. The output can then have 1 MiB, but is a result only up to 64 KiB
+    /// It is in the same batch as the task. The command may print up to 1 MiB. Output over 64 KiB is not stored as the
+    /// result
     #[arg(long, requires = "exec", value_name = "QUEUE", value_parser = parse_queue)]
     pub(crate) follow_up: Option<String>,
 

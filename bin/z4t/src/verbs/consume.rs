@@ -118,7 +118,7 @@ async fn execute(
         }
     }
 
-    // Only follow-ups can be larger than a result, and they have all of the output.
+    // Only --follow-up allows output that is too large for a result. Nothing is lost: each line is now a task.
     Ok(if printed.len() > RESULT_BYTES_MAX { success } else { success.result(printed) })
 }
 

@@ -1,8 +1,8 @@
-//! The commands that `z4t` suggests can be pasted into a shell, whatever the name of a queue is.
+//! The commands that `z4t` suggests are safe to paste into a shell, for any queue name.
 
 use super::*;
 
-/// Has each hint printed for the queue `$1`, and runs it.
+/// Makes `z4t` print hints for the queue `$1`, and runs each of them.
 const PASTE: &str = r#"
 paste() { hint=$(z4t "${@:2}" 2>&1 | grep -o "z4t $1 [^\`]*" | head -n 1); test -n "$hint"; eval "${hint/ N/ 1}"; }
 
@@ -16,7 +16,7 @@ z4t queue pause -- "$1"
 paste 'queue resume' queue explain -- "$1"
 "#;
 
-/// Checks that the completion of `mail/` is read back as `$1`.
+/// Completes `mail/`, and checks that the shell reads the result as the queue name `$1`.
 const COMPLETE: &str = r#"
 eval "$(z4t completions bash)"
 COMP_WORDS=(z4t queue get mail/) COMP_CWORD=3

@@ -266,7 +266,7 @@ pub(super) fn follow_ups_refused(why: impl fmt::Display) -> Verdict {
     Verdict::Nack { delay: None, slow_group: None, reason: format!("{FOLLOW_UPS_REFUSED}{why}") }
 }
 
-/// Returns the reason of a verdict that [`follow_ups_refused`] has made.
+/// Returns why the follow-ups were refused, if the verdict comes from [`follow_ups_refused`].
 pub(super) fn refusal_of_follow_ups(verdict: &Verdict) -> Option<&str> {
     match verdict {
         Verdict::Nack { reason, .. } if reason.starts_with(FOLLOW_UPS_REFUSED) => Some(reason),

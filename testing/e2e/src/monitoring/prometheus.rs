@@ -21,7 +21,7 @@ use crate::tools;
 const FOR: &str = "8s";
 /// The range of every rule: three scrapes.
 const RANGE: &str = "6s";
-/// When the log counts as busy, in the real rule and here. Beside other tests, its thread waits for a core between
+/// The real threshold for a busy log, and our lower one. On a loaded machine, the log thread waits for a core between
 /// two writes: we saw 0.5 to 0.75 on the slow disk then, and at most 0.15 on the others.
 const LOG_IS_BUSY: (&str, &str) = (r#""log"}[5m]) > 0.9"#, r#""log"}[5m]) > 0.5"#);
 /// The targets in `prometheus.yml`.

@@ -53,7 +53,7 @@ impl Streams {
         while self.readers.join_next().await.is_some() {}
     }
 
-    /// Returns stdout, or its length if that is too much.
+    /// Returns stdout, or its length if it is over the limit.
     pub(super) fn result(&self) -> Result<Vec<u8>, usize> {
         let mut kept = self.kept.lock();
         if kept.printed > kept.result_max { Err(kept.printed) } else { Ok(std::mem::take(&mut kept.result)) }
