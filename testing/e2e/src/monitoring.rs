@@ -179,7 +179,7 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
 
     // With a slower disk, the host would count as impaired.
     SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(40))?;
-    // Producers that wait for their answers fall into step, and the disk rests while they all make their next calls.
+    // A push does not wait for the earlier ones, so that the log always has something to write.
     let flood = (0..).map(|number| format!("tomorrow/{}", number % 21));
     let flood = stream::iter(flood)
         .then(async |queue| {
