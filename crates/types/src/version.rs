@@ -5,7 +5,7 @@ use std::sync::Arc;
 /// For each cluster version from 1 on, the first release that can run it.
 ///
 /// All changes until the next release share one version. The first of them adds that release here (`docs/FORMATS.md`).
-const RELEASES: &[&str] = &["0.1.0", "0.2.0"];
+const RELEASES: &[&str] = &["0.1.0", "0.2.0", "0.3.0"];
 
 /// A version of z4's own formats. A program reads all up to [`ClusterVersion::NEWEST`], and writes the one that its
 /// cluster has.
@@ -20,6 +20,8 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// The version of release 0.2.0.
     pub const SECOND: Self = Self(2);
+    /// The version of release 0.3.0. Its formats may change until that release.
+    pub const THIRD: Self = Self(3);
     /// The newest version that this program knows.
     pub const NEWEST: Self = Self(RELEASES.len() as u8);
 
