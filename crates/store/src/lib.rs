@@ -91,7 +91,7 @@ pub use meta::Meta;
 pub use snapshot::{Attachment, ChunkHead, Loader, SnapshotReader, Staged, Staging};
 pub use store::{BaseBytes, Config, Store};
 pub use view::View;
-pub use working_set::{Draft, ShardStore};
+pub use working_set::{Draft, Savepoint, ShardStore};
 
 /// A function that is called with the key and value of each row. It returns false to end the scan.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;

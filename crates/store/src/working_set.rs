@@ -19,6 +19,7 @@
 //! - When rotated layers are merged: `delta/rotated.rs`.
 
 mod draft;
+mod savepoint;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -34,6 +35,7 @@ use crate::stack::{self, BaseAccess};
 use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
 
 pub use draft::Draft;
+pub use savepoint::Savepoint;
 
 /// The key of the mark of [`ShardStore::discard`]. It is above those of all state machines.
 pub(crate) const DISCARDED: &[u8] = b"\xFEdiscarded";
@@ -62,6 +64,8 @@ pub struct ShardStore {
     empty: RefCell<Gaps>,
     /// Key ranges that are known to have no rows, so that scans can skip them.
     hidden: RefCell<Gaps>,
+    /// How many changes the last savepoint has seen. The next one reserves room for as many.
+    undo_capacity: usize,
 }
 
 impl ShardStore {
@@ -79,6 +83,7 @@ impl ShardStore {
             is_lent: false,
             empty: RefCell::default(),
             hidden: RefCell::default(),
+            undo_capacity: 0,
         };
         this.forget_empty_ranges();
         this
@@ -182,6 +187,7 @@ impl ShardStore {
             is_lent: true,
             empty: RefCell::default(),
             hidden: RefCell::default(),
+            undo_capacity: 0,
         };
         std::mem::replace(self, left)
     }
@@ -390,6 +396,7 @@ impl ShardStore {
     }
 
     fn push_active(&mut self) {
+        assert!(self.active.undo.is_none(), "shard {}: a savepoint is open", self.shard);
         if self.active.len() > 0 {
             self.rotated.push(Arc::new(std::mem::take(&mut self.active)));
         }

@@ -4,6 +4,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use super::rows::{Place, Range, Rows};
+use super::undo::UndoLog;
 use super::{Key, Slot};
 use crate::background::sharing_cpu;
 
@@ -18,6 +19,8 @@ pub(crate) struct Layer {
     rows: Rows,
     /// The memory that the rows take, bytes. Invariant: the sum of `cost` over the rows.
     bytes: usize,
+    /// Set while a savepoint is open.
+    pub(crate) undo: Option<UndoLog>,
 }
 
 fn cost(key: &Key, slot: &Slot) -> usize {
@@ -65,13 +68,13 @@ impl Layer {
         let key = Key::new(key);
         match self.rows.find(&key) {
             Err(place) => self.add(place, key, Slot::new(value, true)),
-            Ok(place) => self.change(place, |slot| {
+            Ok(place) => {
                 debug_assert!(
-                    matches!(slot, Slot::Tombstone),
+                    matches!(self.rows.slot(place), Slot::Tombstone),
                     "insert() of a key that exists: the caller promised it was free"
                 );
-                slot.replace(value);
-            }),
+                self.replace(place, key, Slot::new(value, self.rows.slot(place).is_fresh()));
+            }
         }
     }
 
@@ -80,7 +83,7 @@ impl Layer {
         let key = Key::new(key);
         match self.rows.find(&key) {
             Err(place) => self.add(place, key, Slot::new(value, false)),
-            Ok(place) => self.change(place, |slot| slot.replace(value)),
+            Ok(place) => self.replace(place, key, Slot::new(value, self.rows.slot(place).is_fresh())),
         }
     }
 
@@ -89,7 +92,7 @@ impl Layer {
     pub(crate) fn delete(&mut self, key: &[u8], absent_below: impl FnOnce() -> bool) {
         let key = Key::new(key);
         match self.rows.find(&key) {
-            Ok(place) => self.overwrite(place, Slot::Tombstone),
+            Ok(place) => self.overwrite(place, key, Slot::Tombstone),
             Err(_) if absent_below() => {}
             Err(place) => self.add(place, key, Slot::Tombstone),
         }
@@ -99,33 +102,57 @@ impl Layer {
     fn add_newer(&mut self, key: Key, slot: Slot) {
         match self.rows.find(&key) {
             Err(place) => self.add(place, key, slot),
-            Ok(place) => self.overwrite(place, slot),
+            Ok(place) => self.overwrite(place, key, slot),
         }
     }
 
-    #[inline]
-    fn add(&mut self, place: Place, key: Key, slot: Slot) {
-        self.bytes += cost(&key, &slot);
-        self.rows.add(place, key, slot);
-    }
-
-    #[inline]
-    fn overwrite(&mut self, place: Place, newer: Slot) {
-        match combine(self.rows.slot(place).is_fresh(), newer) {
-            Some(combined) => self.change(place, |slot| *slot = combined),
-            None => {
-                let (key, slot) = self.rows.remove(place);
-                self.bytes -= cost(&key, &slot);
+    /// Undoes all changes since the savepoint, and closes it.
+    pub(crate) fn roll_back(&mut self) {
+        let undo = self.undo.take().expect("a savepoint is open");
+        for (key, before) in undo.into_newest_first() {
+            match (self.rows.find(&key), before) {
+                (Ok(place), Some(slot)) => self.replace(place, key, slot),
+                (Ok(place), None) => self.remove(place),
+                (Err(place), Some(slot)) => self.add(place, key, slot),
+                (Err(_), None) => {}
             }
         }
     }
 
     #[inline]
-    fn change(&mut self, place: Place, change: impl FnOnce(&mut Slot)) {
-        let slot = self.rows.slot_mut(place);
-        let before = slot.heap_bytes();
-        change(slot);
-        self.bytes = self.bytes + slot.heap_bytes() - before;
+    fn overwrite(&mut self, place: Place, key: Key, newer: Slot) {
+        match combine(self.rows.slot(place).is_fresh(), newer) {
+            Some(combined) => self.replace(place, key, combined),
+            None => self.remove(place),
+        }
+    }
+
+    #[inline]
+    fn add(&mut self, place: Place, key: Key, slot: Slot) {
+        if let Some(undo) = &mut self.undo {
+            undo.added(key.clone());
+        }
+        self.bytes += cost(&key, &slot);
+        self.rows.add(place, key, slot);
+    }
+
+    #[inline]
+    fn replace(&mut self, place: Place, key: Key, slot: Slot) {
+        self.bytes += slot.heap_bytes();
+        let before = std::mem::replace(self.rows.slot_mut(place), slot);
+        self.bytes -= before.heap_bytes();
+        if let Some(undo) = &mut self.undo {
+            undo.displaced(key, before);
+        }
+    }
+
+    #[inline]
+    fn remove(&mut self, place: Place) {
+        let (key, before) = self.rows.remove(place);
+        self.bytes -= cost(&key, &before);
+        if let Some(undo) = &mut self.undo {
+            undo.displaced(key, before);
+        }
     }
 }
 
@@ -150,8 +177,11 @@ impl Layer {
     /// Merges a newer layer into this one. Takes O(newer × log older) if nobody else uses this one. Otherwise it is
     /// copied first.
     pub(crate) fn merge_newer(self: Arc<Self>, newer: Arc<Self>) -> Arc<Self> {
-        let mut merged = Arc::try_unwrap(self)
-            .unwrap_or_else(|shared| Layer { rows: shared.rows.clone(), bytes: shared.bytes });
+        let mut merged = Arc::try_unwrap(self).unwrap_or_else(|shared| Layer {
+            rows: shared.rows.clone(),
+            bytes: shared.bytes,
+            undo: None,
+        });
         let mut add = |key, slot| merged.add_newer(key, slot);
         match Arc::try_unwrap(newer) {
             Ok(mut owned) => take(&mut owned.rows).into_rows().for_each(|(key, slot)| add(key, slot)),

@@ -6,8 +6,10 @@ mod leaf;
 pub(crate) mod rotated;
 mod rows;
 mod slot;
+mod undo;
 
 pub(crate) use key::Key;
 pub(crate) use layer::Layer;
 pub(crate) use rows::Range;
 pub(crate) use slot::Slot;
+pub(crate) use undo::UndoLog;

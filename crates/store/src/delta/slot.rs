@@ -30,16 +30,6 @@ impl Slot {
         }
     }
 
-    /// Replaces the value. If the new value has the same length, the memory is reused. This helps counters, for
-    /// example, which are written again and again.
-    #[inline]
-    pub(crate) fn replace(&mut self, value: &[u8]) {
-        match self {
-            Self::FreshHeap(old) | Self::Heap(old) if old.len() == value.len() => old.copy_from_slice(value),
-            _ => *self = Self::new(value, self.is_fresh()),
-        }
-    }
-
     /// Returns the value, or `None` if the row is deleted.
     #[inline]
     pub(crate) fn value(&self) -> Option<&[u8]> {
@@ -91,11 +81,6 @@ mod tests {
                 assert_eq!(slot.is_fresh(), fresh);
                 let turned = slot.with_fresh(!fresh);
                 assert_eq!((turned.value(), turned.is_fresh()), (Some(&value[..]), !fresh));
-                for other in [vec![8; len], vec![9; len + 1], vec![]] {
-                    let mut slot = Slot::new(&value, fresh);
-                    slot.replace(&other);
-                    assert_eq!((slot.value(), slot.is_fresh()), (Some(&other[..]), fresh));
-                }
             }
         }
         assert_eq!(Slot::Tombstone.value(), None);
