@@ -132,6 +132,18 @@ pub trait Apply: Send + 'static {
     fn keeps_history(&self) -> bool {
         true
     }
+
+    /// Returns a function that names the operation of a command, if this is one of z4's own machines. The replicas then
+    /// reject a command that fails, instead of stopping (ADR-0067). To find it they make dry runs, so `apply` must
+    /// change nothing but the rows and what `reload` rebuilds.
+    #[doc(hidden)]
+    fn operation_names(&self) -> Option<fn(&Bytes) -> &'static str> {
+        None
+    }
+
+    /// Called on such a machine when an entry can no longer be rolled back, for effects that others can see.
+    #[doc(hidden)]
+    fn entry_applied(&mut self) {}
 }
 
 /// Answers a question from a frozen view of the rows. See [`Apply::long_query`].

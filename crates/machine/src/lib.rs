@@ -87,7 +87,11 @@
 //! Sources: ADR-0014, ADR-0020.
 
 mod apply;
+#[doc(hidden)]
+pub mod bug_log;
 mod damaged;
+#[doc(hidden)]
+pub mod failpoint;
 mod files;
 mod in_memory;
 mod memory_store;

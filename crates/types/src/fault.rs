@@ -1,7 +1,16 @@
-//! A fault: what ends a replica.
+//! Faults, which a replica cannot simply pass on to a caller, and where in the source they were raised.
+
+use std::cell::RefCell;
+use std::panic::{AssertUnwindSafe, Location, catch_unwind};
 
 use crate::Kind;
 use crate::reader::Malformed;
+
+thread_local! {
+    /// Where this thread's latest check has failed, or its latest panic has begun. Neither a [`Fault`], whose fields
+    /// are public API, nor the payload of a panic can carry that.
+    static LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
+}
 
 /// An error after which the replica must stop: storage failed, or what is stored cannot be understood. The error is
 /// not the fault of a caller, and is never sent to callers.
@@ -17,17 +26,57 @@ pub struct Fault {
 impl Fault {
     /// Returns the fault for stored data that contradicts itself or cannot be understood.
     #[must_use]
+    #[cold]
+    #[track_caller]
     pub fn corrupt(what: impl Into<String>) -> Self {
+        CaughtFault::note_location(Location::caller());
         Self { kind: Kind::Corrupt, what: what.into() }
     }
 }
 
 impl From<Malformed> for Fault {
     #[cold]
+    #[track_caller]
     fn from(malformed: Malformed) -> Self {
         Self::corrupt(format!(
             "cannot read an entry or row ({}): it is damaged, or a newer version of z4 has written it",
             malformed.0
         ))
+    }
+}
+
+/// A fault or a panic, with its place in the source.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CaughtFault {
+    /// A panic has the kind `Corrupt`, like a failed check. The text may quote users' data.
+    pub fault: Fault,
+    /// `file:line`, or empty if it is not known.
+    pub location: String,
+}
+
+impl CaughtFault {
+    /// Runs `work`, and catches its panic. After an error, whatever `work` was changing must be rebuilt.
+    ///
+    /// # Errors
+    /// If `work` fails or panics.
+    #[inline]
+    pub fn catch<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Self> {
+        let fault = match catch_unwind(AssertUnwindSafe(work)) {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(fault)) => fault,
+            Err(panic) => {
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+                Fault { kind: Kind::Corrupt, what: format!("panic: {}", message.unwrap_or("no message")) }
+            }
+        };
+        Err(Self { fault, location: LOCATION.take() })
+    }
+
+    /// Notes where a failure has begun. Call this in the panic hook, or panics have no location.
+    pub fn note_location(location: &Location<'_>) {
+        // The variable is gone while its thread ends.
+        _ = LOCATION.try_with(|noted| noted.replace(format!("{}:{}", location.file(), location.line())));
     }
 }
