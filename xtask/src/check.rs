@@ -134,7 +134,7 @@ fn tests(crates: &[&Crate], is_all: bool) -> Result<()> {
 /// The seeds are always the same, so that a failure belongs to the change. `.ci/long` tries more, and new ones.
 fn simulations(programs: &Path, arguments: &Arguments) -> Result<String> {
     let &Arguments { seeds, clusters, .. } = arguments;
-    // A seed of the last three takes a tenth of the time.
+    // A seed of the last four takes a tenth of the time.
     let scenarios = [
         ("run", seeds),
         ("cluster", clusters),
@@ -142,6 +142,7 @@ fn simulations(programs: &Path, arguments: &Arguments) -> Result<String> {
         ("workers", clusters * 3),
         ("stalls", clusters * 2),
         ("disasters", clusters * 7),
+        ("containment", clusters * 2),
     ];
 
     let mut printed = String::new();

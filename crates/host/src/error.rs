@@ -196,6 +196,7 @@ impl Error {
             Unanswered::Refused(why) => Self::from_refused(why, shard),
             Unanswered::Unknown => Self::Unknown,
             Unanswered::AnswerNotKept => Self::AnswerNotKept,
+            Unanswered::Rejected => Self::rejected(shard),
             Unanswered::IdReused => Self::BadCall(
                 "this request id was used before for another command, so this one was not run; give each command an id \
                  of its own"

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use z4_types::{Failure, Kind, Leader, ShardId, reason};
+use z4_types::{CaughtFault, Failure, Kind, Leader, ShardId, reason};
 
 use crate::error::Error;
 
@@ -78,6 +78,23 @@ pub fn not_leader(shard: ShardId, leader: Option<Leader>) -> Failure {
 }
 
 impl Error {
+    /// Returns the error of a command that the replicas of `shard` have rejected because of a bug.
+    #[must_use]
+    pub fn rejected(shard: ShardId) -> Self {
+        let text = format!(
+            "this request was rejected because of a bug in z4, and had no effect. Do not repeat it as it is; ask \
+             your operator to look at `z4t status` for shard {shard}"
+        );
+        Failure::new(Kind::Internal, reason::INTERNAL, text).into()
+    }
+
+    /// Logs that a read has hit a bug, and returns its error.
+    pub(crate) fn failed_read(shard: ShardId, CaughtFault { fault, location }: &CaughtFault) -> Self {
+        tracing::error!(%shard, location, cause = fault.what, "a read has hit a bug in z4; please report it");
+        let text = format!("a read of shard {shard} has hit a bug in z4 at {location}; please report it");
+        Failure::new(Kind::Internal, reason::INTERNAL, text).into()
+    }
+
     /// Returns the error of a call that needs damaged rows of `shard`. `detail` is what the store has said.
     #[must_use]
     pub fn damaged(shard: ShardId, detail: &str) -> Self {

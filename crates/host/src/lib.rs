@@ -72,6 +72,8 @@ pub use routing::{
 };
 pub use running::{Host, Network};
 pub use z4_consensus::Takeover;
+#[doc(hidden)]
+pub use z4_machine::{bug_log, failpoint};
 pub use z4_multiraft::wake_afterwards;
 pub use z4_multiraft::{
     Answer, Cause, Fault, Fullness, Impairment, MachineRows, Mode, News, ReplicaStatus, SalvageOrder,

@@ -211,13 +211,14 @@ impl LocalReplicas {
         held: Option<Arc<Held>>,
     ) -> Result<Answer, Error> {
         self.check(shard, &request.command, mode.batch)?;
+        let user = held.as_ref().map_or(0, |held| held.claim().user);
         let (sender, answer) = oneshot::channel();
         let reply = Box::new(move |answer| {
             drop(sender.send(answer));
             drop(held);
         });
         let Request { command, grows, id } = request;
-        let proposal = Proposal { command, grows, request: id, mode, reply };
+        let proposal = Proposal { command, grows, request: id, mode, user, reply };
         self.runner.send(Input::Write(shard, HostWrite::Other(proposal)));
         // A host that stops drops the reply. The command may have been proposed before.
         let answer = answer.await.map_err(|_| Error::Unknown)?;

@@ -8,9 +8,11 @@ use std::any::Any;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use z4_multiraft::{Admission, Applied, Fault, Proposal, Refuse, Refused, Replicated, StateMachine};
+use z4_multiraft::{
+    Admission, Applied, Containable, Fault, Proposal, Refuse, Refused, Replicated, StateMachine,
+};
 use z4_store::{ShardStore, View};
-use z4_types::{Entry, Index, Millis, ShardId, Term, Time, VersionGate};
+use z4_types::{CaughtFault, Entry, Index, Millis, ShardId, Term, Time, VersionGate};
 
 use crate::error::Error;
 
@@ -102,10 +104,14 @@ pub fn read<T>(
     Box::new(move |shown| {
         reply(match shown {
             // A read changes nothing, so the replica can go on.
-            Ok(shown) => match look(shown) {
-                Err(fault) if fault.kind == z4_types::Kind::Corrupt => Err(fault.into()),
-                found => found?,
-            },
+            Ok(Applied { machine, store, now }) => {
+                match CaughtFault::catch(|| look(Applied { machine, store, now })) {
+                    Ok(found) => found,
+                    Err(caught) if caught.fault.kind != z4_types::Kind::Corrupt => return Err(caught.fault),
+                    Err(caught) if store.is_damaged() => Err(caught.fault.into()),
+                    Err(caught) => Err(Error::failed_read(shard, &caught)),
+                }
+            }
             Err(why) => Err(Error::from_refused(why, shard)),
         });
         Ok(())
@@ -175,6 +181,13 @@ impl StateMachine for HostMachine {
         match self {
             Self::Native(shard) => shard.apply(store, entry, leading),
             Self::Other(shard) => shard.apply(store, entry, leading),
+        }
+    }
+
+    fn containable(&mut self) -> Option<&mut dyn Containable> {
+        match self {
+            Self::Native(shard) => shard.containable(),
+            Self::Other(shard) => shard.containable(),
         }
     }
 

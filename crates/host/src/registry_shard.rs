@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use z4_machine::{Apply, At, Outcome, Read, Store};
+use z4_machine::{Apply, At, Outcome, Read, Store, failpoint};
 use z4_multiraft::{Fault, Mode, Proposal};
 use z4_registry::{Change, Command, Refusal, Registry, Shard};
 use z4_types::{Kind, ShardId, Time};
@@ -84,11 +84,13 @@ pub(crate) struct RegistryMachine {
     /// The current registry. It is [`Registry::unknown`] until the first snapshot has arrived.
     registry: Registry,
     published: Published,
+    /// Whether the current entry has changed the registry. It is published only when it cannot be rolled back.
+    has_changed: bool,
 }
 
 impl RegistryMachine {
     pub(crate) fn new(published: &Published) -> Self {
-        Self { registry: Registry::unknown(), published: Arc::clone(published) }
+        Self { registry: Registry::unknown(), published: Arc::clone(published), has_changed: false }
     }
 
     /// Writes the rows that differ from `before`, and adds the differences to the feed.
@@ -144,34 +146,45 @@ impl RegistryMachine {
         Ok(page)
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
+        self.has_changed = false;
         *self.published.write() = Arc::new(self.registry.clone());
     }
 }
 
 impl Apply for RegistryMachine {
-    // An entry that the registry cannot read would stop every host, and again after each restart.
+    // An entry that the registry cannot read would be treated as a bug.
     fn check(command: &Bytes) -> Result<(), String> {
         let why = "shard 0 is the registry, and its leader does not know this kind of change";
         Command::decode(command).map(drop).map_err(|_| why.to_owned())
     }
 
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
-        // The host that proposed the command could read it. If this version cannot, it must stop, because no entry
-        // may be skipped.
-        let command = Command::decode(command)
+    fn apply(&mut self, rows: &mut dyn Store, at: &At, bytes: &Bytes) -> Result<Outcome, Fault> {
+        // The host that proposed the command could read it, so a refusal here would make the replicas differ.
+        let command = Command::decode(bytes)
             .map_err(|error| Fault::corrupt(format!("shard 0, entry {}: {error}", at.index)))?;
         let before = self.registry.clone();
         let changed = self.registry.apply(&command);
         match &changed {
             Ok(true) => {
                 self.write(rows, &before, at, command.parts().0);
-                self.publish();
+                failpoint::reach("registry", || bytes)?;
+                self.has_changed = true;
             }
             Ok(false) => {}
             Err(refusal) => tracing::info!(?command, %refusal, "a change of the registry was refused"),
         }
         Ok(changed.err().map(|refusal| refusal_bytes(&refusal)).unwrap_or_default().into())
+    }
+
+    fn operation_names(&self) -> Option<fn(&Bytes) -> &'static str> {
+        Some(|_| "registry change")
+    }
+
+    fn entry_applied(&mut self) {
+        if self.has_changed {
+            self.publish();
+        }
     }
 
     fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
@@ -270,7 +283,7 @@ pub fn change_registry(command: &Command, reply: Reply<()>) -> HostWrite {
             Err(why) => Err(Error::from_unanswered(why, SHARD)),
         });
     });
-    HostWrite::Other(Proposal { command, grows, request: id, mode: Mode::default(), reply })
+    HostWrite::Other(Proposal { command, grows, request: id, mode: Mode::default(), user: 0, reply })
 }
 
 #[cfg(test)]

@@ -72,6 +72,10 @@ impl Apply for Machine {
         false
     }
 
+    fn operation_names(&self) -> Option<fn(&Bytes) -> &'static str> {
+        Some(operation_name)
+    }
+
     fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
         let limited = work::unmarked(command);
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
@@ -127,6 +131,18 @@ impl Apply for Machine {
             (None, None) => return Ok(None),
         };
         Ok(Some(Alarm { at: at.max(self.state.rest_until), command: command.encode(), grows: false }))
+    }
+}
+
+fn operation_name(command: &Bytes) -> &'static str {
+    match Command::decode(work::unmarked(command).as_ref().unwrap_or(command)) {
+        Ok(Command::Put(_)) => "put",
+        Ok(Command::Delete(_)) => "delete",
+        Ok(Command::Txn(_)) => "transaction",
+        Ok(Command::Compact { .. } | Command::Sweep | Command::Retain(_)) => "compaction",
+        Ok(Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. }) => "lease update",
+        Ok(Command::EndLeases) => "lease expiry",
+        Err(_) => "unreadable command",
     }
 }
 

@@ -132,6 +132,7 @@ impl<'m> Write<'m> {
             // A checkpoint fills whole pages with such rows if they are adjacent.
             self.rows.insert(&row_key, &self.scratch);
         }
+        z4_machine::failpoint::reach("put", || &put.key)?;
         if is_apart {
             self.rows.insert(&rows::value(revision, &put.key), &value);
         }

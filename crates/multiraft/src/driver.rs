@@ -394,6 +394,9 @@ impl<M: StateMachine> Driver<M> {
                 local.propose(now, self.compress_from)?;
             }
             local.confirm_reads();
+            if local.health.has_urgent_messages() {
+                self.heal(shard);
+            }
             self.collect(shard)?;
         }
 

@@ -21,6 +21,7 @@
 //!   `z4-host`.
 
 mod clock;
+mod containment;
 mod deadlines;
 mod digests;
 mod disk_space;
@@ -44,6 +45,7 @@ mod threads;
 mod worker;
 
 pub use clock::WallClock;
+pub use containment::{Containable, ShardBugs, is_remedy};
 pub use disk_space::{Disks, Fullness, Holding, Reserve, Room};
 pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings, loaded_meta};
 pub use host_health::{Cause, HealthBoard, Impairment};
@@ -64,4 +66,5 @@ pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use salvaged_rows::SalvagedRows;
 pub use snapshot::{RepairWork, SnapshotDone, SnapshotWork};
 pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};
+pub use z4_machine::bug_log;
 pub use z4_types::Fault;

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Index, Millis, ShardId, Term, Time};
 
+use crate::containment::Containable;
+
 /// Why a write or read was refused. In all cases nothing was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refused {
@@ -111,8 +113,13 @@ pub trait StateMachine: Send + 'static {
     /// Applies a committed entry. The entry is never empty. If this replica is `leading`, it also answers callers.
     ///
     /// # Errors
-    /// If storage fails or the entry cannot be understood. The replica stops.
+    /// If storage fails or the entry cannot be understood. Unless the machine is containable, the host stops.
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault>;
+
+    /// Returns the machine, if the replicas can work around its failed checks and panics.
+    fn containable(&mut self) -> Option<&mut dyn Containable> {
+        None
+    }
 
     /// Tells the machine that a snapshot has replaced all rows, so it must read them again. This replica is not the
     /// leader.

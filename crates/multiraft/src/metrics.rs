@@ -42,6 +42,8 @@ pub struct Metrics {
     pub slow_machines: parking_lot::Mutex<Vec<(z4_types::ShardId, u64)>>,
     /// The replicas that are damaged or differ from others, each with a text for people.
     pub troubles: parking_lot::Mutex<Vec<(z4_types::ShardId, String)>>,
+    /// The bugs that the replicas know of.
+    pub bugs: parking_lot::Mutex<Vec<crate::ShardBugs>>,
     /// Whether the log still has a file in which the scrub has found damage.
     pub is_log_damaged: std::sync::atomic::AtomicBool,
     /// How often damage was found.

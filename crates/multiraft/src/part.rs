@@ -19,7 +19,7 @@ mod healing;
 #[cfg(test)]
 mod released;
 
-pub(crate) use healing::Healing;
+pub(crate) use healing::{FailureReport, Healing};
 
 const VERSION: u8 = 1;
 /// How many bytes the header of a part has: its kind, its shard, and its length.

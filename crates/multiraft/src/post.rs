@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_env::Frame;
 use z4_types::{HostId, ShardId};
 
-use crate::part::Part;
+use crate::part::{Healing, Part};
 
 /// Messages for a host are collected in a frame until it has this many bytes. A single message can be larger.
 const FRAME_BYTES: usize = 1 << 20;
@@ -117,7 +117,10 @@ impl Post {
         let frame = &mut self.hosts[host].1[usize::from(urgent)];
         part.encode(shard, frame);
         let enough = if urgent { URGENT_FRAME_BYTES } else { FRAME_BYTES };
-        if frame.len() >= enough {
+
+        // Release 0.2.0 does not know this message, and drops whatever follows it in the frame.
+        let must_be_last = matches!(part, Part::Healing { what: Healing::Failed(_), .. });
+        if frame.len() >= enough || must_be_last {
             let body = std::mem::take(frame);
             self.closed.push((host, Frame { urgent, body }));
         }

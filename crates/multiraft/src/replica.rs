@@ -11,8 +11,10 @@
 //! - How a snapshot gets to this host: `snapshot/`. Sending messages: `post.rs`.
 
 mod agreement;
+mod bugs;
 mod health;
 mod log_recovery;
+mod remedies;
 mod repair;
 mod slot;
 mod status;
@@ -33,10 +35,13 @@ use std::collections::VecDeque;
 use z4_consensus::{Config, Error, Membership, Message, Node, ReadBack, Recovered, SnapshotMark, Takeover};
 use z4_store::ShardStore;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
-use z4_types::{Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time};
+use z4_types::{
+    CaughtFault, Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time,
+};
 use z4_wal::Record;
 
 use crate::clock::{Confirmation, ShardClock, WallClock};
+use crate::containment::ApplyError;
 use crate::digests::Digests;
 use crate::driver::DigestWatch;
 use crate::machine::{Admission, Applied, Read, Refused, StateMachine, refuse};
@@ -142,7 +147,8 @@ impl<M: StateMachine> Replica<M> {
 
         // Committed entries can reveal a fork before they are applied again.
         let committed = config.entries.iter().take_while(|entry| entry.index <= config.hard_state.commit);
-        let health = health::Health::new(meta.history.clone(), committed);
+        let mut health = health::Health::new(meta.history.clone(), committed);
+        health.bugs = bugs::Bugs::new(remedies::Remedies::in_log(&config.entries, config.hard_state.commit));
 
         // A single voter usually elects itself at once. With a damaged log, it must first know what it has lost.
         let open = if config.remains.is_some() { Node::open_quietly } else { Node::open };
@@ -184,6 +190,8 @@ impl<M: StateMachine> Replica<M> {
             health,
         };
 
+        this.load_bug_log();
+        this.follow_remedies();
         if this.store.checkpointed().is_discarded() {
             this.await_salvaged_rows();
         }
@@ -233,13 +241,13 @@ impl<M: StateMachine> Replica<M> {
         {
             return Ok(());
         }
-        if self.takes_turns() && self.machine.must_read_ahead(&self.store) {
+        if self.health.bugs.has_failed() || self.takes_turns() && self.machine.must_read_ahead(&self.store) {
             return Ok(());
         }
 
-        let data = match self.machine.entry(&self.store, now) {
+        let data = match CaughtFault::catch(|| self.machine.entry(&self.store, now)) {
             Ok(data) => data,
-            Err(fault) => return self.survive(fault, None),
+            Err(failure) => return self.machine_failed(failure),
         };
         if let Some(data) = data {
             assert!(!data.is_empty(), "an empty entry is the engine's own");
@@ -247,6 +255,7 @@ impl<M: StateMachine> Replica<M> {
             let data = if is_large { self.machine.compress(data) } else { data };
             let (index, term) = self.consensus.propose(data)?;
             self.machine.proposed(index, term);
+            self.health.bugs.proposed_in = term;
             self.inflight += 1;
         } else if self.consensus.wants_confirmation() {
             self.consensus.propose_nothing()?;
@@ -262,12 +271,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns the wall time at which this leader should propose, even if no write arrives.
     pub(crate) fn deadline(&mut self, now: Time) -> Result<Option<Millis>, Fault> {
-        if self.is_paused() {
+        if self.is_paused() || self.health.bugs.has_failed() {
             return Ok(None);
         }
-        match self.machine.deadline(&self.store, now) {
+        match CaughtFault::catch(|| self.machine.deadline(&self.store, now)) {
             Ok(at) => Ok(at.filter(|_| self.has_taken_over())),
-            Err(fault) => self.survive(fault, None).map(|()| None),
+            Err(failure) => self.machine_failed(failure).map(|()| None),
         }
     }
 
@@ -297,7 +306,8 @@ impl<M: StateMachine> Replica<M> {
         // After a restart there can be many entries to apply again. They are taken in portions, so that checkpoints
         // can keep up. But messages must not wait for a machine on another thread, which has its own limit.
         let has_own_limit = self.is_threaded() || self.is_paused() || self.is_lent();
-        while (self.committed_bytes < COMMITTED_BYTES_MAX || has_own_limit)
+        let awaits_remedy = self.health.bugs.barrier().is_some();
+        while (self.committed_bytes < COMMITTED_BYTES_MAX || has_own_limit || awaits_remedy)
             && !self.installing
             && let Some(ready) = self.consensus.ready()
         {
@@ -346,6 +356,7 @@ impl<M: StateMachine> Replica<M> {
                 *newest = number;
             }
 
+            self.follow_remedies();
             self.follow_role();
         }
         out
@@ -358,6 +369,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn installed(&mut self) -> Result<(), Fault> {
         self.store.reset_to_base()?;
         self.repaired("with a copy of the leader's rows");
+        self.forget_failed_entry();
         self.health.history = self.store.meta().history.clone();
         self.load_machine()?;
         self.durable = self.store.meta().applied;
@@ -426,19 +438,18 @@ impl<M: StateMachine> Replica<M> {
         while bytes < APPLIED_BYTES_MAX
             && !self.is_threaded()
             && self.store.meta().applied < self.apply_limit()
-            && self
-                .committed
-                .front()
-                .is_some_and(|entry| entry.kind != EntryKind::Normal || !self.takes_turns())
-            && let Some(entry) = self.take_committed()
+            && let Some(entry) = self.committed.front()
+            && self.health.bugs.admits(entry)
+            && (entry.kind != EntryKind::Normal || !self.takes_turns())
         {
+            let entry = entry.clone();
             progress = true;
             bytes += entry.data.len();
-            if let Err(fault) = self.apply_entry(&entry) {
-                let at = entry.index;
-                self.put_back(entry);
-                return self.survive(fault, Some(at)).map(|()| true);
+            if let Err(error) = self.apply_entry(&entry) {
+                return self.entry_failed(error).map(|()| true);
             }
+            self.take_committed();
+            self.follow_remedies();
             self.note_digest(&entry, self.store.digest(), watch);
             if is_late() {
                 break;
@@ -462,12 +473,14 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> Result<(), Fault> {
+    fn apply_entry(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let is_unloaded = self.health.repair.as_ref().is_some_and(|repair| repair.is_unloaded);
         match entry.kind {
             EntryKind::Normal if entry.data.is_empty() => {}
-            _ if is_unloaded => return Err(Fault::corrupt("the machine has not read its rows")),
-            EntryKind::Normal => self.machine.apply(&mut self.store, entry, self.leading)?,
+            _ if is_unloaded => return Err(Fault::corrupt("the machine has not read its rows").into()),
+            EntryKind::Normal => {
+                self.health.bugs.remedies.apply(&mut *self.machine, &mut self.store, entry, self.leading)?
+            }
             EntryKind::Membership => {
                 if let Some(takeover) = Takeover::of(entry) {
                     self.machine.renew(&mut self.store, takeover.renewal)?;
@@ -495,7 +508,7 @@ impl<M: StateMachine> Replica<M> {
         self.committed_bytes -= entry.data.len();
         // Only entries of this leadership were counted here. Others came from an earlier leader, or are applied again.
         let is_own = self.leading && entry.term == self.consensus.term();
-        if is_own && entry.kind == EntryKind::Normal && !entry.data.is_empty() {
+        if is_own && bugs::has_commands(&entry) {
             self.inflight = self.inflight.saturating_sub(1);
         }
         Some(entry)
@@ -560,7 +573,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Compares the state at `index` with that of the leader, now or as soon as it is applied here.
     pub(crate) fn compare(&mut self, index: Index, digest: u64) {
-        if self.digests.compare(index, digest).is_err() {
+        // A replica that has missed a remedy is known to differ, and is being repaired.
+        if !self.health.bugs.has_failed() && self.digests.compare(index, digest).is_err() {
             self.diverged(index);
         }
     }

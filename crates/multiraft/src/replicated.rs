@@ -21,6 +21,7 @@
 //! Sources: ADR-0014.
 
 mod batch;
+mod containable;
 mod entry;
 mod executor;
 mod feed;
@@ -42,6 +43,7 @@ use z4_types::{
     Duration, Entry, Fault, Index, Kind, Millis, PlantedBug, RequestId, ShardId, Term, Time, VersionGate,
 };
 
+use crate::containment::Containable;
 use crate::machine::{Admission, Refuse, Refused, StateMachine};
 use entry::EntryBuilder;
 use questions::{CALL_OVERHEAD, Questions, WAITING_BYTES_MAX};
@@ -57,6 +59,8 @@ pub use rows::{MachineRows, machine_key};
 /// The pause after an alarm, a command that the state machine asks for itself, has changed nothing. Without it, a
 /// machine that asks for the same command again and again would fill the log.
 const ALARM_REST: Duration = Duration(100);
+/// The pause after an alarm was rejected because of a bug.
+const REJECTED_ALARM_REST: Duration = Duration(1_000);
 
 /// A command that a caller wants to be applied.
 pub struct Proposal {
@@ -68,6 +72,8 @@ pub struct Proposal {
     pub request: Option<RequestId>,
     /// Whether the command is a batch, and when it is answered.
     pub mode: Mode,
+    /// The digest of the caller's name, or 0. It is recorded if the command triggers a bug.
+    pub user: u64,
     /// Takes the answer. Called once, on the driver's thread, so it must not block.
     pub reply: Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>,
 }
@@ -101,6 +107,8 @@ pub enum Unanswered {
     AnswerNotKept,
     /// The request id was used before for another command. This one was not applied.
     IdReused,
+    /// The command triggers a bug, so the replicas have rejected it. It had no effect.
+    Rejected,
 }
 
 impl Refuse for Proposal {
@@ -125,6 +133,8 @@ struct Proposed {
     at: (Index, Term),
     /// Who waits for each of its commands.
     waiters: Vec<Waiter>,
+    /// The [`Proposal::user`] of each command.
+    users: Vec<u64>,
     /// The memory that its proposals take.
     bytes: usize,
     is_committed: bool,
@@ -349,6 +359,9 @@ impl Replicated {
         for (waiter, answer) in waiters.into_iter().zip(executed.answers) {
             match waiter {
                 Waiter::Caller(reply) | Waiter::Commit(reply) => reply(answer),
+                Waiter::Alarm if answer.is_err() => {
+                    (self.ringing, self.rest_until) = (false, self.time.elapsed + REJECTED_ALARM_REST);
+                }
                 Waiter::Alarm if executed.first_changed_nothing => {
                     (self.ringing, self.rest_until) = (false, self.time.elapsed + ALARM_REST);
                 }
@@ -443,6 +456,7 @@ impl StateMachine for Replicated {
         if let Some(alarm) = alarm {
             entry.push(None, false, &alarm.command);
             self.packed.waiters.push(Waiter::Alarm);
+            self.packed.users.push(0);
             self.ringing = true;
         }
         while let Some(next) = self.waiting.front()
@@ -452,6 +466,7 @@ impl StateMachine for Replicated {
             entry.push(next.request, next.mode.batch, &next.command);
             let waiter = if next.mode.at_commit { Waiter::Commit } else { Waiter::Caller };
             self.packed.waiters.push(waiter(next.reply));
+            self.packed.users.push(next.user);
             self.packed.bytes += next.command.len() + CALL_OVERHEAD;
         }
         Ok(Some(entry.finish()))
@@ -462,13 +477,22 @@ impl StateMachine for Replicated {
     }
 
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _leading: bool) -> Result<(), Fault> {
-        self.committed(entry.index);
+        // A command that may still be rejected must not be confirmed early.
+        if self.containable().is_none() {
+            self.committed(entry.index);
+        }
         let is_awaited = self.is_awaited(entry);
         let (machine, executor) = self.inline.as_mut().expect("other machines get their entries in jobs");
         let executed = executor.run(&mut **machine, store, entry, is_awaited)?;
+        machine.entry_applied();
         self.report.crowded_until = executor.crowded_until();
         self.executed(entry, executed);
         Ok(())
+    }
+
+    fn containable(&mut self) -> Option<&mut dyn Containable> {
+        self.inline.as_ref()?.0.operation_names()?;
+        Some(self)
     }
 
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {

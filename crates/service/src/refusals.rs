@@ -37,6 +37,7 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::NoRoomForResult(_) => {
             Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
         }
+        Refusal::Quarantined(_) => Failure::new(Kind::Internal, reason::INTERNAL, why.to_string()),
         Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
         Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
             .with_retry_after(QUEUE_FULL_WAIT),

@@ -316,7 +316,15 @@ impl<'a> Here<'a> {
         let permit = held.map(|held| held as _);
         self.local().write(
             self.shard,
-            Write::Propose(TaskProposal { encoded, grows, due_now, tenant, reply, permit }),
+            Write::Propose(TaskProposal {
+                encoded,
+                grows,
+                due_now,
+                tenant,
+                user: self.claim.user,
+                reply,
+                permit,
+            }),
         );
         // If the host stops, the reply is dropped. The command may have been proposed.
         answer.await.unwrap_or(Err(Error::Unknown))

@@ -67,6 +67,7 @@
 mod acks;
 mod agenda;
 mod answers;
+mod containable;
 mod delivery;
 mod expiry;
 mod firing;
@@ -88,18 +89,19 @@ mod spent;
 mod tests;
 mod watchers;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_multiraft::{Admission, Fault, Refuse as _, Refused, StateMachine};
+use z4_multiraft::{Admission, Containable, Fault, Refuse as _, Refused, StateMachine};
 use z4_store::ShardStore;
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, EntryCompressor, Machine, Shares, changes_tasks, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
-    BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, Term, Time, VersionGate,
+    BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, TaskId, Term, Time, Token,
+    VersionGate,
 };
 
 use crate::rows::{Rows, RowsRef};
@@ -143,6 +145,7 @@ enum Waiter {
     Caller {
         due_now: Option<(QueueName, u32)>,
         reply: Reply<Outcome>,
+        user: u64,
         _permit: Option<Arc<dyn Send + Sync>>,
     },
     Lease(Asked),
@@ -159,7 +162,7 @@ pub struct TaskShard {
     machine: Machine,
     pub(crate) gate: VersionGate,
     /// The queues that store far more than a quota allows. Their schedules are paused instead of fired (ADR-0050).
-    pub over_quota: std::collections::BTreeSet<z4_types::QueueName>,
+    pub over_quota: BTreeSet<QueueName>,
     pending: VecDeque<Pending>,
     /// For the first of the `pending` commands, if a turn has probed them: how many tasks each changes (`probes.rs`).
     probed: VecDeque<usize>,
@@ -189,6 +192,10 @@ pub struct TaskShard {
     /// Whether an Advance command, which ends leases that have run out, is proposed and not applied yet. One is
     /// enough.
     advancing: bool,
+    /// The elapsed time before which no Advance command is proposed, because the last one was rejected.
+    advance_from: Millis,
+    /// The leases whose reports were refused during a quarantine (`containable.rs`).
+    unsettled: BTreeSet<(TaskId, Token)>,
     /// How many commands of schedules are proposed and not applied yet. While there are any, schedules propose no
     /// further ones.
     firing: usize,
@@ -251,6 +258,8 @@ impl TaskShard {
             jobs: Jobs::default(),
             holds: Vec::new(),
             advancing: false,
+            advance_from: Millis(0),
+            unsettled: BTreeSet::new(),
             firing: 0,
             clock_moved: z4_types::Duration(0),
             metrics,
@@ -290,8 +299,8 @@ impl TaskShard {
         if self.admission == Admission::BareOnly {
             proposal = spent::spare(proposal);
         }
-        let TaskProposal { encoded, due_now, reply, permit, .. } = proposal;
-        self.pend(encoded, Waiter::Caller { due_now, reply, _permit: permit });
+        let TaskProposal { encoded, due_now, reply, user, permit, .. } = proposal;
+        self.pend(encoded, Waiter::Caller { due_now, reply, user, _permit: permit });
     }
 
     fn pend(&mut self, encoded: Bytes, waiter: Waiter) {
@@ -500,14 +509,18 @@ impl StateMachine for TaskShard {
 
     fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
         let closed = self.machine.move_state().closed;
+        let quarantine_end = self.machine.quarantine().next_end();
         let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
+        if quarantine_end != self.machine.quarantine().next_end() {
+            self.consumers.touch_all();
+        }
         for queue in self.machine.take_touched() {
             self.consumers.touched(queue);
         }
         for queue in self.machine.take_eventful() {
             self.watchers.happened(queue);
         }
-        self.pass_on_news();
+        self.pass_on_news(leading);
         if self.machine.take_new_notices() || closed != self.machine.move_state().closed {
             self.courier.wake();
             self.courier.look(&self.machine, &RowsRef(store))?;
@@ -540,6 +553,10 @@ impl StateMachine for TaskShard {
         Ok(())
     }
 
+    fn containable(&mut self) -> Option<&mut dyn Containable> {
+        Some(self)
+    }
+
     /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.machine = Machine::open(&RowsRef(store))?;
@@ -569,6 +586,7 @@ impl StateMachine for TaskShard {
         // Damage may have interrupted the building of an entry.
         self.packed.drain(..).for_each(|waiter| waiter.fail(&refused));
         self.holds.clear();
+        self.unsettled.clear();
         self.probed.clear();
         for pending in self.pending.drain(..).chain(self.freezes.drain(..).map(|(_, freeze)| freeze)) {
             pending.waiter.fail(&refused);

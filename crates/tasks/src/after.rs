@@ -35,6 +35,7 @@
 
 use std::collections::BTreeSet;
 
+use z4_machine::bug_log::Scope;
 use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
@@ -298,7 +299,8 @@ impl Bucket {
             // again. The bound has no time, so that the endings of a task stay in order if the clock is set back.
             let bound = TaskId::new(Millis(0), id.queue(), self.meta.next_counter);
             store.put(&key::ending(id, bound), &[ending as u8]);
-            self.endings.set(Some(true));
+            // A quarantine may hide the new row.
+            self.endings.set(self.quarantine.is_empty().then_some(true));
         }
         Ok(())
     }
@@ -318,7 +320,7 @@ impl Bucket {
     fn first_ending(&self, store: &dyn Read) -> Result<Option<(TaskId, TaskId, Ending)>, Fault> {
         let mut first = None;
         let [from, to] = key::span(b'Y', self.id);
-        store.scan(&from, Some(&to), &mut |key, value| {
+        self.runnable(store, None).scan(&from, Some(&to), &mut |key, value| {
             first = Some(key::read_ending(key).and_then(|(id, bound)| Ok((id, bound, read_ending(value)?))));
             false
         })?;
@@ -327,7 +329,8 @@ impl Bucket {
 
     /// Tells a limited number of waiting tasks that others have ended. This is done at the end of each entry.
     pub(crate) fn process_some_endings(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
-        self.process_endings(store, EDGES_PER_ENTRY).map(|_| ())
+        self.isolated(Scope::Timers(self.id), |bucket| bucket.process_endings(store, EDGES_PER_ENTRY))
+            .map(|_| ())
     }
 
     /// Tells up to `limit` waiting tasks that one of the tasks they wait for has ended. Returns how many were told.
@@ -365,11 +368,13 @@ impl Bucket {
             }
             left -= found.len() as u32;
             for successor in found {
-                if successor.bucket() == self.id {
-                    self.process_edge(store, predecessor, successor, ending)?;
-                } else {
-                    self.end_link(store, (predecessor, successor), bound, ending)?;
-                }
+                self.isolated(Scope::Task(task_of(predecessor)), |bucket| {
+                    if successor.bucket() == bucket.id {
+                        bucket.process_edge(store, predecessor, successor, ending)
+                    } else {
+                        bucket.end_link(store, (predecessor, successor), bound, ending)
+                    }
+                })?;
             }
             if all {
                 store.delete(&key::ending(predecessor, bound));
@@ -388,6 +393,7 @@ impl Bucket {
         ending: Ending,
     ) -> Result<(), Fault> {
         let on_failure = self.remove_edge(store, predecessor, id)?;
+        self.failpoint("dependent", id.queue())?;
         let on_failure = on_failure.ok_or_else(|| {
             Fault::corrupt(format!("there is no edge from task {predecessor} to task {id}"))
         })?;

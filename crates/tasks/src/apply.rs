@@ -5,7 +5,7 @@
 //!
 //! Every replica applies the same entries, and must arrive at the same rows and the same outcomes. So nothing here
 //! asks a clock or draws a random number; the time comes from the entry. If the caller made a mistake, the outcome
-//! contains a [`Refusal`](crate::outcome::Refusal). A [`Fault`] means that this replica cannot go on.
+//! contains a [`Refusal`](crate::outcome::Refusal). A [`Fault`] means damage or a bug (ADR-0067).
 //!
 //! # Invariants
 //! - Elapsed time never goes back. An entry with an earlier one is applied at the elapsed time of the entry before
@@ -46,6 +46,7 @@ pub(crate) use update::Debounced;
 
 use std::sync::Arc;
 
+use z4_machine::bug_log::Scope;
 use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
@@ -94,12 +95,22 @@ impl Machine {
         self.start(store, commands.time)?;
         let mut outcomes = Vec::with_capacity(commands.len());
         let mut steps = Vec::new();
-        while let Some(command) = commands.next()? {
-            match command {
-                Raw::Move(step) => steps.push((outcomes.len() + steps.len(), step)),
+        while let Some(bytes) = commands.next_bytes()? {
+            let position = (outcomes.len() + steps.len()) as u32;
+            if self.rejected.remove(&position) {
+                outcomes.push(Outcome::Rejected);
+                continue;
+            }
+
+            self.running = Some(position);
+            match Raw::read(bytes)? {
+                command if self.is_quarantined(&command) => outcomes.push(Outcome::Rejected),
+                Raw::Move(step) => steps.push((position as usize, step)),
                 command => outcomes.push(self.apply_one(store, command)?),
             }
+            self.running = None;
         }
+
         self.trim_recent(store)?;
         self.finish(store, 0)?;
         for (at, step) in steps {
@@ -114,6 +125,7 @@ impl Machine {
         self.released_tallies.clear();
         let before = self.time;
         self.time = Time::new(time.elapsed.max(before.elapsed), time.ahead_ms());
+        self.lift_quarantines();
         // A new shard has no tasks that could be in the wrong place.
         if self.time.ahead_ms() != before.ahead_ms() && before != Time::default() {
             for id in self.in_use() {
@@ -285,10 +297,13 @@ impl Machine {
         let has_retries = |id: &BucketId| {
             self.buckets[usize::from(id.number())].as_ref().is_some_and(|one| one.meta.moves.moves_retries())
         };
-        let (retries, others): (Vec<_>, Vec<_>) = self.moving.iter().copied().partition(has_retries);
+        let is_runnable = |id: &BucketId| !self.quarantine.covers(Scope::Timers(*id));
+        let (retries, others): (Vec<_>, Vec<_>) =
+            self.moving.iter().copied().filter(is_runnable).partition(has_retries);
         for id in retries.into_iter().chain(others) {
             let (moved, is_pending) = self.visit(store, id, |bucket, store| {
-                let moved = bucket.move_some(store, left)?;
+                let moved =
+                    bucket.isolated(Scope::Timers(id), |bucket| bucket.move_some(store, left))?.unwrap_or(0);
                 Ok((moved, bucket.meta.moves.is_pending()))
             })?;
             if !is_pending {

@@ -12,12 +12,13 @@
 //!   it regularly.
 //! - Opening a bucket takes one read for each queue, not for each task.
 //! # Caveats
-//! - After a [`Fault`], memory and rows may differ. The replica must stop, and open its rows again.
+//! - After a [`Fault`], memory and rows may differ. The replica must roll back, and open its rows again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use z4_machine::bug_log::{Quarantine, Scope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
@@ -183,6 +184,10 @@ pub(crate) struct Bucket {
     pub(crate) buffer: Vec<u8>,
     /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
     pub(crate) opened_at: Millis,
+    /// The quarantine of the shard.
+    pub(crate) quarantine: Arc<Quarantine>,
+    /// The unit of work that is running. It stays set if the work fails.
+    pub(crate) running: Option<Scope>,
 }
 
 impl Bucket {
@@ -242,6 +247,8 @@ impl Bucket {
             has_command: false,
             buffer: Vec::new(),
             opened_at: now.elapsed,
+            quarantine: Arc::default(),
+            running: None,
         };
         bucket.read_queues(store)?;
         bucket.read_settings(store)?;
@@ -323,12 +330,21 @@ impl Bucket {
         self.process_some_endings(store)?;
         self.write_lines(store);
         if cleans_up {
-            self.evict_some(store)?;
-            self.evict_some_finished(store)?;
-            self.remove_some_events(store)?;
+            self.isolated(Scope::Cleanup(self.id), |bucket| {
+                bucket.evict_some(store)?;
+                bucket.evict_some_finished(store)?;
+                bucket.remove_some_events(store)
+            })?;
         }
+
+        // Records cannot be left out. If no command has changed them, a failure is due to our own work.
+        let own_work = [Scope::Cleanup(self.id), Scope::Timers(self.id)];
+        self.running =
+            own_work.into_iter().find(|scope| !self.has_command && !self.quarantine.covers(*scope));
         self.write_closed_streams(store);
         self.write_records(store)?;
+        self.running = None;
+
         self.is_active = false;
         Ok(std::mem::take(&mut self.buffer))
     }
@@ -346,7 +362,8 @@ impl Bucket {
             Some((number, queue)) => {
                 let time = self.time();
                 let now = time.elapsed;
-                if self.meta.moves.moves_retries() || self.policies.is_held {
+                let is_held = self.policies.is_held || self.quarantine.covers(Scope::Queue(number));
+                if self.meta.moves.moves_retries() || is_held {
                     // The queue is touched when that ends.
                     return Ok(None);
                 }
@@ -409,35 +426,49 @@ impl Bucket {
     /// If storage fails.
     pub(crate) fn deadlines(&self, store: &dyn Read) -> Result<Deadlines, Fault> {
         let time = self.time();
-        let at_once =
-            self.meta.moves.is_pending() || self.has_endings(store)? || !self.needless_holds.is_empty();
-        let lease = self.first_lease(store)?.map(|at| time.wall_at(at));
-        let dated = sooner(self.first_ttl(store)?, self.next_removal());
-        let request = self.first_request(store)?.map(|at| at + Duration(REQUEST_WINDOW_MS));
-        let windows = sooner(sooner(request, self.first_key_end(store)?), self.next_forgotten_group());
-        let finished = self.first_eviction(store)?.map(|(at, _)| at);
-        Ok(Deadlines {
-            urgent: sooner(sooner(lease, dated), at_once.then_some(time.wall)),
-            eviction: sooner(windows.map(|at| time.wall_at(at)), finished),
-            owes_events: self.next_removal().is_some(),
-            recheck: self.next_recheck().map(|at| time.wall_at(at)),
-        })
+        let recheck = self.next_recheck().map(|at| time.wall_at(at));
+        let mut deadlines = Deadlines { recheck, ..Deadlines::default() };
+
+        if !self.quarantine.covers(Scope::Timers(self.id)) {
+            let at_once =
+                self.meta.moves.is_pending() || self.has_endings(store)? || !self.needless_holds.is_empty();
+            let lease = self.first_lease(store)?.map(|at| time.wall_at(at));
+            deadlines.urgent = sooner(sooner(lease, self.first_ttl(store)?), at_once.then_some(time.wall));
+        }
+
+        if !self.quarantine.covers(Scope::Cleanup(self.id)) {
+            let request = self.first_request(store)?.map(|at| at + Duration(REQUEST_WINDOW_MS));
+            let windows = sooner(sooner(request, self.first_key_end(store)?), self.next_forgotten_group());
+            let finished = self.first_eviction(store)?.map(|(at, _)| at);
+            deadlines.eviction = sooner(windows.map(|at| time.wall_at(at)), finished);
+            deadlines.urgent = sooner(deadlines.urgent, self.next_removal());
+            deadlines.owes_events = self.next_removal().is_some();
+        }
+        Ok(deadlines)
     }
 
     /// Returns when the first lease ends, in elapsed time.
     pub(crate) fn first_lease(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
         let from = |(until, token): Point| key::lease(self.id, Millis(until), Token(token as u64));
-        locate(store, &self.leases, from, &key::span(b'L', self.id)[1], |key| {
-            key::read_lease(key).map(|(until, token)| (until.0, token.0.into()))
-        })
+        locate(
+            &self.runnable(store, Some(&self.leases)),
+            &self.leases,
+            from,
+            &key::span(b'L', self.id)[1],
+            |key| key::read_lease(key).map(|(until, token)| (until.0, token.0.into())),
+        )
     }
 
     /// Returns when the first TTL ends.
     pub(crate) fn first_ttl(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
         let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
-        locate(store, &self.ttls, from, &key::span(b'X', self.id)[1], |key| {
-            key::read_ttl(key).map(|(at, id)| (at.0, id.0))
-        })
+        locate(
+            &self.runnable(store, Some(&self.ttls)),
+            &self.ttls,
+            from,
+            &key::span(b'X', self.id)[1],
+            |key| key::read_ttl(key).map(|(at, id)| (at.0, id.0)),
+        )
     }
 
     /// Returns when the oldest remembered request was made, in elapsed time.
@@ -562,6 +593,7 @@ impl Bucket {
             self.buffer.clear();
             queue.write(&mut self.buffer);
             store.put(&key::queue(number), &self.buffer);
+            self.failpoint("record", number)?;
         }
         if self.meta != self.stored {
             self.buffer.clear();

@@ -21,6 +21,7 @@ mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use z4_machine::bug_log;
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use crate::bucket::{Bucket, Counts};
@@ -88,7 +89,10 @@ impl Machine {
                 of_buckets += count(store, &from, &to)?;
             }
         }
-        let of_shard = [get(&key::TIME)?, get(&key::POLICIES)?, get(&key::MOVE)?].iter().flatten().count();
+        let of_shard = [get(&key::TIME)?, get(&key::POLICIES)?, get(&key::MOVE)?, get(bug_log::KEY)?]
+            .iter()
+            .flatten()
+            .count();
         let all = count(store, &[], &[u8::MAX])?;
         ensure!(
             all == of_buckets + of_shard,
@@ -117,12 +121,15 @@ impl Bucket {
         let (scheduled, leased) = (read(b'S')?, read(b'L')?);
         let mut dates: BTreeMap<_, _> = read(b'd')?.into_iter().collect();
         let mut ttls: BTreeSet<Vec<u8>> = read(b'X')?.into_iter().map(|(key, _)| key).collect();
-        check_head("ttl", self.ttls.get(), ttls.first(), |key| {
-            key::read_ttl(key).map(|(at, id)| (at.0, id.0))
-        })?;
-        check_head("lease", self.leases.get(), leased.first().map(|(key, _)| key), |key| {
-            key::read_lease(key).map(|(until, token)| (until.0, token.0.into()))
-        })?;
+        // During a quarantine, heads skip the hidden rows.
+        if self.quarantine.is_empty() {
+            check_head("ttl", self.ttls.get(), ttls.first(), |key| {
+                key::read_ttl(key).map(|(at, id)| (at.0, id.0))
+            })?;
+            check_head("lease", self.leases.get(), leased.first().map(|(key, _)| key), |key| {
+                key::read_lease(key).map(|(until, token)| (until.0, token.0.into()))
+            })?;
+        }
 
         let mut state_rows = BTreeMap::new();
         for (key, value) in read(b'T')?.iter().chain(&read(b'D')?) {

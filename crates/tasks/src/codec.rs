@@ -295,13 +295,18 @@ impl<'a> EntryReader<'a> {
     }
 
     pub(crate) fn next(&mut self) -> Result<Option<Raw<'a>>, Malformed> {
+        self.next_bytes()?.map(Raw::read).transpose()
+    }
+
+    /// Returns the next command without decoding it.
+    pub(crate) fn next_bytes(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
         if self.left == 0 {
             self.reader.end("bytes behind the last command")?;
             return Ok(None);
         }
         self.left -= 1;
         let len = self.reader.u32("command length")? as usize;
-        Raw::read(self.reader.bytes(len, "command")?).map(Some)
+        self.reader.bytes(len, "command").map(Some)
     }
 }
 

@@ -89,6 +89,7 @@
 //! - What is remembered of each attempt: `attempts.rs`. Which finished tasks stay: `recent.rs`, `retention.rs`.
 //! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
 //! - Follow-ups and dead letters get to their queues by `hand_over.rs`. Tasks can be counted together: `batch.rs`.
+//! - Work that triggers a bug is left out: `culprit.rs` names it, and `quarantine.rs` skips it.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -115,6 +116,7 @@ mod codec;
 pub mod command;
 mod config;
 mod copy;
+mod culprit;
 mod dead_letters;
 mod dedup;
 mod due;
@@ -140,6 +142,7 @@ mod paused;
 mod pending;
 mod prefetch;
 mod prompt;
+mod quarantine;
 mod queue;
 mod queues;
 mod reads;

@@ -10,18 +10,20 @@
 //! - Between two entries, the values in memory equal those in the rows. [`Machine::check`] verifies this; the
 //!   simulator calls it after entries were applied.
 //! # Caveats
-//! - After a [`Fault`], memory and rows may differ. The replica must stop, and open a new machine from its rows.
+//! - After a [`Fault`], memory and rows may differ. The replica must roll back, and read its rows again.
 //! - A shard can have at most `QUEUES_PER_SHARD_MAX` queues.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use z4_machine::bug_log::{self, BugLog, Quarantine};
 use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
 
 use crate::bucket::{Bucket, Counts};
 use crate::config::QueueConfig;
 use crate::copy::Copier;
+use crate::head::sooner;
 use crate::pending::Pending;
 use crate::queue::Queue;
 use crate::rows::{Meta, key, read_policies, read_time, write_time};
@@ -67,7 +69,7 @@ pub struct Machine {
     /// clock was changed.
     pub(crate) moving: BTreeSet<BucketId>,
     /// An index of when each bucket next has something to do.
-    pending: RefCell<Pending>,
+    pub(crate) pending: RefCell<Pending>,
     /// A buffer for building rows. All buckets use it one after the other, so that a large payload takes memory
     /// only once.
     pub(crate) buffer: Vec<u8>,
@@ -79,6 +81,12 @@ pub struct Machine {
     pub(crate) released_tallies: Vec<(QueueName, Tally)>,
     /// The attempts that the last log entry has ended.
     pub(crate) ended_attempts: Vec<EndedAttempt>,
+    /// Invariant: what the bug log quarantines at `time`.
+    pub(crate) quarantine: Arc<Quarantine>,
+    /// The positions of the commands that are left out of the next entry.
+    pub(crate) rejected: BTreeSet<u32>,
+    /// The position of the command that is running. It stays set if the command fails.
+    pub(crate) running: Option<u32>,
 }
 
 impl Machine {
@@ -99,6 +107,7 @@ impl Machine {
             store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
         let policies = store.get(&key::POLICIES)?;
         let policies = policies.map_or(Ok(Policies::default()), |value| read_policies(&value))?;
+        let bugs = BugLog::decode(store.get(bug_log::KEY)?.as_deref())?;
         let mut buckets = Vec::new();
         buckets.resize_with(BUCKETS.into(), || None);
         let mut machine = Self {
@@ -119,6 +128,9 @@ impl Machine {
             copier: None,
             released_tallies: Vec::new(),
             ended_attempts: Vec::new(),
+            quarantine: Arc::new(bugs.quarantine(time.elapsed)),
+            rejected: BTreeSet::new(),
+            running: None,
         };
         let wanted = wanted.without(&machine.transfer.closed);
         for id in known(store)?.into_iter().filter(|id| wanted.contains(*id)) {
@@ -133,7 +145,8 @@ impl Machine {
         Ok(self.add(bucket))
     }
 
-    fn add(&mut self, bucket: Bucket) -> &mut Bucket {
+    fn add(&mut self, mut bucket: Bucket) -> &mut Bucket {
+        bucket.quarantine = Arc::clone(&self.quarantine);
         let id = bucket.id;
         self.counts = self.counts.plus(bucket.counts());
         if bucket.meta.moves.is_pending() {
@@ -221,7 +234,7 @@ impl Machine {
     }
 
     /// Returns the queue with this number in the bucket, if it exists.
-    fn queue(&self, number: u32) -> Option<&Queue> {
+    pub(crate) fn queue(&self, number: u32) -> Option<&Queue> {
         self.buckets[usize::from(BucketId::of_queue(number).number())].as_deref()?.queues.get(number)
     }
 
@@ -356,7 +369,8 @@ impl Machine {
         if self.has_too_many_recent() {
             return Ok(Some(self.time.wall));
         }
-        Ok(self.pending.borrow_mut().look(self, store)?.next_deadline())
+        let quarantine_end = self.quarantine.next_end().map(|end| self.time.wall_at(end));
+        Ok(sooner(self.pending.borrow_mut().look(self, store)?.next_deadline(), quarantine_end))
     }
 
     /// Returns the next time at which any schedule of the shard creates a task. The time can be in the past.

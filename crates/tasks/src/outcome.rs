@@ -75,6 +75,8 @@ pub enum Outcome {
     Changed(Result<(), Refusal>),
     /// The answer to `Requeue`: how it stands after the step.
     Requeued(Result<Box<Requeue>, Refusal>),
+    /// Answer to any command that is left out because of a bug (ADR-0067). Nothing was done.
+    Rejected,
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
@@ -572,4 +574,10 @@ pub enum Refusal {
     /// The requeue is not running.
     #[error("this move of the tasks of queue {0} has ended, or was never started")]
     NoRequeue(QueueName),
+    /// The task or its queue is quarantined (ADR-0067). Needs cluster version 3.
+    #[error(
+        "task {0} is quarantined because of a bug in z4, so this report had no effect. The task will be delivered \
+         again; see `z4t status`"
+    )]
+    Quarantined(TaskId),
 }

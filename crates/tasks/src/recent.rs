@@ -22,6 +22,7 @@
 
 use std::collections::BinaryHeap;
 
+use z4_machine::bug_log::Scope;
 use z4_types::limits::{RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{BucketId, Duration, Millis, TaskId};
 
@@ -238,7 +239,7 @@ impl Bucket {
 impl Machine {
     /// Returns whether the recent tasks have more bytes than the shard may keep.
     pub(crate) fn has_too_many_recent(&self) -> bool {
-        self.counts.recent_bytes > self.policies.recent_bytes
+        self.counts.recent_bytes - self.quarantined_recent_bytes() > self.policies.recent_bytes
     }
 
     /// Deletes the oldest recent tasks of the largest queues, if the shard has too many.
@@ -246,17 +247,23 @@ impl Machine {
         if !self.has_too_many_recent() {
             return Ok(());
         }
-        let goal = self.policies.recent_bytes - self.policies.recent_bytes / FREED_PART;
+        let goal = self.policies.recent_bytes - self.policies.recent_bytes / FREED_PART
+            + self.quarantined_recent_bytes();
         let ended: u32 =
             self.active.iter().filter_map(|id| self.bucket(*id)).map(|bucket| bucket.ended).sum();
         let mut left = TRIMMED_PER_ENTRY + 2 * ended;
 
-        let queues = self.buckets.iter().flatten().flat_map(|bucket| bucket.queues.iter());
+        let buckets =
+            self.buckets.iter().flatten().filter(|bucket| !self.quarantine.covers(Scope::Cleanup(bucket.id)));
+        let queues = buckets.flat_map(|bucket| bucket.queues.iter());
         let mut largest: BinaryHeap<_> = queues.map(|(number, queue)| (queue.recent.bytes, number)).collect();
         while self.counts.recent_bytes > goal && left > 0 {
             let (_, number) = largest.pop().expect("the bytes belong to some queue");
             self.visit(store, BucketId::of_queue(number), |bucket, store| {
-                left = left.saturating_sub(bucket.evict_recent(store, number, false)?);
+                let evicted = bucket.isolated(Scope::Cleanup(bucket.id), |bucket| {
+                    bucket.evict_recent(store, number, false)
+                })?;
+                left = left.saturating_sub(evicted.expect("quarantined buckets were left out"));
                 largest.push((bucket.queue(number)?.recent.bytes, number));
                 Ok(())
             })?;

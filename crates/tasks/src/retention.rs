@@ -329,6 +329,7 @@ impl Bucket {
             else {
                 break;
             };
+            self.failpoint("cleanup", number)?;
             if self.queue(number)?.evicts_recent_at().is_some_and(|at| at <= self.time().wall) {
                 left = left.saturating_sub(self.evict_recent(store, number, true)?.max(1));
                 continue;

@@ -47,7 +47,7 @@ impl Bucket {
     /// If storage fails.
     pub(crate) fn next_slot(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
         locate(
-            store,
+            &self.runnable(store, Some(&self.slots.head)),
             &self.slots.head,
             |(at, _)| key::slots_from(self.id, Millis(at)),
             &key::span(b't', self.id)[1],
@@ -70,13 +70,17 @@ impl Bucket {
         }
         let (mut found, mut malformed) = (Vec::new(), None);
         let from = key::slots_from(self.id, Millis(self.slots.head.get().low().0));
-        store.scan(&from, Some(&key::slots_from(self.id, now + z4_types::Duration(1))), &mut |key, _| {
-            match key::read_slot(key) {
-                Ok((at, queue, waits, name)) => found.push((at, queue, waits, name.to_owned())),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none() && found.len() < limit
-        })?;
+        self.runnable(store, None).scan(
+            &from,
+            Some(&key::slots_from(self.id, now + z4_types::Duration(1))),
+            &mut |key, _| {
+                match key::read_slot(key) {
+                    Ok((at, queue, waits, name)) => found.push((at, queue, waits, name.to_owned())),
+                    Err(error) => malformed = Some(error),
+                }
+                malformed.is_none() && found.len() < limit
+            },
+        )?;
         if let Some(error) = malformed {
             return Err(error.into());
         }

@@ -55,6 +55,8 @@ planted_bugs! {
     VotesInDoubt = "bug-votes-in-doubt",
     /// Replicas do not compare their histories.
     ForkUnnoticed = "bug-fork-unnoticed",
+    /// A leader that cannot apply an entry proposes its remedy without asking the other replicas.
+    LeaderRejectsAlone = "bug-leader-rejects-alone",
     /// A rescue goes on with any surviving copy instead of the newest.
     RescueTakesAnyCopy = "bug-rescue-takes-any-copy",
     /// Lease tokens and etags are not raised after a rescue or a restore.

@@ -64,6 +64,9 @@ pub(crate) fn run(names: &[String], jobs: usize) -> bool {
             PlantedBug::NeighboursBlamed | PlantedBug::OutageEndsLeases => {
                 find::<cluster::workers::Outcome>(bug, &CLUSTER, jobs)
             }
+            PlantedBug::LeaderRejectsAlone => {
+                find::<cluster::disasters::containment::Outcome>(bug, &CLUSTER, jobs)
+            }
             PlantedBug::RepairDropsRow
             | PlantedBug::ForkUnnoticed
             | PlantedBug::RescueTakesAnyCopy

@@ -17,6 +17,7 @@ pub fn create_tasks(
     permit: Permit,
 ) -> Write {
     Write::Propose(TaskProposal {
+        user: 0,
         encoded,
         grows: true,
         tenant: None,

@@ -198,6 +198,7 @@ fn write(
 ) -> HostWrite {
     let (request, reply) = (Some(RequestId(number as u128)), Box::new(reply));
     HostWrite::Other(Proposal {
+        user: 0,
         command: command.encode(),
         grows: command.grows(),
         request,

@@ -73,6 +73,8 @@ enum Task {
     Workers(Seeds),
     /// Simulate rot, old copies of disks, and rescues. Fails if a task is lost that had a copy.
     Disasters(Seeds),
+    /// Inject failed checks and panics into all replicas or some, and check that they are contained.
+    Containment(Seeds),
     /// Simulate disks that hang and networks that lose large packets. Fails if service is interrupted for too long.
     Stalls(Seeds),
     /// Simulate three hosts with many shards: they are created, hibernate, and survive the death of hosts.
@@ -139,6 +141,7 @@ fn main() -> ExitCode {
         Task::Moves(seeds) => seeds.run::<cluster::moving::Outcome>(MOVES_REGRESSIONS),
         Task::Workers(seeds) => seeds.run::<cluster::workers::Outcome>(""),
         Task::Disasters(seeds) => seeds.run::<cluster::disasters::Outcome>(""),
+        Task::Containment(seeds) => seeds.run::<cluster::disasters::containment::Outcome>(""),
         Task::Stalls(seeds) => seeds.run::<cluster::stalls::Outcome>(""),
         Task::ManyShards { shards, seed } => many_shards(seed, shards),
         #[cfg(feature = "planted-bugs")]

@@ -83,6 +83,20 @@ pub const REACHED_BY_DISASTERS: &[&str] = &[
     "lost host returned",
 ];
 
+/// The same for bugs in `apply`.
+pub const REACHED_BY_CONTAINMENT: &[&str] = &[
+    "command rejected",
+    "command quarantined",
+    "background work quarantined",
+    "remedy replayed by a fixed build",
+    "power cut during a remedy",
+    "local failure on a leader",
+    "local failure on a follower",
+    "failing majority waited for the proposer",
+    "remedy without a voter",
+    "rescue at a failing entry",
+];
+
 /// The same for stalls.
 pub const REACHED_BY_STALLS: &[&str] = &[
     "fault on a leader",
@@ -105,6 +119,7 @@ impl Reached {
             crate::cluster::REACHED,
             crate::cluster::moving::REACHED,
             REACHED_BY_DISASTERS,
+            REACHED_BY_CONTAINMENT,
             REACHED_BY_STALLS,
             REACHED_BY_WORKERS,
             crate::full_api::REACHED,

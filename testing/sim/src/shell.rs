@@ -268,10 +268,26 @@ impl Shell {
         self.registry = self.registry();
         self.housekeep();
         self.passes()?;
+        self.check_bugs()?;
         if matches!(self.checkpoint, Checkpoint::Nothing)
             && let Some(frozen) = self.driver.checkpoint_due()
         {
             self.checkpoint = Checkpoint::Frozen(frozen);
+        }
+        Ok(())
+    }
+
+    /// The replicas contain a bug in `apply`, which must not hide it from the simulator.
+    fn check_bugs(&mut self) -> Result<(), Fault> {
+        for bugs in self.driver.bugs() {
+            let contained = bugs.log.records.iter().map(|record| (&record.message, &record.location));
+            let others = bugs.unremedied.iter().map(|(failure, _)| (&failure.fault.what, &failure.location));
+            if let Some((message, location)) =
+                contained.chain(others).find(|(text, _)| !text.contains("failpoint."))
+            {
+                let what = format!("shard {} has hit a bug: {message} ({location})", bugs.shard);
+                return Err(Fault { kind: Kind::Internal, what });
+            }
         }
         Ok(())
     }

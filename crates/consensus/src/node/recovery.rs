@@ -186,7 +186,9 @@ impl Node {
 
     /// Commits the whole log without a majority, and after it an entry that makes this replica the only voter. The
     /// replicas that it leaves out must never be heard again. Returns false while a snapshot is being installed.
-    pub fn take_over(&mut self, takeover: &Takeover) -> bool {
+    ///
+    /// `last_proposal` is added to the log before that entry.
+    pub fn take_over(&mut self, last_proposal: Option<bytes::Bytes>, takeover: &Takeover) -> bool {
         if self.is_installing() {
             return false;
         }
@@ -197,11 +199,14 @@ impl Node {
         self.least_log = Position::default();
 
         // The change is an ordinary entry, so the other survivors learn it from the log.
-        let index = self.last().next();
-        let term = self.term();
-        let log = &mut self.engine.raft.raft_log;
-        log.append(&[to_raft(Entry { index, term, kind: EntryKind::Membership, data: takeover.encode() })]);
-        log.commit_to(index.0);
+        let proposal = last_proposal.map(|data| (EntryKind::Normal, data));
+        for (kind, data) in proposal.into_iter().chain([(EntryKind::Membership, takeover.encode())]) {
+            let index = self.last().next();
+            let term = self.term();
+            let log = &mut self.engine.raft.raft_log;
+            log.append(&[to_raft(Entry { index, term, kind, data })]);
+            log.commit_to(index.0);
+        }
         true
     }
 }

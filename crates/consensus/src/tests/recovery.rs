@@ -366,7 +366,7 @@ fn takeover() -> Takeover {
 fn a_takeover_commits_the_whole_log_in_a_much_later_term() {
     let mut node = open(1, 3, &[2, 2]);
     node.set_least_log(Position::start_of(Term(u64::MAX)));
-    assert!(node.take_over(&takeover()));
+    assert!(node.take_over(None, &takeover()));
     assert_eq!(node.committed(), at(1_002, 4));
     assert!(!node.lacks_log());
 }
@@ -377,7 +377,7 @@ fn the_log_is_left_alone_until_a_snapshot_is_installed() {
     let membership = Membership { learners: vec![1], ..Membership::single(2) };
     let mark = SnapshotMark { index: Index(5), term: Term(1), membership };
     node.step(Message::of_snapshot(1, &mark)).expect("it is newer");
-    assert!(!node.take_over(&takeover()));
+    assert!(!node.take_over(None, &takeover()));
 
     let write = node.ready().and_then(|ready| ready.number).expect("it must be written");
     assert!(!node.adopt(Term(1), &entries(6, &[1])));

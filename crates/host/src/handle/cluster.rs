@@ -220,9 +220,14 @@ impl Handle {
 
     /// Replaces the warning about `topic`, or takes it back.
     pub fn set_warning(&self, topic: &'static str, warning: Option<String>) {
+        self.set_warnings(topic, Vec::from_iter(warning));
+    }
+
+    /// Replaces all warnings about `topic`.
+    pub fn set_warnings(&self, topic: &'static str, texts: Vec<String>) {
         let mut warnings = self.shared.warnings.write();
         warnings.retain(|(other, _)| *other != topic);
-        warnings.extend(warning.map(|text| (topic, text)));
+        warnings.extend(texts.into_iter().map(|text| (topic, text)));
     }
 
     /// Returns whether there is a warning about `topic`.

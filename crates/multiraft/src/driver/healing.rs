@@ -9,6 +9,7 @@ use z4_store::{Staged, View};
 use z4_types::{Fault, Index, ShardId};
 
 use super::{Driver, LogOrder};
+use crate::containment::ShardBugs;
 use crate::machine::StateMachine;
 use crate::part::Part;
 use crate::replica::{Incident, IncidentKind, SalvageOrder, SalvageStatus};
@@ -73,6 +74,11 @@ impl<M: StateMachine> Driver<M> {
             .iter()
             .filter_map(|shard| Some((*shard, self.replicas.get(shard)?.health.trouble()?)))
             .collect()
+    }
+
+    /// Returns the bugs that the replicas of this host know of.
+    pub fn bugs(&mut self) -> Vec<ShardBugs> {
+        self.replicas.values_mut().filter_map(|local| local.bugs(self.now)).collect()
     }
 
     /// Gives an order of the salvage `id` to the replica of `shard`. If there is none, answers like one without rows.

@@ -27,6 +27,22 @@ pub(crate) enum Healing {
     /// Comes with the answer to an inquiry: the host of each replica. The asker may have lost that part of the registry
     /// too.
     Routes(Vec<(u64, HostId)>),
+    /// The sender cannot apply an entry, although its rows are readable (ADR-0067).
+    Failed(FailureReport),
+    /// Answers such a report: the sender is a voter, and has applied this entry without a remedy.
+    Applied(Index),
+}
+
+/// What a replica says about an entry that it cannot apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FailureReport {
+    pub(crate) index: Index,
+    /// The state digest before the entry.
+    pub(crate) digest: u64,
+    /// The fingerprint of the sender's remedy, which includes the index and the digest. 0 if it has none.
+    pub(crate) fingerprint: u64,
+    /// Whether the sender has proposed the entry, and so knows that no caller got an answer.
+    pub(crate) is_proposer: bool,
 }
 
 impl Healing {
@@ -69,6 +85,11 @@ impl Healing {
             }
             Self::Ask { least, most } => begin(4, &[least.0, most.0]),
             Self::Offer(index) => begin(5, &[index.0]),
+            Self::Failed(report) => {
+                begin(9, &[report.index.0, report.digest, report.fingerprint]);
+                out.push(report.is_proposer.into());
+            }
+            Self::Applied(index) => begin(10, &[index.0]),
             Self::Routes(routes) => {
                 begin(8, &[]);
                 put_len(out, routes.len());
@@ -119,6 +140,13 @@ impl Healing {
                     .map(|_| Ok((read.u64("replica")?, HostId(read.long_text("host")?.into()))));
                 Self::Routes(routes.collect::<Result<_, _>>()?)
             }
+            9 => Self::Failed(FailureReport {
+                index: index(read)?,
+                digest: read.u64("digest")?,
+                fingerprint: read.u64("fingerprint")?,
+                is_proposer: read.u8("flag")? == 1,
+            }),
+            10 => Self::Applied(index(read)?),
             _ => return Err(Malformed("kind")),
         };
         read.end("message").map(|()| this)

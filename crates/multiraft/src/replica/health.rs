@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | rows are damaged (`repair.rs`) | is *paused*: it stores entries and votes, but serves nothing | others have sent the rows |
 //! | a part of the log is lost (`log_recovery.rs`) | votes with care, or not at all | it has the entries again |
+//! | an entry hits a bug (`bugs.rs`) | stops before that entry, and soon pauses | a remedy or a snapshot arrives |
 //! | it differs from another replica | is silent, and keeps what it has | an operator has chosen a copy |
 //!
 //! None of this concerns the other shards of the host. Nothing here does I/O: what must be done goes into [`Effects`].
@@ -15,6 +16,7 @@ use z4_store::History;
 use z4_types::{Entry, Fault, HostId, Index, PlantedBug, ShardId};
 
 use super::Replica;
+use super::bugs::Bugs;
 use super::log_recovery::LogRecovery;
 use super::repair::{Loan, Repair};
 use crate::machine::StateMachine;
@@ -65,6 +67,7 @@ pub(crate) struct Health {
     pub(crate) history: History,
     pub(crate) effects: Effects,
     pub(super) repair: Option<Box<Repair>>,
+    pub(super) bugs: Bugs,
     pub(super) log_recovery: Option<Box<LogRecovery>>,
     /// The checkpoints that are kept for the repairs of others.
     pub(super) loans: BTreeMap<u64, Loan>,
@@ -104,10 +107,16 @@ impl Health {
     pub(crate) fn is_quiet(&self) -> bool {
         self.repair.is_none()
             && self.log_recovery.is_none()
+            && self.bugs.is_quiet()
             && self.difference.is_none()
             && !self.was_paused
             && self.loans.is_empty()
             && self.effects.messages.is_empty()
+    }
+
+    /// Returns whether messages should leave before the next tick, because the shard waits for their answers.
+    pub(crate) fn has_urgent_messages(&self) -> bool {
+        self.bugs.has_failed() && !self.effects.messages.is_empty()
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {
@@ -123,6 +132,7 @@ impl Health {
         let stop = self.stop().map(|(_, why)| why.clone());
         stop.or_else(|| Some(self.repair.as_ref()?.trouble()))
             .or_else(|| Some(self.log_recovery.as_ref()?.trouble().to_owned()))
+            .or_else(|| self.bugs.trouble())
     }
 
     pub(super) fn send(&mut self, to: impl Into<Option<u64>>, what: Healing) {
@@ -144,6 +154,7 @@ impl<M: StateMachine> Replica<M> {
     /// Adds committed entries to the history. A leader tells the others when its term begins.
     pub(super) fn note_committed(&mut self, entries: &[Entry]) {
         for entry in entries {
+            self.health.bugs.remedies.note_committed(entry);
             if self.health.history.add(entry) && self.consensus.is_leader() {
                 self.health.send(None, Healing::History(self.health.history.clone()));
             }
@@ -175,6 +186,7 @@ impl<M: StateMachine> Replica<M> {
             self.tick_log_recovery(others);
             if !gets_snapshot && !self.is_lent() {
                 self.tick_repair(others)?;
+                self.tick_bugs();
             }
         }
         self.follow_pause();
@@ -231,6 +243,8 @@ impl<M: StateMachine> Replica<M> {
             Healing::Ask { least, most } => self.lend(from, least..=most),
             Healing::Fetch(index, keys) => self.read_loan(from, index, keys),
             Healing::Offer(index) => self.hear_offer(from, index),
+            Healing::Failed(report) => self.hear_failure(from, report),
+            Healing::Applied(index) => self.hear_applied(index),
             // The driver keeps the routes.
             Healing::Routes(_) => {}
             Healing::Rows { digest, keys, rows } => self.hear_rows(from, digest, keys, rows),
@@ -273,7 +287,9 @@ impl<M: StateMachine> Replica<M> {
 
     /// Makes this replica the only voter, with whatever it has. Returns false if it is installing a snapshot.
     pub(crate) fn take_over(&mut self, takeover: &Takeover) -> bool {
-        let is_done = !self.installing && self.consensus.take_over(takeover);
+        // The voters whose agreement a remedy was waiting for are given up, so it is committed with the takeover.
+        let remedy = self.health.bugs.remedy_entry();
+        let is_done = !self.installing && self.consensus.take_over(remedy, takeover);
         if is_done {
             self.health.log_recovery = None;
             self.health.difference = None;

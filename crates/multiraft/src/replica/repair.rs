@@ -141,6 +141,7 @@ impl<M: StateMachine> Replica<M> {
     #[inline]
     pub(super) fn apply_limit(&self) -> Index {
         match self.health.repair.as_deref() {
+            _ if self.health.bugs.is_paused() => Index(0),
             Some(repair @ Repair { pause: Some(pause), .. }) => pause.target.min(repair.reach()),
             Some(Repair { is_discarded: true, .. }) => Index(0),
             Some(Repair { round: Some(round), .. }) => round.target.unwrap_or_default(),
@@ -191,7 +192,9 @@ impl<M: StateMachine> Replica<M> {
             at = Position::of(last);
             again.extend(entries.into_iter().filter(|entry| entry.index <= applied));
         }
+        self.health.bugs.rewind();
         for entry in again.into_iter().rev() {
+            self.health.bugs.remedies.note_committed(&entry);
             self.put_back(entry);
         }
         self.repair().expect("it has begun").needs_snapshot |= at.index < applied;
@@ -203,6 +206,7 @@ impl<M: StateMachine> Replica<M> {
     /// # Errors
     /// If the rows cannot be understood.
     pub fn load_machine(&mut self) -> Result<(), Fault> {
+        self.load_bug_log();
         let Err(fault) = self.machine.reload(&self.store) else { return Ok(()) };
         match self.repair() {
             Some(repair) if fault.kind == Kind::Corrupt => repair.is_unloaded = true,

@@ -52,11 +52,11 @@ pub struct ReplicaStatus {
 /// What damage means for a replica, from the worst to the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
-    /// It needs rows that it cannot read.
+    /// It needs rows that it cannot read, or has no remedy for an entry that fails.
     Stuck,
     /// It has stopped, because it differs from another replica.
     Differs,
-    /// It may have lost a part of its log.
+    /// It may have lost a part of its log, or waits for others because an entry has failed.
     InDoubt,
     /// It votes and applies.
     Working,
@@ -101,9 +101,9 @@ pub struct Members {
 impl<M: StateMachine> Replica<M> {
     fn condition(&self) -> Condition {
         match () {
-            () if self.is_stuck() => Condition::Stuck,
+            () if self.is_stuck() || self.health.bugs.lacks_remedy() => Condition::Stuck,
             () if self.health.is_silent() => Condition::Differs,
-            () if self.health.is_in_doubt() => Condition::InDoubt,
+            () if self.health.is_in_doubt() || self.health.bugs.trouble().is_some() => Condition::InDoubt,
             () => Condition::Working,
         }
     }
@@ -146,6 +146,7 @@ impl<M: StateMachine> Replica<M> {
             progress: self.consensus.progress(),
             settled: self.leading
                 && self.store.meta().term == term
+                && !self.health.bugs.has_failed()
                 && !self.consensus.is_changing()
                 && self.consensus.is_confirmed(),
             transferring: self.consensus.is_transferring(),

@@ -15,7 +15,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use z4_store::{ShardStore, with_urgent_reads};
 use z4_types::{Entry, EntryKind, Fault, Kind, Millis, ShardId, Time};
 
+use super::remedies::Remedies;
 use super::{APPLIED_BYTES_MAX, Replica};
+use crate::containment::ApplyError;
 use crate::driver::DigestWatch;
 use crate::machine::{Applied, Read, Refused, StateMachine, refuse};
 
@@ -30,11 +32,12 @@ pub struct Turn<M> {
     is_leading: bool,
     reads: Vec<Read<M>>,
     entries: Vec<Entry>,
+    remedies: Remedies,
     /// The digest after each entry that was applied.
     digests: Vec<u64>,
     read_faults: Vec<Fault>,
     /// Why the next entry could not be applied.
-    fault: Option<Fault>,
+    error: Option<ApplyError>,
     /// Before the turn: whether it is expected to take long. Whoever runs it sets whether it did.
     pub is_long: bool,
 }
@@ -50,22 +53,20 @@ impl<M: StateMachine> Turn<M> {
     /// next turn.
     pub fn run(&mut self, is_late: &dyn Fn() -> bool) {
         let what = "a state machine panicked; see its message above";
-        self.fault = match with_urgent_reads(|| catch_unwind(AssertUnwindSafe(|| self.try_run(is_late)))) {
+        self.error = match with_urgent_reads(|| catch_unwind(AssertUnwindSafe(|| self.try_run(is_late)))) {
             Ok(result) => result.err(),
-            Err(_) => Some(Fault { kind: Kind::Internal, what: what.into() }),
+            Err(_) => Some(Fault { kind: Kind::Internal, what: what.into() }.into()),
         };
     }
 
-    fn try_run(&mut self, is_late: &dyn Fn() -> bool) -> Result<(), Fault> {
+    fn try_run(&mut self, is_late: &dyn Fn() -> bool) -> Result<(), ApplyError> {
         for read in self.reads.drain(..) {
             let shown = Applied { machine: &mut self.machine, store: &mut self.store, now: self.now };
             self.read_faults.extend(read(Ok(shown)).err());
         }
 
         for entry in &self.entries {
-            if !entry.data.is_empty() {
-                self.machine.apply(&mut self.store, entry, self.is_leading)?;
-            }
+            self.remedies.apply(&mut self.machine, &mut self.store, entry, self.is_leading)?;
             self.store.set_applied(entry.index, entry.term);
             self.store.note_entry(entry);
             self.digests.push(self.store.digest());
@@ -109,7 +110,10 @@ impl<M: StateMachine> Replica<M> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in self.committed.iter().take(if has_memory { ENTRIES_MAX } else { 0 }) {
-            if entry.kind != EntryKind::Normal || bytes >= APPLIED_BYTES_MAX {
+            if entry.kind != EntryKind::Normal
+                || bytes >= APPLIED_BYTES_MAX
+                || !self.health.bugs.admits(entry)
+            {
                 break;
             }
             bytes += entry.data.len();
@@ -126,9 +130,10 @@ impl<M: StateMachine> Replica<M> {
             is_leading: self.leading,
             reads,
             entries,
+            remedies: self.health.bugs.remedies.clone(),
             digests: Vec::new(),
             read_faults: Vec::new(),
-            fault: None,
+            error: None,
             is_long: false,
         })
     }
@@ -141,8 +146,10 @@ impl<M: StateMachine> Replica<M> {
         watch: &mut Option<DigestWatch>,
     ) -> Result<(), Fault> {
         // A machine that has failed halfway may not be fit for the calls that have waited.
-        if let Some(fault) = turn.fault.clone().filter(|fault| fault.kind != Kind::Corrupt) {
-            return Err(fault);
+        if let Some(ApplyError::Fault(fault)) = &turn.error
+            && fault.kind != Kind::Corrupt
+        {
+            return Err(fault.clone());
         }
 
         let is_own = self.has_taken_over();
@@ -166,10 +173,11 @@ impl<M: StateMachine> Replica<M> {
         for fault in turn.read_faults {
             self.survive_read(fault)?;
         }
-        match turn.fault {
-            Some(fault) => self.survive(fault, Some(self.store.meta().applied.next())),
-            None => Ok(()),
+        if let Some(error) = turn.error {
+            self.entry_failed(error)?;
         }
+        self.follow_remedies();
+        Ok(())
     }
 
     /// Answers or refuses the stale reads that no turn will take.

@@ -6,7 +6,11 @@
 //! # Invariants
 //! - What is written depends only on the entry and the rows.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+use z4_machine::bug_log::{BugLog, Quarantine, Scope};
 use z4_machine::{Apply, At};
 use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Millis, Renewal, Time};
@@ -15,6 +19,7 @@ use super::entry::{Commands, Logged};
 use super::requests::{Request, Requests};
 use super::rows::{MachineRows, SHARED};
 use super::{Answer, Unanswered, batch, history};
+use crate::containment::read_bug_log;
 
 /// The key of the row with the time of the last entry.
 const TIME: [u8; 2] = [SHARED, b't'];
@@ -31,6 +36,13 @@ pub(crate) struct Executor {
     pub(crate) time: Time,
     floor: u64,
     version: u32,
+    bug_log: BugLog,
+    /// What the bug log quarantines at `time`. Set at the start of each entry.
+    quarantine: Quarantine,
+    /// The positions of the commands that are left out of the next entry.
+    pub(super) rejected: BTreeSet<u32>,
+    /// The position of the command that is running. It stays set if the command fails.
+    pub(super) running: Option<u32>,
 }
 
 /// The results of the commands of one entry.
@@ -51,6 +63,8 @@ impl Executor {
             time: stored_time(store)?,
             floor: stored_number(store, &FLOOR)?,
             version: stored_number(store, &VERSION)? as u32,
+            bug_log: read_bug_log(store)?,
+            ..Self::default()
         };
         machine.reload(&MachineRows(store))?;
         Ok(this)
@@ -73,6 +87,7 @@ impl Executor {
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
         let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
+        self.quarantine = self.bug_log.quarantine(time.elapsed);
 
         // The version comes from the entry, so that all replicas change their behaviour at the same index.
         if commands.version > self.version.max(1) {
@@ -92,8 +107,14 @@ impl Executor {
         let mut events = Vec::new();
         let before = store.digest();
         let mut after_first = None;
-        for command in commands {
-            let answer = self.command(machine, store, at, command?, &mut events)?;
+        for (position, command) in (0..).zip(commands) {
+            self.running = Some(position);
+            let answer = if self.rejected.remove(&position) {
+                Err(Unanswered::Rejected)
+            } else {
+                self.command(machine, store, at, command?, &mut events)?
+            };
+            self.running = None;
             after_first.get_or_insert(store.digest());
             if is_awaited {
                 answers.push(answer);
@@ -144,6 +165,10 @@ impl Executor {
         {
             return Ok(known);
         }
+        if !self.quarantine.is_empty() && self.quarantine.covers(scope_of(&command)) {
+            return Ok(Err(Unanswered::Rejected));
+        }
+
         let at = At { answered: at.answered || request.is_some(), ..at };
         let mut run = |command: &Bytes| machine.apply(&mut MachineRows(&mut *store), &at, command);
         let outcome = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
@@ -153,6 +178,11 @@ impl Executor {
         events.extend(outcome.events);
         Ok(Ok(Answer { index: at.index, bytes: outcome.answer }))
     }
+}
+
+/// Returns the scope of all commands that are equal to this one.
+pub(super) fn scope_of(command: &[u8]) -> Scope {
+    Scope::Command { class: 0, content: xxh3_64(command) }
 }
 
 /// Returns the time of the last entry that was applied to the rows.

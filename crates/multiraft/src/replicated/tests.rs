@@ -79,6 +79,7 @@ impl Shard {
     fn propose(&mut self, command: &'static str, request: Option<u128>) {
         let answers = Arc::clone(&self.answers);
         self.half.write(Proposal {
+            user: 0,
             command: command.into(),
             grows: command != "0",
             request: request.map(RequestId),

@@ -44,6 +44,7 @@ impl<M: StateMachine> Shell<'_, M> {
         }
         *metrics.slow_machines.lock() = self.driver.slow().collect();
         *metrics.troubles.lock() = self.driver.troubles();
+        *metrics.bugs.lock() = self.driver.bugs();
         metrics.damage_found.store(self.driver.incidents(IncidentKind::Damaged), Relaxed);
         metrics.damage_repaired.store(self.driver.incidents(IncidentKind::Repaired), Relaxed);
         let fullness = self.room.fullness();

@@ -34,6 +34,8 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (2, "Refusal::BatchFinished"),
     (2, "Refusal::BatchTooWide"),
     (2, "Refusal::TooManyBatches"),
+    (3, "Outcome::Rejected"),
+    (3, "Refusal::Quarantined"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

@@ -11,6 +11,8 @@ use super::*;
 
 /// How long a task waits whose body is damaged. A repair takes less.
 const UNREADABLE_DELAY: z4_types::Duration = z4_types::Duration(5_000);
+/// The pause after the timers of the whole shard were rejected. They are still due, and would be proposed at once.
+const REJECTED_ADVANCE_DELAY: z4_types::Duration = z4_types::Duration(1_000);
 
 impl TaskShard {
     pub(super) fn answer(
@@ -20,7 +22,7 @@ impl TaskShard {
         outcome: Outcome,
     ) -> Result<(), Fault> {
         match (waiter, outcome) {
-            (Waiter::Caller { due_now, reply, _permit }, outcome) => {
+            (Waiter::Caller { due_now, reply, _permit, .. }, outcome) => {
                 if let Some((queue, due_now)) = due_now {
                     self.consumers.came(&queue, due_now);
                 }
@@ -31,18 +33,26 @@ impl TaskShard {
                 }
                 reply(match outcome {
                     Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
+                    Outcome::Rejected => Err(Error::rejected(self.shard)),
                     outcome => Ok(outcome),
                 });
             }
             (Waiter::Lease(asked), Outcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
-            (Waiter::Lease(asked), Outcome::BucketMoved(_)) => self.consumers.answered(&asked, 0, 0),
+            (Waiter::Lease(asked), Outcome::BucketMoved(_) | Outcome::Rejected) => {
+                self.consumers.answered(&asked, 0, 0)
+            }
             (Waiter::Slot, outcome) => {
                 self.firing = self.firing.saturating_sub(1);
                 if let Outcome::SlotFired(fired) = outcome {
                     self.metrics.fired(fired);
                 }
             }
-            (Waiter::Advance, _) => self.advancing = false,
+            (Waiter::Advance, outcome) => {
+                self.advancing = false;
+                if outcome == Outcome::Rejected {
+                    self.advance_from = self.machine.time().elapsed + REJECTED_ADVANCE_DELAY;
+                }
+            }
             (Waiter::Nobody, _) => {}
             _ => unreachable!("an outcome is of its command's kind"),
         }
@@ -50,7 +60,7 @@ impl TaskShard {
     }
 
     /// Tells consumers and waiting callers what the last entry means for them.
-    pub(super) fn pass_on_news(&mut self) {
+    pub(super) fn pass_on_news(&mut self, is_leading: bool) {
         let mut revoked: BTreeMap<ConsumerId, Vec<_>> = BTreeMap::new();
         for news in self.machine.take_news() {
             match news {
@@ -59,6 +69,8 @@ impl TaskShard {
                         revoked.entry(stream).or_default().push((token, why));
                     }
                 }
+                News::Unsettled(task, token) if is_leading => self.note_unsettled(task, token),
+                News::Unsettled(..) => {}
                 News::Paused(queue) => self.consumers.paused(&queue),
                 News::Ended(task, end) => self.results.ended(task, &end),
             }

@@ -281,6 +281,14 @@ impl Consumers {
         }
     }
 
+    /// Notes that any queue may have a task that is due sooner than we knew.
+    pub(crate) fn touch_all(&mut self) {
+        for (id, line) in &mut self.lines {
+            line.timers.is_disturbed = true;
+            self.agenda.mark(*id);
+        }
+    }
+
     pub(crate) fn get_mut(&mut self, id: ConsumerId) -> Option<&mut Waiting> {
         self.by_id.get_mut(&id)
     }

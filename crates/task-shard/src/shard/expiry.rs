@@ -104,6 +104,9 @@ impl TaskShard {
         if self.advancing || self.is_stopping || self.outages.ended.is_some() {
             return Ok(None);
         }
+        if now.elapsed < self.advance_from {
+            return Ok(Some(now.wall_at(self.advance_from)));
+        }
         if now.ahead_ms() != self.machine.time().ahead_ms() {
             return Ok(Some(now.wall));
         }
@@ -125,6 +128,11 @@ impl TaskShard {
         let word = |lease: &Lease, verdict| Settlement::new(lease.id, lease.token, verdict);
         let mut spared = Vec::new();
         for lease in &overdue {
+            // Its holder has reported, and has probably forgotten it. That the report was refused is not its failure.
+            if self.unsettled.remove(&(lease.id, lease.token)) {
+                spared.push(word(lease, Verdict::Release { delay: Duration(0) }));
+                continue;
+            }
             spared.extend(
                 self.judge_overdue(lease, now).into_iter().flatten().map(|verdict| word(lease, verdict)),
             );

@@ -30,8 +30,8 @@ impl TaskShard {
     /// Stops leasing in the buckets of the move, and proposes to freeze them after the last lease.
     pub(super) fn freeze(&mut self, proposal: TaskProposal) {
         self.consumers.pause(&self.machine.move_state().buckets);
-        let TaskProposal { encoded, due_now, reply, permit, .. } = proposal;
-        let freeze = Pending { encoded, waiter: Waiter::Caller { due_now, reply, _permit: permit } };
+        let TaskProposal { encoded, due_now, reply, user, permit, .. } = proposal;
+        let freeze = Pending { encoded, waiter: Waiter::Caller { due_now, reply, user, _permit: permit } };
         // Leases are the last commands of an entry.
         match self.inflight.iter().rfind(|(.., waiters)| matches!(waiters.last(), Some(Waiter::Lease(_)))) {
             Some((index, ..)) => self.freezes.push_back((*index, freeze)),

@@ -5,8 +5,8 @@
 //! Sources: ADR-0061.
 
 use z4_store::ShardStore;
-use z4_tasks::{Fault, changes_tasks};
-use z4_types::TaskId;
+use z4_tasks::{Fault, Machine, changes_tasks};
+use z4_types::{CaughtFault, Kind, TaskId};
 
 use super::{PROBED_TASKS_MAX, Pending, TaskShard};
 use crate::rows::RowsRef;
@@ -39,7 +39,7 @@ impl TaskShard {
         let mut total = 0;
         for encoded in commands() {
             // A failed read marks the rows as damaged, and then `probe` tries again.
-            let tasks = self.machine.probe(&rows, encoded, PROBED_TASKS_MAX).unwrap_or(PROBED_TASKS_MAX);
+            let tasks = probe(&self.machine, store, encoded, PROBED_TASKS_MAX).unwrap_or(PROBED_TASKS_MAX);
             self.probed.push_back(tasks);
             total += tasks;
             if total >= PROBED_TASKS_MAX {
@@ -55,6 +55,14 @@ impl TaskShard {
             Some(tasks) => return Ok(tasks),
             None => PROBED_TASKS_MAX,
         };
-        self.machine.probe(&RowsRef(store), &command.encoded, tasks_max)
+        probe(&self.machine, store, &command.encoded, tasks_max)
+    }
+}
+
+/// Probes a command for damage. If it hits a bug instead, it is proposed, because only all replicas may reject it.
+fn probe(machine: &Machine, store: &ShardStore, encoded: &[u8], tasks_max: usize) -> Result<usize, Fault> {
+    match CaughtFault::catch(|| machine.probe(&RowsRef(store), encoded, tasks_max)) {
+        Err(caught) if caught.fault.kind == Kind::Corrupt && !store.is_damaged() => Ok(PROBED_TASKS_MAX),
+        probed => probed.map_err(|caught| caught.fault),
     }
 }

@@ -39,6 +39,8 @@ pub struct TaskProposal {
     pub due_now: Option<(QueueName, u32)>,
     /// Whose share of queues and groups the command uses, if anybody's.
     pub tenant: Option<Arc<Tenant>>,
+    /// The digest of the caller's name, or 0. It is recorded if the command triggers a bug.
+    pub user: u64,
     /// Receives the outcome of the command.
     pub reply: Reply<Outcome>,
     /// The memory that is reserved for the request. None for the few small commands of z4 itself.
@@ -49,7 +51,15 @@ impl TaskProposal {
     /// Returns the proposal for a command that creates no tasks that are due now.
     #[must_use]
     pub fn new(command: &Command, reply: Reply<Outcome>, permit: Option<Arc<dyn Send + Sync>>) -> Self {
-        Self { encoded: encode(command), grows: command.grows(), due_now: None, tenant: None, reply, permit }
+        Self {
+            encoded: encode(command),
+            grows: command.grows(),
+            due_now: None,
+            tenant: None,
+            user: 0,
+            reply,
+            permit,
+        }
     }
 }
 

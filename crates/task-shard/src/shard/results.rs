@@ -32,6 +32,11 @@ pub enum Awaited {
 pub(super) struct Results(BTreeMap<TaskId, BTreeMap<WatcherId, Reply<TaskEnd>>>);
 
 impl Results {
+    /// Returns the tasks that callers wait for.
+    pub(super) fn tasks(&self) -> impl Iterator<Item = TaskId> {
+        self.0.keys().copied()
+    }
+
     /// Removes a caller. Returns whether it was the last one who waited for the task.
     pub(super) fn remove(&mut self, task: TaskId, waiter: WatcherId) -> bool {
         let Some(waiters) = self.0.get_mut(&task) else { return false };

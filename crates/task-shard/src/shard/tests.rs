@@ -80,6 +80,7 @@ impl Rig {
             let reply = Box::new(|answer: Result<Outcome, _>| assert!(answer.is_ok()));
             let due_now = Some((queue.clone(), due_now));
             self.write(Write::Propose(TaskProposal {
+                user: 0,
                 encoded,
                 grows: true,
                 tenant: None,

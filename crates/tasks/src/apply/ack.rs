@@ -22,6 +22,7 @@ impl Bucket {
             self.delivery_ended(store, state, None)?;
         }
         self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;
+        self.failpoint("ack", state.queue)?;
         self.queue_mut(state.queue)?.stats.acked += 1;
         Ok(Settled::Acked)
     }

@@ -16,6 +16,7 @@
 
 use std::cell::Cell;
 
+use z4_machine::bug_log::Scope;
 use z4_types::{Millis, TaskId, Time, Token};
 
 use crate::bucket::Bucket;
@@ -28,6 +29,7 @@ use crate::rows::{LeaseRow, State, key};
 use crate::{Fault, Read, Store};
 
 /// What an `Advance` command has done in one bucket.
+#[derive(Default)]
 pub(super) struct Advanced {
     /// How many rows the command has handled.
     pub(super) rows: u32,
@@ -40,36 +42,55 @@ pub(super) struct Advanced {
 impl Bucket {
     /// Does the urgent part of an `Advance` command: everything but deleting old data.
     pub(super) fn advance(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
+        Ok(self
+            .isolated(Scope::Timers(self.id), |bucket| bucket.run_timers(store, limit))?
+            .unwrap_or_default())
+    }
+
+    fn run_timers(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
         let Time { wall, elapsed } = self.time();
         let mut left = limit;
 
         let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
-        let expired =
-            collect(store, &self.ttls, from, &key::span(b'X', self.id)[1], wall, left, |key, _| {
-                key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id))
-            })?;
+        let expired = collect(
+            &self.runnable(store, Some(&self.ttls)),
+            &self.ttls,
+            from,
+            &key::span(b'X', self.id)[1],
+            wall,
+            left,
+            |key, _| key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id)),
+        )?;
         if store.is_cold() {
             load_tasks(store, &expired, |_| Some(&*self));
         }
         for &id in &expired {
-            if !self.prolong(store, id)? {
-                self.expire(store, id, None)?;
-            }
+            self.end_ttl(store, id)?;
         }
         left -= expired.len() as u32;
 
         let from = |(until, token): Point| key::lease(self.id, Millis(until), Token(token as u64));
-        let expired_leases =
-            collect(store, &self.leases, from, &key::span(b'L', self.id)[1], elapsed, left, |key, value| {
+        let expired_leases = collect(
+            &self.runnable(store, Some(&self.leases)),
+            &self.leases,
+            from,
+            &key::span(b'L', self.id)[1],
+            elapsed,
+            left,
+            |key, value| {
                 let (until, token) = key::read_lease(key)?;
                 Ok(((until.0, token.0.into()), (LeaseRow::read(key, value)?.id, token)))
-            })?;
+            },
+        )?;
         if store.is_cold() {
             load_tasks(store, &Vec::from_iter(expired_leases.iter().map(|(id, _)| *id)), |_| Some(&*self));
         }
         let mut dead = 0;
         for &(id, token) in &expired_leases {
-            dead += u32::from(self.expire_lease(store, id, token)? == Settled::Dead);
+            dead += u32::from(
+                self.isolated(Scope::Task(id), |bucket| bucket.expire_lease(store, id, token))?
+                    == Some(Settled::Dead),
+            );
         }
         left -= expired_leases.len() as u32;
 
@@ -85,6 +106,12 @@ impl Bucket {
 
     /// Deletes up to `limit` rows of old data. Returns how many.
     pub(super) fn clean_up(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+        Ok(self
+            .isolated(Scope::Cleanup(self.id), |bucket| bucket.evict_all_kinds(store, limit))?
+            .unwrap_or(0))
+    }
+
+    fn evict_all_kinds(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
         let mut left = limit;
         left -= self.evict(store, left)?;
         left -= self.evict_keys(store, left)?;
@@ -113,6 +140,17 @@ impl Bucket {
         Ok(ends.len() as u32)
     }
 
+    /// Expires a task whose TTL is over, unless it is still needed.
+    fn end_ttl(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+        self.isolated(Scope::Task(id), |bucket| {
+            if !bucket.prolong(store, id)? {
+                bucket.expire(store, id, None)?;
+            }
+            bucket.failpoint("timer", id.queue())
+        })?;
+        Ok(())
+    }
+
     /// Ends the lease `token` of a task, because its time is over.
     fn expire_lease(&mut self, store: &mut dyn Store, id: TaskId, token: Token) -> Result<Settled, Fault> {
         let value = store
@@ -123,7 +161,9 @@ impl Bucket {
             return Err(Fault::corrupt(format!("lease {token} names task {id}, which has another lease")));
         }
         drop(value);
-        self.end_overdue(store, id, &state)
+        let settled = self.end_overdue(store, id, &state)?;
+        self.failpoint("timer", id.queue())?;
+        Ok(settled)
     }
 }
 

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use z4_machine::failpoint;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{ClusterVersion, Duration, Millis, Priority, QueueName, TaskId, TaskState};
 
@@ -113,6 +114,7 @@ impl Bucket {
                         continue;
                     }
                 };
+            failpoint::reach("push", || item.payload)?;
             if let Some(request) = item.request {
                 let id = made.id;
                 self.remember(store, Scope::Task, request, item_stale, std::iter::once(id), Some(id));

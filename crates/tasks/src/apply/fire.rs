@@ -58,6 +58,7 @@ impl From<RunResult> for Fired {
 impl Bucket {
     pub(super) fn fire(&mut self, store: &mut dyn Store, fire: &Fire) -> Result<Fired, Fault> {
         let name = fire.name.as_str();
+        z4_machine::failpoint::reach("schedule", || fire.queue.as_str().as_bytes())?;
         let Some((number, mut progress)) = self.progress(store, fire.queue.as_str(), name)? else {
             return Ok(Fired::Stale);
         };

@@ -146,6 +146,7 @@ impl Bucket {
             }
         }
         if let Some(first) = picks.first() {
+            self.failpoint("lease", queue)?;
             self.queue_mut(queue)?.took(picks.len() as u64, first.token, elapsed);
         }
         let name = self.queue(queue)?.name.clone();

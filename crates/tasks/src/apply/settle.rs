@@ -4,8 +4,9 @@
 //! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An
 //! ack can count even later (`no_report.rs`).
 
+use z4_machine::bug_log::Scope;
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{TaskId, TaskState, cut};
+use z4_types::{ClusterVersion, TaskId, TaskState, cut};
 
 use super::fail::NextTry;
 use super::no_report::Unreported;
@@ -14,10 +15,26 @@ use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::index::state_row;
 use crate::outcome::{Refusal, Settled};
 use crate::rows::{State, key};
-use crate::{AttemptOutcome, Fault, Store};
+use crate::{AttemptOutcome, Fault, News, Store};
 
 impl Bucket {
     pub(super) fn settle(
+        &mut self,
+        store: &mut dyn Store,
+        settlement: RawSettlement<'_>,
+    ) -> Result<Result<Settled, Refusal>, Fault> {
+        let RawSettlement { id, token, .. } = settlement;
+        let settled = self.isolated(Scope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
+        Ok(settled.unwrap_or_else(|| {
+            self.news.push(News::Unsettled(id, token));
+            // Hosts of 0.2.0 could not read the precise refusal.
+            let is_known = self.version >= ClusterVersion::THIRD;
+            Err(if is_known { Refusal::Quarantined(id) } else { Refusal::LeaseLost { id, token } })
+        }))
+    }
+
+    #[inline]
+    fn settle_task(
         &mut self,
         store: &mut dyn Store,
         settlement: RawSettlement<'_>,

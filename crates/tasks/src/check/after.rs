@@ -102,7 +102,8 @@ impl Seen {
                 .awaited += 1;
         }
         ensure!(
-            machine.endings.get().is_none_or(|known| known != self.endings.is_empty()),
+            !machine.quarantine.is_empty()
+                || machine.endings.get().is_none_or(|known| known != self.endings.is_empty()),
             "whether there are endings is {:?} in memory, but there are {}",
             machine.endings.get(),
             self.endings.len()

@@ -47,9 +47,11 @@ impl Bucket {
             self.slots.watched
         );
         let first = times.first().map(|(key, _)| key);
-        check_head("slot", self.slots.head.get(), first, |key| {
-            key::read_slot(key).map(|(at, ..)| (at.0, 0))
-        })?;
+        if self.quarantine.is_empty() {
+            check_head("slot", self.slots.head.get(), first, |key| {
+                key::read_slot(key).map(|(at, ..)| (at.0, 0))
+            })?;
+        }
 
         let mut history: BTreeMap<(u32, String), Vec<u64>> = BTreeMap::new();
         let mut progress = BTreeMap::new();

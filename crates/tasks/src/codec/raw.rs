@@ -378,7 +378,7 @@ impl<'a> RawSettlement<'a> {
 
 impl<'a> Raw<'a> {
     /// Reads one command, without its length prefix.
-    pub(super) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         match reader.u8("command kind")? {
             CREATE => RawCreate::read(reader).map(Self::Create),
@@ -452,7 +452,7 @@ impl<'a> Raw<'a> {
     }
 
     /// Copies the command into a [`Command`].
-    pub(super) fn into_command(self) -> Result<Command, Malformed> {
+    pub(crate) fn into_command(self) -> Result<Command, Malformed> {
         Ok(match self {
             Self::Create(create @ RawCreate { queue, condition: Some(condition), .. }) => {
                 Command::CreateIf(owned_queue(queue), condition, create.tasks()?)

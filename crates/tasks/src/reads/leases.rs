@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use z4_machine::bug_log::Scope;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
 
 use super::queue_record;
@@ -142,9 +143,12 @@ impl Machine {
     pub fn overdue_leases(&self, store: &dyn Read, now: Time, limit: usize) -> Result<Vec<Lease>, Fault> {
         let mut overdue = Vec::new();
         for bucket in self.buckets.iter().flatten() {
+            if self.quarantine.covers(Scope::Timers(bucket.id)) {
+                continue;
+            }
             let elapsed = bucket.meta.time_at(now).elapsed;
             let Some(first) = bucket.first_lease(store)?.filter(|at| *at <= elapsed) else { continue };
-            leases_from(store, bucket.id, first, |lease| {
+            leases_from(&bucket.runnable(store, None), bucket.id, first, |lease| {
                 let is_wanted = lease.until <= elapsed && overdue.len() < limit;
                 overdue.extend(is_wanted.then_some(lease));
                 is_wanted

@@ -159,8 +159,14 @@ impl CounterClients {
                 let Addition { amount, delay, .. } = self.additions[number];
                 let command = Command::Add(amount, delay).encode();
                 let request = Some(RequestId(number as u128));
-                let proposal =
-                    Proposal { command, grows: true, request, mode: Mode::default(), reply: Box::new(reply) };
+                let proposal = Proposal {
+                    command,
+                    grows: true,
+                    request,
+                    mode: Mode::default(),
+                    user: 0,
+                    reply: Box::new(reply),
+                };
                 Input::Write(shard, HostWrite::Other(proposal))
             }
             Asked::Read(_) => {
@@ -208,7 +214,7 @@ impl CounterClients {
                     continue;
                 }
                 Err(Unanswered::Refused(_)) => continue,
-                Err(why @ (Unanswered::AnswerNotKept | Unanswered::IdReused)) => {
+                Err(why @ (Unanswered::AnswerNotKept | Unanswered::IdReused | Unanswered::Rejected)) => {
                     let what =
                         format!("{asked:?} got {why:?}, although it has a short answer and an id of its own");
                     return Err(Violation::new("P6", what));

@@ -12,11 +12,13 @@
 //! - The calls with which a host leads a rescue, and the fence on the peer port. This scenario takes the same steps on
 //!   the drivers; `cargo xtask e2e disasters` uses real programs.
 
+pub mod containment;
+
 use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng as _;
-use z4_host::{Fate, HostMachine, Survivor, Takeover};
+use z4_host::{Fate, HostMachine, Survivor, Takeover, failpoint};
 use z4_multiraft::{Condition, Driver, IncidentKind};
 use z4_registry::RecoveryCommand;
 use z4_task_shard::{RowsRef, TaskProposal, Write};
@@ -54,14 +56,7 @@ impl Scenario for Disasters {
     }
 
     fn run(seed: u64, trace: bool) -> super::Outcome {
-        let mut run = Run {
-            world: World::new(Self::swarm(seed), trace),
-            answers: channel(),
-            confirmed: BTreeSet::new(),
-            lost: Vec::new(),
-            digests: Digests::default(),
-            left_behind: Vec::new(),
-        };
+        let mut run = Run::new(Self::swarm(seed), trace);
         let ended = (0..run.world.nodes.len())
             .try_for_each(|at| run.start(at))
             .and_then(|()| run.judge())
@@ -85,9 +80,23 @@ struct Run {
     digests: Digests,
     /// The hosts that have an earlier history. They are not compared with the others.
     left_behind: Vec<usize>,
+    /// The hosts whose failpoints are armed.
+    buggy: Vec<usize>,
 }
 
 impl Run {
+    fn new(swarm: Swarm, trace: bool) -> Self {
+        Self {
+            world: World::new(swarm, trace),
+            answers: channel(),
+            confirmed: BTreeSet::new(),
+            lost: Vec::new(),
+            digests: Digests::default(),
+            left_behind: Vec::new(),
+            buggy: Vec::new(),
+        }
+    }
+
     fn rot(&mut self) -> Checked {
         let first = self.world.rng.below(3) as usize;
         let [victim, second, third] = [0, 1, 2].map(|next| (first + next) % 3);
@@ -354,6 +363,7 @@ impl Run {
                 run.world.nodes[at].shell.as_mut().expect("it leads").write(
                     TASKS,
                     Write::Propose(TaskProposal {
+                        user: 0,
                         encoded,
                         grows: true,
                         tenant: None,
@@ -369,7 +379,7 @@ impl Run {
 
     fn tasks_on(&mut self, at: usize, among: &BTreeSet<TaskId>) -> BTreeSet<TaskId> {
         let mut found = BTreeSet::new();
-        self.world.nodes[at].shell.as_mut().expect("it is up").finish_turns().expect("its disk works");
+        self.finish_turns(at);
         self.driver(at).for_each(|shard, _, store| {
             found.extend(
                 among.iter().filter(|id| {
@@ -378,6 +388,11 @@ impl Run {
             )
         });
         found
+    }
+
+    fn finish_turns(&mut self, at: usize) {
+        failpoint::arm_thread(self.buggy.contains(&at));
+        self.world.nodes[at].shell.as_mut().expect("it is up").finish_turns().expect("its disk works");
     }
 
     fn members(&self) -> Vec<usize> {
@@ -403,6 +418,7 @@ impl Run {
 
     fn start(&mut self, at: usize) -> Checked {
         self.world.note(format_args!("host {at} starts"));
+        failpoint::arm_thread(self.buggy.contains(&at));
         let World { nodes, swarm, net, latest, consensus, .. } = &mut self.world;
         nodes[at].disk.restart();
         let digests = if self.left_behind.contains(&at) { &Digests::default() } else { &self.digests };
@@ -457,6 +473,7 @@ impl Run {
             }
         }
         for at in 0..world.nodes.len() {
+            failpoint::arm_thread(self.buggy.contains(&at));
             world.nodes[at].run((90, 80), false, &mut world.reached).map_err(|fault| ended(at, fault))?;
             world.carry_commands(at);
             if world.nodes[at].is_up() {

@@ -111,7 +111,8 @@ impl RegisterClients {
             Err(Unanswered::Refused(_)) => drop(seen.0.lock().history(shard).remove(&began)),
             Err(_) => {}
         });
-        let proposal = Proposal { command, grows: false, request: None, mode: Mode::default(), reply };
+        let proposal =
+            Proposal { command, grows: false, request: None, mode: Mode::default(), user: 0, reply };
         driver.input(Input::Write(shard, HostWrite::Other(proposal)));
     }
 

@@ -227,6 +227,7 @@ impl Clients {
         let reply = Box::new(move |answer| put(&messages, host, Message::Answer(id, answer)));
         let (encoded_here, grows) = (encoded.clone(), command.grows());
         let write = Write::Propose(TaskProposal {
+            user: 0,
             encoded: encoded_here,
             tenant: None,
             grows,

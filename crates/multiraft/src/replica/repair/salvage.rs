@@ -167,6 +167,7 @@ impl<M: StateMachine> Replica<M> {
     /// Goes on with the rows that the base has now. Unlike after a snapshot, the committed entries still count.
     pub(super) fn salvaged(&mut self) -> Result<(), Fault> {
         self.store.reset_to_base()?;
+        self.health.bugs.rewind();
         self.durable = self.store.meta().applied;
         self.digests = Digests::default();
         self.repaired("by a salvage, without the rows that had no good copy");

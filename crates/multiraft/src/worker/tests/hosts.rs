@@ -165,8 +165,14 @@ impl Cluster {
     ) -> Receiver<Result<Answer, Unanswered>> {
         let (sender, answer) = channel();
         let (command, reply) = (command.to_owned().into(), Box::new(move |answer| drop(sender.send(answer))));
-        let proposal =
-            Proposal { command, grows: true, request: Some(RequestId(id)), mode: Mode::default(), reply };
+        let proposal = Proposal {
+            command,
+            grows: true,
+            request: Some(RequestId(id)),
+            mode: Mode::default(),
+            user: 0,
+            reply,
+        };
         self.hosts[at].driver.input(Input::Write(SHARD, proposal));
         answer
     }

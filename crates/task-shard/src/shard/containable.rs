@@ -1,0 +1,67 @@
+//! Lets a task shard roll back an entry that has hit a bug, while its leader keeps callers and consumers (ADR-0067).
+//!
+//! The reports of a quarantined task are refused, so it stays leased although its worker is done with it. The leader
+//! remembers such leases. When the quarantine and the lease are both over, it releases the task, which counts no
+//! failure (`expiry.rs`).
+//!
+//! # Caveats
+//! - A rollback ends the copy of a moving bucket, which then starts again.
+
+use std::collections::BTreeSet;
+
+use z4_multiraft::Containable;
+use z4_multiraft::bug_log::Culprit;
+use z4_store::ShardStore;
+use z4_types::{Entry, Fault, TaskId, Time, Token};
+
+use super::{TaskShard, Waiter};
+use crate::rows::{Rows, RowsRef};
+
+/// How many leases with refused reports are remembered, which takes a few MiB. Others end like any overdue lease.
+const UNSETTLED_MAX: usize = 100_000;
+
+impl TaskShard {
+    pub(super) fn note_unsettled(&mut self, task: TaskId, token: Token) {
+        self.unsettled.insert((task, token));
+        if self.unsettled.len() > UNSETTLED_MAX {
+            self.unsettled.pop_first();
+        }
+    }
+
+    /// Returns who has sent a command of `entry`, if this replica has proposed it for a caller.
+    fn user(&self, entry: &Entry, position: u32) -> Option<u64> {
+        let (index, term, waiters) = self.inflight.front()?;
+        match waiters.get(position as usize)? {
+            Waiter::Caller { user, .. } if (*index, *term) == (entry.index, entry.term) => Some(*user),
+            _ => None,
+        }
+    }
+}
+
+impl Containable for TaskShard {
+    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), Fault> {
+        self.machine.recover(&RowsRef(store), rejected)?;
+        for task in self.results.tasks() {
+            self.machine.watch(task, true);
+        }
+        self.consumers.touch_all();
+        Ok(())
+    }
+
+    fn dry_run(&mut self, store: &mut ShardStore, entry: &Entry) -> Result<(), Fault> {
+        self.machine.apply(&mut Rows(store), &entry.data).map(drop)
+    }
+
+    fn outline(&self, entry: &Entry) -> Result<(Time, u32), Fault> {
+        self.machine.outline(&entry.data)
+    }
+
+    fn running_command(&self) -> Option<u32> {
+        self.machine.running_command()
+    }
+
+    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<Culprit> {
+        let user = command.and_then(|position| self.user(entry, position)).unwrap_or(0);
+        Some(Culprit { user, ..self.machine.culprit(&entry.data, command)? })
+    }
+}

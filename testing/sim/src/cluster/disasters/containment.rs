@@ -1,0 +1,326 @@
+//! Failed checks and panics in `apply`, on all replicas or only on some (P21; ADR-0067).
+//!
+//! A host has the bug while its failpoints are armed, and disarming them stands for an upgrade. As for other disasters,
+//! no host may end, digests are compared after each entry, and every confirmed task must be on all replicas. The log
+//! must also come to rest, which shows that no leader keeps proposing quarantined work.
+//!
+//! # Not here
+//! - The key-value store, the registry, backups, and what operators see: `cargo xtask e2e containment`.
+
+use std::sync::mpsc::{Receiver, channel};
+
+use z4_env::Rng as _;
+use z4_host::Error;
+use z4_task_shard::{TaskProposal, TaskShard, Write};
+use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
+use z4_tasks::outcome::{Outcome as Answer, Pick};
+use z4_tasks::{Owner, QueueStats};
+use z4_types::{BucketId, Duration, QueueName, TaskId};
+
+use super::{Disasters, Run, TASKS};
+use crate::checks::{Checked, Violation, ensure};
+use crate::cluster::Swarm;
+use crate::cluster::scenario::{self, Scenario};
+
+/// See the documentation of the module.
+#[derive(Debug, Default)]
+pub struct Containment;
+
+/// What has happened in one run.
+pub type Outcome = scenario::Outcome<Containment>;
+
+type Reply = Result<Answer, Error>;
+
+impl Scenario for Containment {
+    const COMMAND: &str = "containment";
+    const REACHED: &[&str] = crate::report::REACHED_BY_CONTAINMENT;
+
+    fn swarm(seed: u64) -> Swarm {
+        Disasters::swarm(seed)
+    }
+
+    fn run(seed: u64, trace: bool) -> crate::cluster::Outcome {
+        let mut run = Run::new(Self::swarm(seed), trace);
+        let started = (0..run.world.nodes.len()).try_for_each(|at| run.start(at)).and_then(|()| run.judge());
+        run.buggy = run.members();
+        let ended = started.and_then(|()| match seed % 9 {
+            0 | 1 => run.bad_commands(),
+            2 | 3 => run.bad_background_work(),
+            4 => run.power_cuts(),
+            5 => run.local_failure(),
+            6 => run.failing_followers(),
+            7 => run.absent_voter(),
+            _ => run.lost_proposer(),
+        });
+        let ended = ended.and_then(|()| run.judge());
+        run.world.finish(ended.err())
+    }
+}
+
+impl Run {
+    /// Good and bad pushes share entries, and the bad ones keep coming.
+    fn bad_commands(&mut self) -> Checked {
+        // The second one fails at the end of its entry, where only a bisection finds it.
+        let bad = [self.bad_push(), push(&queue(&self.trigger("record")), vec![NewTask::default()])];
+        let good = push(&queue("mixed"), vec![NewTask::default()]);
+
+        let mut created = 0;
+        let mut unknown = 0;
+        for _ in 0..6 {
+            let mut sent = Vec::new();
+            for _ in 0..=self.world.rng.below(10) {
+                let bad = bad.get(self.world.rng.below(5) as usize);
+                sent.push((bad.is_some(), self.send(bad.unwrap_or(&good))?));
+            }
+            for (is_bad, pending) in sent {
+                match self.reply(&pending)? {
+                    Ok(_) if !is_bad => created += 1,
+                    reply if is_rejected(&reply) && is_bad => self.world.reached.reach("command rejected"),
+                    reply @ Err(_) if !is_rejected(&reply) => unknown += u64::from(!is_bad),
+                    reply => ensure!(false, "P21", "a push (bad: {is_bad}) was answered with {reply:?}"),
+                }
+            }
+        }
+
+        self.judge()?;
+        let pushed = self.stats(&queue("mixed")).pushed;
+        ensure!(
+            (created..=created + unknown).contains(&pushed),
+            "P21",
+            "{created} pushes made {pushed} tasks"
+        );
+        if self.has_quarantine() {
+            self.world.reached.reach("command quarantined");
+        }
+        self.upgrade_all()
+    }
+
+    /// Work fails for some tasks of one queue. Another queue of its bucket goes on, and an upgrade resumes the work.
+    fn bad_background_work(&mut self) -> Checked {
+        let site = ["ack", "timer", "dependent", "lease"][self.world.rng.below(4) as usize];
+        let bad = queue(&self.trigger(site));
+        let mut names = (0..).map(|number| queue(&format!("neighbour-{number}")));
+        let neighbour = names.find(|name| BucketId::of(name) == BucketId::of(&bad)).expect("endless");
+
+        // With more than eight, the whole queue is quarantined.
+        let count = 1 + self.world.rng.below(12) as usize;
+        for queue in [&bad, &neighbour] {
+            self.start_work(queue, count)?;
+        }
+        self.until("the neighbour's tasks have ended", |run| run.stats(&neighbour).backlog() == 0)?;
+        self.judge()?;
+        if self.has_quarantine() {
+            self.world.reached.reach("background work quarantined");
+        }
+
+        // A restart changes the caches of one replica, and the failure may return when the quarantine ends.
+        self.restart_any()?;
+        (0..self.world.rng.below(2_000)).try_for_each(|_| self.step())?;
+        self.judge()?;
+        self.upgrade_all()?;
+        self.until("the quarantined tasks have ended", |run| run.stats(&bad).backlog() == 0)
+    }
+
+    /// Creates tasks and a dependent, leases the tasks, and acks half of them. All others run into their TTL.
+    fn start_work(&mut self, queue: &QueueName, count: usize) -> Checked {
+        let task = NewTask { ttl: Some(Duration(8_000)), ..NewTask::default() };
+        let after = ids(&self.call(&push(queue, vec![task.clone(); count]))?);
+        drop(self.call(&push(queue, vec![NewTask { after, ..task }]))?);
+
+        let lease = Command::Lease {
+            queue: queue.clone(),
+            consumer: String::new(),
+            owner: Owner::NONE,
+            is_managed: false,
+            in_runs: false,
+            max: 100,
+            max_bytes: u64::MAX,
+            ttl: Duration(2_000),
+        };
+        if let Ok(Answer::Leased(leased)) = self.call(&lease)? {
+            let ack = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Ack);
+            let reply = self.call(&Command::Settle(leased.picks.iter().step_by(2).map(ack).collect()))?;
+            ensure!(!is_rejected(&reply), "P21", "a failing ack has cost the other acks of its command");
+        }
+        Ok(())
+    }
+
+    fn power_cuts(&mut self) -> Checked {
+        for _ in 0..4 {
+            let bad = self.bad_push();
+            self.send(&bad)?;
+            for _ in 0..=self.world.rng.below(4) {
+                (0..self.world.rng.below(10)).try_for_each(|_| self.step())?;
+                self.restart_any()?;
+            }
+            self.judge()?;
+        }
+        ensure!(self.stats(&queue("mixed")).pushed == 0, "P21", "a rejected push had an effect");
+        self.world.reached.reach("power cut during a remedy");
+        self.upgrade_all()
+    }
+
+    fn local_failure(&mut self) -> Checked {
+        let victim = self.world.rng.below(3) as usize;
+        let is_leader = victim == self.leader()?;
+        self.buggy = vec![victim];
+        self.confirm_bad_push()?;
+        self.judge()?;
+
+        let has_remedy = self.driver(victim).bugs().iter().any(|bugs| !bugs.log.records.is_empty());
+        ensure!(!has_remedy, "P21", "the failure of one replica has led to a remedy");
+        self.world.reached.reach(if is_leader {
+            "local failure on a leader"
+        } else {
+            "local failure on a follower"
+        });
+        Ok(())
+    }
+
+    /// Only the leader can apply the push. It confirms that, and is down before the others know.
+    fn failing_followers(&mut self) -> Checked {
+        let leader = self.leader()?;
+        self.buggy.retain(|at| *at != leader);
+        self.confirm_bad_push()?;
+        self.stop(leader);
+        (0..750).try_for_each(|_| self.step())?;
+        self.world.reached.reach("failing majority waited for the proposer");
+        self.start(leader)
+    }
+
+    /// A majority decides, and the absent voter returns without the bug.
+    fn absent_voter(&mut self) -> Checked {
+        let absent = (self.leader()? + 1) % 3;
+        self.stop(absent);
+        self.push()?;
+        let bad = self.bad_push();
+        let reply = self.call(&bad)?;
+        ensure!(reply.is_err(), "P21", "a bad push was confirmed");
+        if is_rejected(&reply) {
+            self.world.reached.reach("remedy without a voter");
+        }
+
+        // It may apply the entry before it has the remedy, so its digests count only in the end.
+        self.buggy.retain(|at| *at != absent);
+        self.left_behind = vec![absent];
+        self.start(absent)
+    }
+
+    fn lost_proposer(&mut self) -> Checked {
+        let leader = self.leader()?;
+        let bad = self.bad_push();
+        self.send(&bad)?;
+        (0..self.world.rng.below(6)).try_for_each(|_| self.step())?;
+        self.stop(leader);
+        (0..500).try_for_each(|_| self.step())?;
+
+        if self.survivors().iter().any(|copy| copy.trouble.is_some()) {
+            self.world.reached.reach("rescue at a failing entry");
+        }
+        self.lost = vec![leader];
+        self.begin_history(vec![leader]);
+        self.attempt(usize::MAX)
+    }
+
+    /// Restarts all hosts without the bug. They must replay their logs with the same results.
+    fn upgrade_all(&mut self) -> Checked {
+        let hosts = self.members();
+        for at in &hosts {
+            self.stop(*at);
+        }
+        self.buggy.clear();
+        self.world.reached.reach("remedy replayed by a fixed build");
+        hosts.into_iter().try_for_each(|at| self.start(at))?;
+        self.judge()
+    }
+
+    fn restart_any(&mut self) -> Checked {
+        let at = self.world.rng.below(self.world.nodes.len() as u64) as usize;
+        self.stop(at);
+        self.start(at)
+    }
+
+    fn trigger(&mut self, site: &str) -> String {
+        format!("failpoint.{site}.{}", if self.world.rng.chance(1, 2) { "check" } else { "panic" })
+    }
+
+    /// Returns a push that fails after it has created two of its three tasks.
+    fn bad_push(&mut self) -> Command {
+        let payload = format!("{} {}", self.trigger("push"), self.world.rng.next_u64());
+        let bad = NewTask { payload: payload.into(), ..NewTask::default() };
+        push(&queue("mixed"), vec![NewTask::default(), bad, NewTask::default()])
+    }
+
+    fn confirm_bad_push(&mut self) -> Checked {
+        let bad = self.bad_push();
+        let reply = self.call(&bad)?;
+        ensure!(!is_rejected(&reply), "P21", "a push was rejected although a voter can apply it");
+        self.confirmed.extend(ids(&reply));
+        Ok(())
+    }
+
+    fn leader(&mut self) -> Result<usize, Violation> {
+        let find = |run: &mut Self| run.members().into_iter().find(|at| run.world.nodes[*at].leads(TASKS));
+        self.until("the shard has a leader", |run| find(run).is_some())?;
+        Ok(find(self).expect("it has one"))
+    }
+
+    fn send(&mut self, command: &Command) -> Result<Receiver<Reply>, Violation> {
+        let leader = self.leader()?;
+        let (sender, receiver) = channel();
+        let proposal = TaskProposal::new(command, Box::new(move |reply| _ = sender.send(reply)), None);
+        self.world.nodes[leader].shell.as_mut().expect("it leads").write(TASKS, Write::Propose(proposal));
+        Ok(receiver)
+    }
+
+    fn reply(&mut self, pending: &Receiver<Reply>) -> Result<Reply, Violation> {
+        let mut reply = None;
+        self.until("a caller is answered", |_| {
+            reply = pending.try_recv().ok();
+            reply.is_some()
+        })?;
+        Ok(reply.expect("it was answered"))
+    }
+
+    fn call(&mut self, command: &Command) -> Result<Reply, Violation> {
+        let pending = self.send(command)?;
+        self.reply(&pending)
+    }
+
+    /// Reads the state machine of the first host, also while its replica is paused.
+    fn inspect<T: Default>(&mut self, read: impl Fn(&z4_tasks::Machine) -> T) -> T {
+        self.finish_turns(0);
+        let mut found = T::default();
+        self.driver(0).for_each(|_, machine, _| {
+            if let Some(shard) = machine.native::<TaskShard>() {
+                found = read(shard.machine());
+            }
+        });
+        found
+    }
+
+    fn stats(&mut self, queue: &QueueName) -> QueueStats {
+        self.inspect(|machine| machine.stats(queue).unwrap_or_default())
+    }
+
+    fn has_quarantine(&mut self) -> bool {
+        self.inspect(|machine| !machine.quarantine().is_empty())
+    }
+}
+
+fn queue(name: &str) -> QueueName {
+    QueueName::new(name).expect("a valid name")
+}
+
+fn push(queue: &QueueName, tasks: Vec<NewTask>) -> Command {
+    Command::Create { queue: queue.clone(), request: None, tasks }
+}
+
+fn ids(reply: &Reply) -> Vec<TaskId> {
+    let Ok(Answer::Created(made)) = reply else { return Vec::new() };
+    made.iter().flatten().map(|made| made.id).collect()
+}
+
+fn is_rejected(reply: &Reply) -> bool {
+    *reply == Err(Error::rejected(TASKS))
+}
