@@ -250,6 +250,10 @@ For what has happened to tasks, see `z4t queue events`.")]
     #[command(after_help = "Example:\n  z4t diagnostic")]
     Diagnostic,
 
+    /// Collect what is needed to report a bug in z4, without payloads, keys or secrets
+    #[command(after_help = "Example:\n  z4t bug-report > z4-bug.json")]
+    BugReport,
+
     /// Show the version of z4t and of the server
     #[command(after_help = "Example:\n  z4t version")]
     Version,

@@ -4,6 +4,7 @@ mod add_peer;
 mod attention;
 mod backup;
 mod batch;
+mod bug_report;
 mod ca;
 mod clock;
 mod cluster_events;
@@ -137,6 +138,7 @@ pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Info => info::run(&z4).await,
         Verb::Ping => ping::run(&z4).await,
         Verb::Health { no_warnings } => health::run(&z4, no_warnings).await,
+        Verb::BugReport => bug_report::run(&z4).await,
         Verb::Diagnostic => diagnostic::run(&z4).await,
         Verb::Version => version::run(&z4).await,
         Verb::AddPeer(add) | Verb::Host(HostVerb::Add(add)) => add_peer::run(&z4, add).await,

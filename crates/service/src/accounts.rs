@@ -110,6 +110,15 @@ impl Account {
 }
 
 impl Accounts {
+    /// Returns the name that has this digest in its claims, if it is a user's or that of a recent guest of this host.
+    pub(crate) fn name_of(&self, digest: u64) -> Option<Arc<str>> {
+        let table = Arc::clone(&self.table.read());
+        let guests = table.guests.lock();
+        let mut all =
+            table.by_name.values().chain(guests.values()).chain([&self.secret_holder, &self.anonymous]);
+        all.find(|account| account.claim.user == digest).map(|account| Arc::clone(&account.name))
+    }
+
     pub(crate) fn new(handle: &Handle) -> Self {
         let special = |name, rights| Account::new(handle, name, User::default(), rights, None);
         let is_open = handle.tls().is_none_or(z4_net::Tls::allows_anonymous);

@@ -50,6 +50,7 @@ mod accounts;
 mod audit;
 mod batches;
 mod browsers;
+mod bugs;
 mod call;
 mod cluster;
 mod consumers;
@@ -96,6 +97,7 @@ mod webhooks;
 mod workers;
 
 pub use batches::{BatchState, BatchStatus, Batches};
+pub use bugs::BugSummary;
 pub use call::{Answerer, Call};
 pub use cluster::{Agreement, Cluster, HostReport, Moves, ReplicaDigest, ShardVerdict, Snapshot};
 pub use consumers::{Arrival, Arrivals, Consumer, ConsumerList, LEASE_WAIT_MAX, Lease, Subscription};

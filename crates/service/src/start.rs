@@ -43,6 +43,7 @@ impl Service {
         users::CONFIRM.offer(&service);
         leading::start(&service);
         survey::start(&service);
+        crate::bugs::start(&service);
         if service.is_secured() {
             tokio::spawn(guard(service.clone()));
         }

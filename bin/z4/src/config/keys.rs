@@ -516,7 +516,7 @@ pub(crate) const KEYS: &[Key] = &[
     },
 ];
 
-/// Other variables that begin with `Z4_` and belong to other programs.
+/// Other variables that begin with `Z4_` and belong to other programs, or to tests.
 pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_TARGET",
     "Z4_URL",
@@ -529,6 +529,7 @@ pub(crate) const FOREIGN_VARIABLES: &[&str] = &[
     "Z4_CONTEXT",
     "Z4_CONTEXTS_FILE",
     "Z4_BINARY",
+    "Z4_FAILPOINTS",
     "Z4_HTTP",
     "Z4_TOOLS",
     // What `z4t consume --exec` gives its commands. `Z4_TASK_SHARDS` is ours, so the prefix is not enough.

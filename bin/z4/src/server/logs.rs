@@ -63,6 +63,9 @@ fn start_writer() -> io::Result<()> {
 
     // With the usual hook, a driver that panics would hang instead of ending the host.
     std::panic::set_hook(Box::new(|panic| {
+        if let Some(location) = panic.location() {
+            z4_types::CaughtFault::note_location(location);
+        }
         say(&format!("thread '{}' {panic}", std::thread::current().name().unwrap_or("<unnamed>")));
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {

@@ -51,6 +51,11 @@ pub(crate) enum Purpose {
 /// # Errors
 /// If it cannot start its threads. Later errors are written to stderr.
 pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
+    if std::env::var_os("Z4_FAILPOINTS").is_some_and(|value| value == "true") {
+        tracing::warn!("Z4_FAILPOINTS is set, so any client can inject failures; use it only in tests");
+        z4_host::failpoint::arm_process();
+    }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(settings.worker_threads)
         .enable_all()

@@ -60,7 +60,7 @@ const READING: &str = "
     host: can-stop list
     shard: list show verify
     replica: list
-    : audit ca completions diagnostic events get health info ping scan sql status version whoami";
+    : audit bug-report ca completions diagnostic events get health info ping scan sql status version whoami";
 
 fn paths(list: &str) -> impl Iterator<Item = String> {
     let lines = list.lines().filter_map(|line| line.split_once(": "));

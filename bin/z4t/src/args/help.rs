@@ -92,6 +92,7 @@ Cluster
   replica promote | demote      let a copy vote; make it a read replica
   events --cluster              show what happened to hosts and shards
   info | diagnostic             details of a host, as JSON
+  bug-report                    collect the facts about a bug in z4
   ping | health | version       does the host answer? is it ready? its version
   clock advance DURATION        let time pass on `z4 dev`, the server for tests
   completions SHELL             let the tab key complete commands and names

@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 use z4_types::{Failure, HostId, Millis, ShardId};
 
 use super::Cluster;
+use crate::bugs::{self, BugSummary};
 use crate::service::Service;
-use crate::step::Step;
+use crate::step::{Sent, Step};
 
 /// How long a host may take to answer. That is enough for a round trip between continents. A frozen host counts as
 /// silent only after half a minute, and until then every call waits this long.
@@ -44,19 +45,33 @@ pub(super) static REPORT: Step<(), HostReport> =
 impl Cluster<'_> {
     /// Returns the reports of this host and of the members that answer at once, sorted by name.
     pub async fn host_reports(self) -> Result<Vec<HostReport>, Failure> {
-        let (handle, call) = (self.inspect()?, self.0.until(self.0.deadline.sooner(ANSWER_MAX)));
-        let (registry, silent) = (handle.registry(), handle.silent_hosts());
+        let mut reports = self.ask_other_hosts(&REPORT).await?;
+        reports.push(own(self.0.service()));
+        reports.sort_by(|a, b| a.host.cmp(&b.host));
+        Ok(reports)
+    }
+
+    /// Returns the bugs that this host and the members that answer at once know of, the latest first.
+    pub async fn bugs(self) -> Result<Vec<BugSummary>, Failure> {
+        let mut all = self.ask_other_hosts(&bugs::LIST).await?.concat();
+        all.extend(self.0.service().bugs());
+        all.sort_by(|a, b| b.cmp(a));
+        all.dedup();
+        Ok(all)
+    }
+
+    async fn ask_other_hosts<R: Sent>(self, step: &Step<(), R>) -> Result<Vec<R>, Failure> {
+        let handle = self.inspect()?;
+        let call = self.0.until(self.0.deadline.sooner(ANSWER_MAX));
+        let registry = handle.registry();
+        let silent = handle.silent_hosts();
+
         let asked: Vec<_> = registry
             .members()
             .filter(|host| host.id != handle.identity().host && !silent.contains(&host.id))
-            .map(|host| {
-                call.read(REPORT.send(call.session.claim(), call.service(), &host.id, ShardId(0), &()))
-            })
+            .map(|host| call.read(step.send(call.session.claim(), call.service(), &host.id, ShardId(0), &())))
             .collect();
-        let mut reports: Vec<HostReport> = join_all(asked).await.into_iter().flatten().collect();
-        reports.push(own(call.service()));
-        reports.sort_by(|a, b| a.host.cmp(&b.host));
-        Ok(reports)
+        Ok(join_all(asked).await.into_iter().flatten().collect())
     }
 }
 

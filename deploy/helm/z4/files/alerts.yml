@@ -196,6 +196,18 @@ groups:
           summary: "{{ $labels.instance }} has found damaged data."
           guide: docs/guide/monitoring.md#z4damagefound
 
+      - alert: Z4BugHit
+        expr: max by (job, shard, queue, user) (z4_recent_bugs) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Shard {{ $labels.shard }} has hit a bug in z4
+            {{- with $labels.queue }} in queue {{ . }}{{ end }}
+            {{- with $labels.user }}, with a command of user {{ . }}{{ end }}.
+            See `z4t status`, and report it with `z4t bug-report`.
+          guide: docs/guide/monitoring.md#z4bughit
+
       # The log is always at work under steady load, and the compaction takes its time while it can. So these two count
       # only when writes wait for them.
       - alert: Z4HostBusy

@@ -14,8 +14,9 @@ const QUEUES_MAX: usize = 1_000;
 
 pub(super) async fn diagnostic(door: &Door, call: Call<'_>) -> Result<v1::DiagnosticResponse, Failure> {
     let snapshot = call.cluster().snapshot().await?;
-    let json = serde_json::to_string_pretty(&json(door, &snapshot))
-        .map_err(|error| z4_service::defect(&error.to_string()))?;
+    let mut json = json(door, &snapshot);
+    json["bugs"] = json!(call.cluster().bugs().await?);
+    let json = serde_json::to_string_pretty(&json).map_err(|error| z4_service::defect(&error.to_string()))?;
     Ok(v1::DiagnosticResponse { json })
 }
 

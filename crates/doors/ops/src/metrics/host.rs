@@ -1,5 +1,6 @@
 //! Metrics of this host alone: its version, calls, disk, memory, clock and certificates.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_host::{Cause, Fullness, Handle, Pool, PoolKind};
@@ -8,6 +9,9 @@ use z4_service::{Metric, Service};
 
 use crate::process::resident_bytes;
 use crate::text::Page;
+
+/// Only the latest bugs are counted, because queues and users are labels.
+const BUGS_MAX: usize = 20;
 
 /// Adds who the host is, and what its process does.
 pub(super) fn process(page: &mut Page, service: &Service) {
@@ -34,11 +38,29 @@ pub(super) fn process(page: &mut Page, service: &Service) {
         service.pool(PoolKind::Inbox).used(),
     );
     pools(page, service);
+    bugs(page, service);
     if let Some(bytes) = resident_bytes() {
         page.single(
             Metric::gauge("process_resident_memory_bytes", Sum, "Resident memory of the process."),
             bytes,
         );
+    }
+}
+
+fn bugs(page: &mut Page, service: &Service) {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for bug in service.recent_bugs().into_iter().take(BUGS_MAX) {
+        let labels = (bug.shard.to_string(), bug.queue.unwrap_or_default(), bug.user.unwrap_or_default());
+        *counts.entry(labels).or_default() += 1;
+    }
+
+    let meaning = "Commands and tasks that have hit a bug in z4 within the last hour.";
+    let mut series = page.begin(Metric::gauge("z4_recent_bugs", Max, meaning));
+    if counts.is_empty() {
+        series.add(&[], 0);
+    }
+    for ((shard, queue, user), count) in &counts {
+        series.add(&[("shard", shard), ("queue", queue), ("user", user)], *count);
     }
 }
 
