@@ -36,6 +36,8 @@ pub(crate) enum Test {
     Salvage,
     /// Damage the files of one, two or three hosts, again and again.
     Damage,
+    /// Inject failed checks and panics into all replicas or one, under load. With --long: also judge the pauses.
+    Containment,
     /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
     Backup,
     /// Make the archive, the .deb, the wheels, the chart and the site, and try them.
@@ -151,7 +153,7 @@ impl Test {
             Conformance | Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives
             | Report | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
             | Neighbours | Upgrade | Outbox | Sqs | Webhooks | Django | Clients | Coredns | Crash | Costs
-            | Fleet | Releases | Sql => Some(Suite::Quick),
+            | Fleet | Releases | Sql | Containment => Some(Suite::Quick),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),

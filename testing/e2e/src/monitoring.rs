@@ -212,11 +212,12 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
         .admin
         .end_backup(z4_proto::v1::EndBackupRequest { backup: done.backup, saved_at_ms: at_ms })
         .await?;
+    hosts.admin.create("mail", NewTask::new("failpoint.push.check")).await.err().context("no bug was hit")?;
     hosts.lose_standby().await?;
     prometheus
         .expect(
-            "the last backup is two days old; the standby is down",
-            &["Z4BackupOverdue", "Z4StandbyBehind"],
+            "the last backup is two days old; the standby is down; a push hits a bug",
+            &["Z4BackupOverdue", "Z4BugHit mail", "Z4StandbyBehind"],
         )
         .await?;
 
@@ -227,7 +228,10 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     ))?;
     hosts.admin.scrub(z4_proto::v1::ScrubRequest { id: 1 }).await?;
     prometheus
-        .expect("a bit has flipped too", &["Z4BackupOverdue", "Z4DamageFound peer1", "Z4StandbyBehind"])
+        .expect(
+            "a bit has flipped too",
+            &["Z4BackupOverdue", "Z4BugHit mail", "Z4DamageFound peer1", "Z4StandbyBehind"],
+        )
         .await
 }
 

@@ -2,6 +2,7 @@
 //! would.
 
 mod backup;
+mod containment;
 mod damage;
 mod disasters;
 mod drill;
@@ -26,6 +27,7 @@ use super::store::WAIT;
 use super::tools;
 
 pub(super) use backup::backup;
+pub(super) use containment::containment;
 pub(super) use damage::damage;
 pub(super) use disasters::disasters;
 pub(super) use lives::lives;

@@ -66,6 +66,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Compose => cluster::walk_containers(programs),
         Test::Starts => cluster::starts::run(programs, rounds.get(), seed),
         Test::Salvage => block_on(recovery::salvage(programs)),
+        Test::Containment => block_on(recovery::containment(programs, long)),
         Test::Damage => block_on(recovery::damage(programs, long)),
         Test::Mistakes => block_on(recovery::mistakes(programs)),
         Test::Disasters => block_on(recovery::disasters(programs)),

@@ -73,6 +73,7 @@ impl Hosts {
             let certificate = folder.join(format!("{}.pem", server.id));
             issue(&certificate, CERTIFICATE_DAYS).await?;
             server.set("Z4_TLS_CERT", certificate);
+            server.set("Z4_FAILPOINTS", "true");
             server.set("Z4_TLS_KEY", folder.join("host.key"));
             server.set("Z4_TLS_CA", folder.join("ca.pem"));
         }
