@@ -9,7 +9,7 @@ from typing import Dict, List
 
 from servers import WITHIN, Server, until
 
-from z4 import Client, Error, NotFound
+from z4 import Client, Error
 from z4._calls import INFO, Call
 from z4._requests import call
 from z4.v1 import admin_pb2 as admin
@@ -39,7 +39,6 @@ class Hosts:
                 until(self._answers, "a host that answers")
             self.url = self.add_user("tester", "--role", "admin") if self._secret else f"z4://{self._addresses}"
             until(self.is_complete, "a replica of each shard on each host")
-            until(self.has_version_2, "cluster version 2 on each host")
         except BaseException:
             self.kill()
             raise
@@ -96,16 +95,6 @@ class Hosts:
                 return False
             shards.add(tuple(sorted((shard.id, shard.role == admin.REPLICA_ROLE_VOTER) for shard in info.shards)))
         return len(shards) == 1 and all(votes for _, votes in shards.pop())
-
-    def has_version_2(self) -> bool:
-        """Returns whether each host takes a call that needs it. A new cluster has version 1 for its first moment."""
-        for server in self.servers:
-            try:
-                with Client(self.url.replace(self._addresses, server.address)) as client, suppress(NotFound):
-                    list(client.batches("none"))
-            except Error:
-                return False
-        return True
 
     def _start(self, index: int, **ports: str) -> Server:
         self._starts += 1

@@ -33,7 +33,7 @@ const OFFERS: &str = "write five fields (minutes hours day-of-month month day-of
 /// Returns an expression in a spelling that every release reads: `@every 1w` becomes `@every 7d`. Texts that need no
 /// change, and invalid ones, stay as they are.
 ///
-/// A schedule is stored as text, and each new leader parses it again. That leader may run release 0.1.0.
+/// Release 0.2.0 has stored schedules in this spelling, and declaring one of them again must not count as a change.
 #[must_use]
 pub fn portable_expression(text: &str) -> String {
     let Ok(Rule::Every(period)) = rule(text) else { return text.to_owned() };

@@ -71,6 +71,6 @@ pub use bounds::{Bounds, Needs, Window};
 pub use error::ParseError;
 pub use field::{Field, Fields};
 pub use filter::Filter;
-pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX, portable};
+pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX};
 pub use print::quote;
 pub use required::Required;

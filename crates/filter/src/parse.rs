@@ -11,7 +11,7 @@ use crate::ParseError;
 use crate::error::did_you_mean;
 use crate::field::Field;
 use crate::filter::Node;
-use crate::lexer::{Lexer, Operator, Start, Value};
+use crate::lexer::{Lexer, Operator, Start};
 use crate::term::{NumberField, Term, TextField, TimeField};
 use crate::{time, value};
 
@@ -30,33 +30,11 @@ pub(crate) fn parse(text: &str, now: Millis) -> Result<Node, ParseError> {
     Parser::new(text, now)?.whole()
 }
 
-/// Returns a filter in a spelling that every release reads: `'4 min ago'` becomes `'now-4m'`. All else stays as it is.
-///
-/// A filter goes to the leader as text, because the leader's clock says what `now` is. That host may run release 0.1.0.
-///
-/// # Errors
-/// As [`Filter::parse`](crate::Filter::parse).
-pub fn portable(text: &str) -> Result<String, ParseError> {
-    let mut parser = Parser::new(text, Millis(0))?;
-    parser.whole()?;
-
-    // From the end, so that the positions of earlier times stay right.
-    let mut text = text.to_owned();
-    for written in parser.times.into_iter().rev() {
-        if let Some(time) = time::respelled(&written.text) {
-            text.replace_range(written.span, &format!("'{time}'"));
-        }
-    }
-    Ok(text)
-}
-
 struct Parser<'t> {
     lexer: Lexer<'t>,
     now: Millis,
     /// How many terms there are so far. Invariant: at most `TERMS_MAX`.
     terms: usize,
-    /// The times so far, as they were written.
-    times: Vec<Value>,
 }
 
 impl<'t> Parser<'t> {
@@ -66,7 +44,7 @@ impl<'t> Parser<'t> {
             let problem = format!("a filter has at most {TEXT_BYTES_MAX} bytes, this one has {}", text.len());
             return Err(ParseError::new(text, last..last, problem));
         }
-        Ok(Self { lexer: Lexer::new(text), now, terms: 0, times: Vec::new() })
+        Ok(Self { lexer: Lexer::new(text), now, terms: 0 })
     }
 
     /// Parses the whole text.
@@ -193,9 +171,6 @@ impl<'t> Parser<'t> {
                 value::text(lexer, text_field, operator, &value)?
             }
         };
-        if matches!(field, Field::DeliverAt | Field::CreatedAt) {
-            self.times.push(value);
-        }
         Ok(Term::new(negated != is_not, test))
     }
 

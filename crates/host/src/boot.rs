@@ -21,7 +21,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use z4_env::{Clock, DirLock, Disk, Rng, SeededRng};
 use z4_multiraft::Driver;
-use z4_registry::Registry;
+use z4_registry::{Registry, Versions};
 use z4_store::{Meta, Store};
 use z4_types::{ClusterId, Index, ShardId};
 use z4_wal::{Batch, Recovered, Wal};
@@ -131,8 +131,7 @@ pub(crate) fn boot_as(
 
     // Until the replica of shard 0 has rows, the host's own copy of the registry says where the others are.
     let published: Published = Arc::new(RwLock::new(Arc::new(told.unwrap_or_else(Registry::unknown))));
-    let registry = Arc::clone(&published);
-    store.compress_if(move || registry.read().upgrade.current.cluster() >= z4_types::ClusterVersion::SECOND);
+    store.compress_if(|| true);
     let opener = Opener {
         store: store.clone(),
         log: wal.reader(),
@@ -362,6 +361,10 @@ fn find(config: &Config, disk: &dyn Disk, absent: Absent) -> Result<Contents, Bo
                 .can_run(&found.required)
                 .map_err(|needed| BootError::TooOld { dir: dir.clone(), needed })?;
         }
+    }
+    // The data directory is written last, so only its version counts. A host without a cluster has no data yet.
+    if data.as_ref().is_some_and(|found| found.is_member() && !found.required.covers(&Versions::oldest())) {
+        return Err(BootError::RetiredVersion(config.data_dir.clone()));
     }
     if let Some((dir, good)) = damaged.zip(data.as_ref()) {
         tracing::warn!(dir = %dir.display(), "the file HOST is damaged, and is replaced by its copy");

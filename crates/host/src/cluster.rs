@@ -395,18 +395,8 @@ impl Cluster {
             };
         }
 
-        // A cluster that knows no standby has added us as an ordinary host.
-        if self.config.standby {
-            registry.require_standby_version()?;
-        }
-
-        // A release that is too old must leave its directories as they are.
-        let required = registry.upgrade.wanted.clone();
-        self.config
-            .machines
-            .versions()
-            .can_run(&required)
-            .map_err(|needed| Error::Peer(Kind::Unsupported, format!("this cluster needs {needed}")))?;
+        // If this release cannot run the cluster, the directories must stay as they are.
+        let required = upgrade::required_to_join(&registry, &self.config.machines.versions())?;
 
         let own = &self.config.host;
         let shard = ShardId(0);

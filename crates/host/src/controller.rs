@@ -40,7 +40,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_consensus::{Change, Error};
 use z4_multiraft::{Driver, Impairment, Members};
 use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
-use z4_types::{ClusterVersion, HostId, Index, ShardId, Term};
+use z4_types::{HostId, Index, ShardId, Term};
 
 use crate::machine::HostMachine;
 use crate::machines::Machines;
@@ -304,12 +304,8 @@ impl Controller {
     }
 }
 
-/// Returns the hosts with which `own` compares its health, if they understand health reports.
+/// Returns the hosts with which `own` compares its health.
 fn health_peers(registry: &Registry, own: &HostId) -> BTreeSet<HostId> {
-    if !registry.has_version(ClusterVersion::SECOND) {
-        return BTreeSet::new();
-    }
-
     let ours = registry.shards.iter().filter(|shard| shard.voters().any(|voter| voter.host == *own));
     let mut hosts: BTreeSet<&HostId> =
         ours.flat_map(|shard| shard.voters()).map(|voter| &voter.host).collect();

@@ -222,6 +222,10 @@ impl From<Fault> for Error {
 pub const START_EMPTY: &str = "move both data directories away and start the host again: it gets its data from the other hosts, or if \
     there are none, from `z4t restore`";
 
+/// What to do with a cluster whose version is older than [`z4_types::ClusterVersion::OLDEST`].
+pub(crate) const UPGRADE_PATH: &str = "First run z4 0.2.0 on all hosts and complete `z4t upgrade finish`, then install \
+    this release. Alternatively, restore a backup into a new cluster";
+
 /// Why a host did not start. The text of each error says what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -301,6 +305,9 @@ pub enum BootError {
         /// The program that can run it.
         needed: String,
     },
+    /// The directory has a cluster version that this program no longer supports.
+    #[error("{} has cluster version 1, which this release no longer supports; nothing was changed. {UPGRADE_PATH}", .0.display())]
+    RetiredVersion(PathBuf),
     /// The operating system has returned an error for a file or directory.
     #[error("{} cannot be used: {error}", .path.display())]
     Io {

@@ -64,8 +64,8 @@ impl Opener {
         // The gate reads the registry each time, because an upgrade can finish while the replica runs.
         let published = Arc::clone(&self.published);
         let gate: VersionGate = Arc::new(move || {
-            let current = &published.read().upgrade.current;
-            (current.cluster(), current.of(record.kind))
+            let registry = published.read();
+            (registry.version_in_use(), registry.upgrade.current.of(record.kind))
         });
 
         let other = |machine: Replicated| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));

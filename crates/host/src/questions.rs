@@ -64,7 +64,7 @@ pub(crate) struct MachineCall {
     pub(crate) payer: Option<Payer>,
 }
 
-/// The user whose shares a call uses. It gives no rights. Hosts send it from cluster version 2 on.
+/// The user whose shares a call uses. It gives no rights.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Payer {
     #[prost(fixed64, tag = "1")]
@@ -74,6 +74,11 @@ pub(crate) struct Payer {
 }
 
 impl Payer {
+    /// Returns the payer to send with a call, if it has a user.
+    pub(crate) fn of(Claim { user, is_admin, .. }: Claim) -> Option<Self> {
+        (user != 0).then_some(Self { user, is_admin })
+    }
+
     pub(crate) fn claim(payer: Option<Self>) -> Claim {
         payer.map_or(Claim::NO_USER, |Self { user, is_admin }| Claim { user, is_admin, ..Claim::NO_USER })
     }

@@ -132,7 +132,25 @@ impl Registry {
         (self.first_instance != 0).then_some(Life(self.first_instance))
     }
 
-    /// Returns whether the formats of `version` may be written.
+    /// Returns the version that hosts use for log entries and for calls to each other.
+    ///
+    /// A new registry has no version until all founders have reported, and one that is being replayed may still show
+    /// version 1. The oldest supported version is safe in both cases (ADR-0069).
+    #[must_use]
+    pub fn version_in_use(&self) -> ClusterVersion {
+        self.upgrade.current.cluster().max(ClusterVersion::OLDEST)
+    }
+
+    /// Returns whether the cluster, or the program of a member, has a version that is no longer supported.
+    #[must_use]
+    pub fn has_retired_version(&self) -> bool {
+        // 0 means that the version has not been reported yet.
+        let retired = 1..u32::from(ClusterVersion::OLDEST.number());
+        retired.contains(&self.upgrade.current.number)
+            || self.members().any(|host| retired.contains(&host.program.newest.number))
+    }
+
+    /// Returns whether all hosts have agreed on `version` or a later one, so that its formats may be written.
     #[must_use]
     pub fn has_version(&self, version: ClusterVersion) -> bool {
         self.upgrade.current.cluster() >= version

@@ -49,6 +49,12 @@ impl Versions {
         Self { number: cluster.number().into(), release: cluster.release().into(), machines }
     }
 
+    /// Returns the oldest versions that this program runs with.
+    #[must_use]
+    pub fn oldest() -> Self {
+        Self::new(ClusterVersion::OLDEST, BTreeMap::new())
+    }
+
     /// Returns the cluster version, or the first one if this program does not know it.
     #[must_use]
     pub fn cluster(&self) -> ClusterVersion {

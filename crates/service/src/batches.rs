@@ -12,7 +12,7 @@ use z4_host::{Pauses, Repeat};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
-use z4_types::{BucketId, ClusterVersion, Failure, Kind, QueueName, TaskId};
+use z4_types::{BucketId, Failure, Kind, QueueName, TaskId};
 
 use crate::call::Call;
 use crate::refusals::{accepted, bad_token, refused, valid};
@@ -111,7 +111,6 @@ impl Batches<'_> {
         }
         open.follow_ups().try_for_each(|follow_up| self.0.tasks().admit_labels(&follow_up.task))?;
         valid(open.check())?;
-        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
         self.0.session.count_push(Amount::of(open.follow_ups().map(|follow_up| &follow_up.task)))?;
 
         let bucket = BucketId::of(&open.queue);
@@ -134,7 +133,6 @@ impl Batches<'_> {
         page_token: &str,
     ) -> Result<(Vec<BatchStatus>, String), Failure> {
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
-        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
         let after =
             (!page_token.is_empty()).then(|| page_token.parse().map_err(|_| bad_token())).transpose()?;
 
@@ -231,7 +229,6 @@ impl Batches<'_> {
     async fn find(self, verbs: &[Verb], id: TaskId) -> Result<Batch, Failure> {
         self.0.authorize_tasks(verbs, once(id)).await?;
         self.0.service().require_open()?;
-        self.0.require_version(ClusterVersion::SECOND, "a batch").await?;
         accepted(self.0.ask(id.bucket(), &GET, id).await?.ok_or(Refusal::BatchNotFound(id)))
     }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout_at;
 use z4_access::{Realm, Resource, Verb};
 use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
 use z4_registry::{BucketCommand, Command};
-use z4_types::{ClusterVersion, Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
+use z4_types::{Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
 
 use crate::call::Call;
 use crate::refusals::defect;
@@ -130,14 +130,14 @@ impl<'a> Cluster<'a> {
     /// Sets how many voters the shards have by default. With None, the number follows the hosts.
     pub async fn set_replication(self, voters: Option<u32>) -> Result<(), Failure> {
         self.0.authorize(Verb::Operate, Resource::Cluster)?;
-        let Some(replication) = voters else {
-            self.0.require_version(ClusterVersion::SECOND, "an automatic number of voters").await?;
-            return self.operate(Command::AutomateReplication { founded_with: None }).await;
-        };
 
         // The founders of a new cluster must set its default first, or they could overwrite this choice.
         self.0.settled_versions().await?;
-        self.operate(Command::SetReplication { replication }).await
+        let command = match voters {
+            Some(replication) => Command::SetReplication { replication },
+            None => Command::AutomateReplication { founded_with: None },
+        };
+        self.operate(command).await
     }
 
     /// Creates a shard. If it exists with the same kind and placement, nothing changes.

@@ -167,7 +167,6 @@ impl Tasks<'_> {
         if call.service().is_stopping() {
             return Err(Error::Stopping.into());
         }
-        let in_runs = in_runs && call.handle().registry().has_version(z4_types::ClusterVersion::SECOND);
         let way = call.route(BucketId::of(&queue), Repeat::Unsafe);
         let name = if consumer.is_empty() { UNNAMED.to_owned() } else { consumer };
         let checked = call.checked_queue(&queue);

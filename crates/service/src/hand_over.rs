@@ -13,7 +13,7 @@ use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::{Command, Due};
 use z4_tasks::{Cleanup, Offer, Sender, Source, SourceRow, Taken};
-use z4_types::{BucketId, ClusterVersion, Failure, Kind, Millis, QueueName, reason};
+use z4_types::{BucketId, Failure, Kind, Millis, QueueName, reason};
 
 use crate::call::Call;
 use crate::refusals::{defect, refused};
@@ -77,9 +77,9 @@ impl HandOver {
     /// Deletes the rows that were taken, selects the next ones, and offers them.
     ///
     /// # Errors
-    /// Those of `rows`; `Unavailable` while a restore is held; `Conflict` before cluster version 2. Try again later.
+    /// Those of `rows`; `Unavailable` while a restore is held. Try again later.
     pub async fn round(&mut self, rows: &mut impl SourceRows) -> Result<NextRound, Failure> {
-        self.session.call().may_hand_over().await?;
+        self.session.call().may_hand_over()?;
         self.take_answers(0, Instant::now()).await?;
 
         let cleanup = self.sender.cleanup();
@@ -132,14 +132,14 @@ impl Call<'_> {
     /// Checks that the cluster may change a source now.
     ///
     /// # Errors
-    /// `Unavailable` while a restore is under way or held; `Conflict` before cluster version 2.
-    pub async fn may_hand_over(self) -> Result<(), Failure> {
+    /// `Unavailable` while a restore is under way or held.
+    pub fn may_hand_over(self) -> Result<(), Failure> {
         self.service().require_open()?;
         if self.handle().registry().policies.is_held {
             let what = "the cluster is held after a restore; when you are ready, run `z4t restore --release`";
             return Err(Failure::new(Kind::Unavailable, reason::RESTORING, what));
         }
-        self.require_version(ClusterVersion::SECOND, "a hand-over of tasks").await
+        Ok(())
     }
 }
 

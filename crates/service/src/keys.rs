@@ -186,7 +186,7 @@ impl Keys<'_> {
     async fn ask_leader(self, question: &Question) -> Result<Reply, Failure> {
         let way = self.0.route(self.0.service().key_store()?, Repeat::Reads);
         self.read(
-            Box::pin(self.0.handle().router().query(way, vec![self.encode_question(question)], None)).await,
+            Box::pin(self.0.handle().router().query(way, vec![Self::encode_question(question)], None)).await,
         )
     }
 
@@ -217,7 +217,7 @@ impl Keys<'_> {
                 decode(
                     &self
                         .0
-                        .read(handle.query_stale(shard, self.encode_question(question), Index(0)))
+                        .read(handle.query_stale(shard, Self::encode_question(question), Index(0)))
                         .await?
                         .bytes,
                 )?
@@ -226,7 +226,7 @@ impl Keys<'_> {
                 self.read(
                     Box::pin(handle.router().query(
                         way,
-                        vec![self.encode_question(question)],
+                        vec![Self::encode_question(question)],
                         Some(Index(0)),
                     ))
                     .await,

@@ -20,7 +20,7 @@ use z4_registry::Command as RegistryCommand;
 use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
 use z4_tasks::command::{Command, Pause, SetGroup, SetMode, SetQueue};
 use z4_tasks::{Fields, GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
-use z4_types::{BucketId, ClusterVersion, Failure, Fault, Millis, QueueName};
+use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
 
 use crate::audit::set_fields;
 use crate::call::Call;
@@ -151,11 +151,6 @@ impl Queues<'_> {
             self.check_dead_letter_queue(Resource::Queue(queue.as_str()), to).await?;
         }
 
-        // A caller that clears all settings must not name one that hosts of 0.1.0 cannot read.
-        if !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
-            set.patch.clear = set.patch.clear.without(Fields::ALL.without(Fields::FIRST));
-        }
-        self.check_version(&set.patch.set).await?;
         let new_secret = self.prepare_webhook(&mut set).await?;
 
         // A user above its quota may create no queue, but must be able to shorten the retention of one.
@@ -183,11 +178,6 @@ impl Queues<'_> {
             setup.config.settings.webhook_secret = new_secret;
         }
         Ok(setup)
-    }
-
-    async fn check_version(self, settings: &Settings) -> Result<(), Failure> {
-        let Some(name) = settings.fields().without(Fields::FIRST).names().next() else { return Ok(()) };
-        self.0.require_version(ClusterVersion::SECOND, &format!("the setting {name}")).await
     }
 
     /// Sets the limits of a group, and returns the group. It does not need to have tasks yet.

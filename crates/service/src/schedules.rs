@@ -17,7 +17,7 @@ use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, SetMode, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
 use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, TemplateField, Tenant};
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, Millis, QueueName, RequestId, reason};
+use z4_types::{BucketId, BucketSet, Failure, Kind, Millis, QueueName, RequestId, reason};
 
 use crate::call::Call;
 use crate::ledger::Area;
@@ -259,7 +259,7 @@ impl Schedules<'_> {
     async fn check_share(self, queue: &QueueName) -> Result<(), Failure> {
         let bucket = BucketId::of(queue);
         let tenant = self.0.session.account()?.tenant.clone();
-        match tenant.filter(|_| self.0.handle().registry().has_version(ClusterVersion::SECOND)) {
+        match tenant {
             Some(tenant) => self.0.ask(bucket, &CHECK_SHARE, (bucket, tenant)).await,
             None => Ok(()),
         }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 use z4_access::Command;
-use z4_types::{ClusterVersion, Failure, Kind, reason};
+use z4_types::{Failure, Kind, reason};
 
 use crate::call::Call;
 use crate::keyring::{Key, OPEN_KEY};
@@ -39,7 +39,6 @@ impl Call<'_> {
     /// # Errors
     /// `Conflict` if the host has only the operator's certificates, and no secret.
     pub async fn seal(self, purpose: &str, secret: &str) -> Result<Vec<u8>, Failure> {
-        self.require_version(ClusterVersion::SECOND, "a sealed secret").await?;
         if !self.service().is_secured() {
             return Ok(OPEN_KEY.seal(purpose, secret.as_bytes()));
         }

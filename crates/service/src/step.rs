@@ -6,10 +6,9 @@
 //!
 //! # Changing a step
 //! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
-//! each cluster version: `tasks.get`, `tasks.get@2`, and so on. A host serves all that it knows, and calls the one of
+//! each cluster version: `tasks.get@2`, `tasks.get@3`, and so on. A host serves all that it supports, and calls the one of
 //! its cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -70,7 +69,6 @@ pub(crate) struct Proposal {
     /// How much memory to count for the command, and whether it may use the reserve. None for z4's own small commands.
     pub(crate) weight: Option<(usize, bool)>,
     /// See [`TaskProposal`].
-    #[serde(with = "z4_types::Since::<2>")]
     pub(crate) tenant: Option<Arc<Tenant>>,
     /// The memory that this host has reserved for it.
     #[serde(skip)]
@@ -94,7 +92,7 @@ impl<A: Sent, R: Sent> Step<A, R> {
         #[cfg(test)]
         tests::note_schema::<A, R>(self.name);
 
-        for version in 1..=ClusterVersion::NEWEST.number() {
+        for version in served_versions() {
             let shared = service.clone();
             service.handle().router().offer(&name_in(version, self.name), move |claim, shard, arguments| {
                 let service = shared.clone();
@@ -141,7 +139,7 @@ impl<A: Sent, R: Sent> Step<A, R> {
         arguments: &A,
     ) -> impl Future<Output = Result<R, Error>> + Send + use<A, R> {
         // A version becomes current only when all hosts can run it.
-        let version = service.handle().registry().upgrade.current.cluster().number();
+        let version = service.handle().registry().version_in_use().number();
         let name = name_in(version, self.name);
         let answer =
             service.handle().router().call_for(claim, host, &name, shard, written(version, arguments));
@@ -156,8 +154,13 @@ fn attempt_on(service: &Service, host: &HostId, shard: ShardId) -> Attempt {
 }
 
 /// Returns the name that a step has in a cluster version.
-fn name_in(version: u8, name: &str) -> Cow<'_, str> {
-    if version == 1 { name.into() } else { format!("{name}@{version}").into() }
+fn name_in(version: u8, name: &str) -> String {
+    format!("{name}@{version}")
+}
+
+/// Returns the cluster versions in which other hosts may call a step.
+fn served_versions() -> impl Iterator<Item = u8> {
+    ClusterVersion::OLDEST.number()..=ClusterVersion::NEWEST.number()
 }
 
 fn written(version: u8, value: &impl Serialize) -> Bytes {

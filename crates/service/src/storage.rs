@@ -8,8 +8,8 @@
 //! stored = what was measured + what was written since that measurement began
 //! ```
 //! # Not here
-//! - The quotas of tasks and of pushes: `quotas.rs`. It also limits the bytes of payloads, which needs neither a
-//!   measurement nor cluster version 2.
+//! - The quotas of tasks and of pushes: `quotas.rs`. It also limits the bytes of payloads, which needs no
+//!   measurement.
 
 mod census;
 
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
-use z4_types::{ClusterVersion, Failure, HostId, ShardId};
+use z4_types::{Failure, HostId, ShardId};
 
 use crate::accounts::Account;
 use crate::ledger::{Area, Ledger, Statement};
@@ -61,7 +61,7 @@ impl Session {
     fn count_within(&self, factor: u64, area: Area, bytes: usize) -> Result<(), Failure> {
         let account = self.account()?;
         let limit = account.user.quota.bytes;
-        if limit == 0 || !is_measured(self.service()) {
+        if limit == 0 {
             return Ok(());
         }
 
@@ -79,17 +79,10 @@ impl Session {
     }
 }
 
-/// Returns whether all hosts measure. Those of 0.1.0 do not.
-fn is_measured(service: &Service) -> bool {
-    service.handle().registry().has_version(ClusterVersion::SECOND)
-}
-
 /// Returns the users whose bytes are counted, or whose schedules must stop.
 pub(crate) fn limited(service: &Service) -> Vec<Arc<Account>> {
     let table = service.0.accounts.table();
-    let is_counted = |account: &&Arc<Account>| {
-        (account.user.quota.bytes > 0 || is_above_hard_limit(account)) && is_measured(service)
-    };
+    let is_counted = |account: &&Arc<Account>| account.user.quota.bytes > 0 || is_above_hard_limit(account);
     table.by_name.values().filter(is_counted).cloned().collect()
 }
 

@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Realm, Resource, Verb};
 use z4_host::Repeat;
 use z4_task_shard::Explained;
-use z4_tasks::command::{Command, Report, Settlement, Target, UpdateTask, Verdict, Which};
+use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Verdict, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
 use z4_tasks::{AttemptInfo, Cause, TaskInfo};
-use z4_types::{BucketId, ClusterVersion, Duration, Failure, Millis, QueueName, TaskId};
+use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
 
 use crate::call::Call;
 use crate::refusals::{in_part, of_task, valid};
@@ -62,7 +62,6 @@ pub struct TaskFound {
     /// Set if the read was stale.
     pub staleness: Option<Staleness>,
     /// Its first attempt and the last few.
-    #[serde(with = "z4_types::Since::<2>")]
     pub attempts: Vec<AttemptInfo>,
 }
 
@@ -162,14 +161,8 @@ impl Tasks<'_> {
                 result_bytes += result.len();
             }
         }
-        if settlements
-            .iter()
-            .any(|one| matches!(one.verdict, Verdict::AckIfLeased | Verdict::Withhold { .. }))
-        {
-            Box::pin(self.0.require_version(ClusterVersion::SECOND, "this report")).await?;
-        }
         self.0.session.count_results(result_bytes)?;
-        let refusals = self.admit_follow_ups(&mut settlements).await?;
+        let refusals = self.admit_follow_ups(&mut settlements)?;
         self.prepare_reports(&mut settlements);
 
         let mut answers = each(
@@ -190,12 +183,7 @@ impl Tasks<'_> {
 
     /// Adds the causes of failures, and drops what cannot be stored. A settlement is never refused for its report.
     fn prepare_reports(self, settlements: &mut [Settlement]) {
-        let keeps_attempts = self.0.handle().registry().has_version(ClusterVersion::SECOND);
         for Settlement { verdict, report, .. } in settlements {
-            if !keeps_attempts {
-                *report = Report::default();
-                continue;
-            }
             if let Verdict::Nack { reason, .. } | Verdict::NackDead { reason } = verdict {
                 let output = report.output.get_or_insert_default();
                 output.cause = Some(Cause::of(reason, &output.stack_trace));

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use z4_access::{Access, Command, Token};
 use z4_host::Handle;
-use z4_types::{ClusterVersion, Millis};
+use z4_types::Millis;
 
 /// How often a host collects the uses. The first use of a token is written then.
 const ROUND: Duration = Duration::from_secs(3);
@@ -56,7 +56,7 @@ pub(crate) async fn record(handle: &Handle, uses: &TokenUses) {
 
         let has_first_use = unwritten.keys().any(|token| !registry.access.last_used.contains_key(token));
         let is_time = !unwritten.is_empty() && written_at.elapsed() >= WRITE_INTERVAL;
-        if (has_first_use || is_time) && registry.has_version(ClusterVersion::SECOND) {
+        if has_first_use || is_time {
             let note = z4_registry::Command::Access(Command::NoteUses { uses: unwritten.clone() });
             if let Ok(Ok(())) = timeout(ROUND, handle.change(note)).await {
                 unwritten.clear();

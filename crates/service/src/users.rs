@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
 use z4_access::{Access, Command, Password, Resource, Token, Verb};
-use z4_types::{ClusterVersion, Failure, HostId, Millis, ShardId, reason};
+use z4_types::{Failure, HostId, Millis, ShardId, reason};
 
 use crate::call::Call;
 use crate::service::Service;
@@ -82,13 +82,12 @@ impl Users<'_> {
     }
 
     /// Does the same as [`Users::new_token`] for a token that expires after `lifetime`.
-    pub async fn new_expiring_token(self, lifetime: z4_types::Duration) -> Result<(String, Token), Failure> {
+    pub fn new_expiring_token(self, lifetime: z4_types::Duration) -> Result<(String, Token), Failure> {
         self.may_manage()?;
         if !(1_000..=LIFETIME_MS_MAX).contains(&lifetime.0) {
             let what = "must be between a second and 100 years; leave it out for a token that never expires";
             return Err(Failure::invalid("expires_in", reason::FIELD_INVALID, what));
         }
-        self.0.require_version(ClusterVersion::SECOND, "a token that expires").await?;
 
         let (token, mut stored) = self.new_token();
         stored.expires_at = Some(Millis(stored.created_at.0 + lifetime.0));

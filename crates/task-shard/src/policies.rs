@@ -11,7 +11,6 @@
 use z4_registry::Registry;
 use z4_tasks::command::Command;
 use z4_tasks::{Policies, Settings};
-use z4_types::ClusterVersion;
 use z4_types::limits::RECENT_BYTES_MAX;
 
 /// Returns the command that copies the policies from the registry to a shard.
@@ -30,9 +29,11 @@ pub fn command(registry: &Registry) -> Result<Command, String> {
 }
 
 /// Returns how many bytes of recent tasks each shard may keep. A host may have a replica of all of them.
+///
+/// A new cluster keeps none until its founders have agreed on a version, as in release 0.2.0.
 #[must_use]
 pub fn recent_bytes(registry: &Registry) -> u64 {
-    if !registry.has_version(ClusterVersion::SECOND) {
+    if registry.is_new() {
         return 0;
     }
     RECENT_BYTES_MAX / registry.task_shards().count().max(1) as u64

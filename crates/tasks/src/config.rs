@@ -34,7 +34,6 @@ pub struct QueueConfig {
     /// Who paused the queue, and why. `None`: the queue is not paused.
     pub paused: Option<Paused>,
     /// Its latest requeues, oldest first.
-    #[serde(with = "z4_types::Since::<2>")]
     pub requeues: Vec<Requeue>,
 }
 

@@ -199,10 +199,8 @@ pub struct Pick {
     /// The size of the payload in bytes.
     pub payload_bytes: u32,
     /// Whether its TTL leaves no time to wait for a chance to run alone.
-    #[serde(with = "z4_types::Since::<2>")]
     pub expires_soon: bool,
     /// How long the attempt may take, also if that time has not started yet.
-    #[serde(with = "z4_types::Since::<2>")]
     pub time_limit: Option<Duration>,
 }
 

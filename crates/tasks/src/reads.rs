@@ -78,7 +78,6 @@ pub struct Body {
     /// How a managed consumer must begin the task.
     pub care: Care,
     /// Whether the task is dead if this attempt fails.
-    #[serde(with = "z4_types::Since::<2>")]
     pub is_last_attempt: bool,
 }
 
@@ -179,7 +178,6 @@ pub struct TaskInfo {
     /// The data that the creator of the task has attached.
     pub payload: Bytes,
     /// When the latest attempt began, and how long it took.
-    #[serde(with = "z4_types::Since::<2>")]
     pub latest: LatestAttempt,
 }
 

@@ -78,7 +78,7 @@ trait Value: Sized {
 
 /// Defines each setting once, and generates the code for merging, encoding and naming them.
 ///
-/// One that 0.1.0 does not have ends with `=> #[serde(with = "z4_types::Since::<2>")]`.
+/// One that 0.2.0 does not have ends with `=> #[serde(with = "z4_types::Since::<3>")]`.
 macro_rules! settings {
     ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty $(=> #[$since:meta])?,)*) => {
         /// The settings of a queue or of a policy. A field that is `None` is not set.
@@ -182,21 +182,21 @@ settings! {
     /// How long dead tasks are kept.
     18 DEAD_RETENTION dead_retention: Duration,
     /// The queue to which dead tasks move.
-    19 DEAD_LETTER_QUEUE dead_letter_queue: QueueName => #[serde(with = "z4_types::Since::<2>")],
+    19 DEAD_LETTER_QUEUE dead_letter_queue: QueueName,
     /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks that have none of their own.
-    20 RETROACTIVE retroactive: bool => #[serde(with = "z4_types::Since::<2>")],
+    20 RETROACTIVE retroactive: bool,
     /// Labels of the queue itself. They mean nothing to the state machine.
-    21 LABELS labels: BTreeMap<String, String> => #[serde(with = "z4_types::Since::<2>")],
+    21 LABELS labels: BTreeMap<String, String>,
     /// The URL to which the leader posts the tasks.
-    22 WEBHOOK webhook: String => #[serde(with = "z4_types::Since::<2>")],
+    22 WEBHOOK webhook: String,
     /// The hosts that tasks may name instead, separated by commas.
-    23 WEBHOOK_HOSTS webhook_hosts: String => #[serde(with = "z4_types::Since::<2>")],
+    23 WEBHOOK_HOSTS webhook_hosts: String,
     /// How long one request may take.
-    24 WEBHOOK_TIMEOUT webhook_timeout: Duration => #[serde(with = "z4_types::Since::<2>")],
+    24 WEBHOOK_TIMEOUT webhook_timeout: Duration,
     /// What signs the requests. It is sealed before it gets into a command.
-    25 WEBHOOK_SECRET webhook_secret: String => #[serde(with = "z4_types::Since::<2>")],
+    25 WEBHOOK_SECRET webhook_secret: String,
     /// Further headers of the requests, one on each line. They are sealed too.
-    26 WEBHOOK_HEADERS webhook_headers: String => #[serde(with = "z4_types::Since::<2>")],
+    26 WEBHOOK_HEADERS webhook_headers: String,
 }
 
 impl Settings {
@@ -229,8 +229,6 @@ impl Settings {
 pub struct Fields(u32);
 
 impl Fields {
-    /// The fields of cluster version 1.
-    pub const FIRST: Self = Self(Self::DEAD_LETTER_QUEUE.0 - 1);
     /// The fields of a webhook.
     pub const OF_WEBHOOK: Self = Self(
         Self::WEBHOOK.0

@@ -42,25 +42,18 @@ pub struct QueueStats {
     /// The bytes of the payloads of all tasks that are now waiting, blocked, leased or dead.
     pub bytes: u64,
     /// How many of the `finished` tasks are kept only by default, without a retention.
-    #[serde(with = "z4_types::Since::<2>")]
     pub recent: u64,
     /// Follow-ups, callbacks and dead tasks that are now on their way to another queue.
-    #[serde(with = "z4_types::Since::<2>")]
     pub outgoing: u64,
     /// The size of their rows.
-    #[serde(with = "z4_types::Since::<2>")]
     pub outgoing_bytes: u64,
     /// Open and dead tasks that belong to a batch.
-    #[serde(with = "z4_types::Since::<2>")]
     pub in_batches: u64,
     /// Unfinished batches whose home is this queue.
-    #[serde(with = "z4_types::Since::<2>")]
     pub batches: u64,
     /// Finished batches that are still kept.
-    #[serde(with = "z4_types::Since::<2>")]
     pub finished_batches: u64,
     /// How many of the `dead` tasks are on their way to another queue. They need nobody.
-    #[serde(with = "z4_types::Since::<2>")]
     pub moving: u64,
 }
 

@@ -13,7 +13,7 @@ thread_local! {
     static WIRE_VERSION: Cell<u8> = const { Cell::new(u8::MAX) };
 }
 
-/// Marks a field as new in the cluster version `VERSION`: `#[serde(with = "z4_types::Since::<2>")]`.
+/// Marks a field as new in the cluster version `VERSION`: `#[serde(with = "z4_types::Since::<3>")]`.
 ///
 /// In older versions the field takes no bytes, and the receiver gets its default. So a call must refuse a request that
 /// depends on the field until the cluster has that version.

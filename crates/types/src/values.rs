@@ -19,8 +19,7 @@
 //! # Not here
 //! - Dates without an offset. They need a time zone, which only the dashboard knows.
 //! # Caveats
-//! - Release 0.1.0 reads fewer spellings. A text that another host will parse again, such as a filter or a cron
-//!   expression, must first be rewritten in a spelling that all releases read.
+//! - Other hosts parse filters and cron expressions again, so a new spelling needs a new cluster version.
 
 mod duration;
 mod number;

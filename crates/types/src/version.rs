@@ -22,6 +22,9 @@ impl ClusterVersion {
     pub const SECOND: Self = Self(2);
     /// The version of release 0.3.0. Its formats may change until that release.
     pub const THIRD: Self = Self(3);
+    /// The oldest version that a cluster may have: that of the previous release (ADR-0069). Rows, log entries and
+    /// backups of older versions can still be read.
+    pub const OLDEST: Self = Self::SECOND;
     /// The newest version that this program knows.
     pub const NEWEST: Self = Self(RELEASES.len() as u8);
 

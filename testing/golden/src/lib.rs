@@ -19,7 +19,7 @@ mod schema;
 mod scripts;
 mod texts;
 
-pub use pins::{Facts, pin};
+pub use pins::{Facts, pin, pin_except};
 pub use proto::pin_proto;
 pub use replay::{DigestStore, Log, ROWS_ADVICE, record_logs, replay};
 pub use schema::schema;

@@ -15,10 +15,15 @@ const DIFFERENCES_SHOWN: usize = 6;
 
 /// Panics with `advice` unless `facts` has all that the releases have recorded under `name`.
 pub fn pin(name: &str, facts: &Facts, advice: &str) {
+    pin_except(name, facts, advice, |_| false);
+}
+
+/// Like [`pin`], but skips the recorded subjects that belong to a retired cluster version.
+pub fn pin_except(name: &str, facts: &Facts, advice: &str, is_retired: fn(&str) -> bool) {
     let file = format!("{name}.txt");
     record(&file, || to_lines(facts));
     for path in recordings(&file) {
-        compare(&path, facts, advice);
+        compare(&path, facts, advice, is_retired);
     }
 }
 
@@ -49,7 +54,7 @@ pub(crate) fn to_lines(facts: &Facts) -> Vec<u8> {
     facts.iter().flat_map(|(subject, value)| format!("{subject} => {value}\n").into_bytes()).collect()
 }
 
-pub(crate) fn compare(path: &Path, facts: &Facts, advice: &str) {
+pub(crate) fn compare(path: &Path, facts: &Facts, advice: &str, is_retired: fn(&str) -> bool) {
     let recorded = fs::read_to_string(path).unwrap_or_default();
     assert!(!recorded.is_empty(), "{} is missing or empty", path.display());
 
@@ -57,7 +62,7 @@ pub(crate) fn compare(path: &Path, facts: &Facts, advice: &str) {
     for line in recorded.lines() {
         let (subject, released) = line.split_once(" => ").expect("each line is a fact");
         let now = facts.get(subject).map_or("(missing)", String::as_str);
-        if now != released {
+        if now != released && !is_retired(subject) {
             differences.push(format!("{subject}\n  released: {released}\n  now:      {now}\n"));
         }
     }

@@ -48,7 +48,7 @@ pub fn replay(logs: &str, name: &str, advice: &str, run: impl Fn(&Log) -> Facts)
         if path == own(&logs) {
             record(&file, || to_lines(&facts));
         }
-        compare(&path.with_file_name(&file), &facts, advice);
+        compare(&path.with_file_name(&file), &facts, advice, |_| false);
     }
 }
 

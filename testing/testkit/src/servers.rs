@@ -204,7 +204,7 @@ impl Servers {
             server.serving(TIMEOUT).await?;
         }
 
-        // A new cluster serves for a moment with version 1, which keeps neither attempts nor finished tasks.
+        // A new cluster serves for a moment with the previous version, and without keeping finished tasks.
         for server in self.iter_mut() {
             let client = server.admin_builder().timeout(ASK_TIMEOUT).build()?;
             let has_version = async |_: &Process| {

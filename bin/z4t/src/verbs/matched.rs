@@ -6,7 +6,7 @@ use serde_json::json;
 use z4_client::{Error, Kind, Matched, Selection, TaskId};
 use z4_types::limits::BATCH_TASKS_MAX;
 
-use super::removal::{describe_followers, followers, if_supported};
+use super::removal::{describe_followers, followers};
 use crate::args::{NamedTasks, Which};
 use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
 use crate::failure::{Failure, code_of};
@@ -59,11 +59,11 @@ impl Chosen {
         }
 
         let ids = self.ids(z4, consent.dry_run).await?;
-        let found = if removes { if_supported(followers(&z4.client, ids.clone()).await) } else { Ok(None) };
+        let found = if removes { followers(&z4.client, ids.clone()).await } else { Ok(Default::default()) };
         let found = match found {
             // The cancel itself will name the right that is missing.
             Err(error) if error.is_refusal() && !consent.dry_run => return Ok(true),
-            found => found?.unwrap_or_default(),
+            found => found?,
         };
         if found.cancelled.is_empty() && !consent.dry_run {
             return Ok(true);

@@ -6,7 +6,6 @@ use z4_proto::v1::ExportSetupRequest;
 use z4_types::reason;
 
 use super::queue_set::settings_text;
-use super::removal::if_supported;
 use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
 use crate::output::{self, things};
@@ -34,7 +33,7 @@ pub(super) async fn run(
         preview.line("settings", settings_text(config.settings.as_ref()));
         // Settings that change after the preview are neither named nor saved.
         etag.get_or_insert(config.etag);
-        lines = if_supported(setup(z4, name).await)?.ok_or("this host is too old to export settings");
+        lines = Ok(setup(z4, name).await?);
     }
     if let Ok([_, groups @ ..]) = lines.as_deref()
         && !groups.is_empty()

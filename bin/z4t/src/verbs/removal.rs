@@ -6,18 +6,15 @@
 //!
 //! # Caveats
 //! - The ids are in memory, 16 bytes for each task.
-//! - A cluster of version 1 cannot remove single tasks in this way: `first_version.rs`.
 
-mod first_version;
 mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use z4_client::{Client, Error, Kind, PurgeState, TaskId};
+use z4_client::{Client, Error, PurgeState, TaskId};
 use z4_proto::removals::Followers;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
-use z4_types::reason;
 
 use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
@@ -65,17 +62,12 @@ impl Removal {
     pub(super) async fn run(&self, z4: &Session, consent: Consent, saving: &Saving) -> Result<(), Failure> {
         let mut preview = Preview::of(z4).await?;
         let client = z4.patient_client()?;
-        let plan = if_supported(Plan::of(&client, self).await)?;
-        let (count, bytes) = match &plan {
-            Some(plan) => (plan.ids.len() as u64, plan.exportable.then_some(plan.bytes)),
-            None => first_version::measure(&client, self).await?,
-        };
+        let plan = Plan::of(&client, self).await?;
+        let count = plan.ids.len() as u64;
+        let bytes = plan.exportable.then_some(plan.bytes);
 
         self.describe(count, &mut preview);
-        match &plan {
-            Some(plan) => describe_followers(&plan.followers, plan.released.len(), &mut preview),
-            None => preview.line("caution", Text::warn(first_version::CAUTION)),
-        }
+        describe_followers(&plan.followers, plan.released.len(), &mut preview);
         let path = if count == 0 {
             None
         } else {
@@ -88,10 +80,7 @@ impl Removal {
 
         let mut file = path.map(UndoFile::create).transpose()?;
         let mut tally = Tally::default();
-        let done = match &plan {
-            Some(plan) => Sweep::new(&client, self, plan, file.as_mut(), &mut tally).run().await,
-            None => first_version::remove(&client, self, file.as_mut(), &mut tally).await,
-        };
+        let done = Sweep::new(&client, self, &plan, file.as_mut(), &mut tally).run().await;
 
         // Also after a failure, the user must learn how to get back what is gone.
         let saved = file.and_then(|file| file.finish(z4));
@@ -229,14 +218,4 @@ pub(super) fn describe_followers(
         preview.line("unblocks", format!("{} with --on-failure run", things(released as u64, "follower")));
     }
     preview.fact("followers", cancelled.len());
-}
-
-/// Returns `None` if the host is too old for a call, or the cluster has not finished its upgrade.
-pub(super) fn if_supported<T>(answer: Result<T, Error>) -> Result<Option<T>, Error> {
-    match answer {
-        Err(error) if error.kind() == Kind::Unsupported || error.reason() == reason::UPGRADE_NEEDED => {
-            Ok(None)
-        }
-        answer => answer.map(Some),
-    }
 }

@@ -25,9 +25,9 @@ async fn apply(z4: &Session, flags: RescueFlags, takeover: bool) -> Result<(), F
     let mut request =
         RescueRequest { lost, empty, assume_stopped, takeover, check: true, ..RescueRequest::default() };
 
-    let mut planned = client.rescue(request.clone()).await?;
+    let planned = client.rescue(request.clone()).await?;
     if !planned.checked {
-        complete_old_plan(&request, &mut planned)?;
+        return Err(Failure::Failed("this host runs z4 0.1.0; rescue its cluster with z4t 0.2.0".into()));
     }
     let mut preview = Preview::through(&client).await?;
     describe(&mut preview, &planned, takeover);
@@ -56,25 +56,6 @@ async fn apply(z4: &Session, flags: RescueFlags, takeover: bool) -> Result<(), F
         output::talk(format_args!("the cluster goes on; start new hosts with empty directories and --join"));
     }
     advise_restores(&done.shards);
-    Ok(())
-}
-
-/// Adds what a host of 0.1.0 leaves out of its plan, or refuses.
-fn complete_old_plan(request: &RescueRequest, planned: &mut RescueResponse) -> Result<(), Failure> {
-    if request.takeover {
-        return Err(Failure::Failed("this host runs z4 0.1.0, so its cluster has no standby".into()));
-    }
-    if !request.lost.is_empty() && !request.assume_stopped {
-        let why = "this host runs z4 0.1.0, which cannot check that the lost hosts have stopped; make sure that they \
-                   are off, and then add --assume-stopped";
-        return Err(Failure::Failed(why.into()));
-    }
-
-    let assumed = |host: &String| LostHost { host: host.clone(), evidence: "assumed to be stopped".into() };
-    planned.lost = request.lost.iter().map(assumed).collect();
-    for shard in planned.shards.iter_mut().filter(|shard| request.empty.contains(&shard.name)) {
-        shard.fate = "lost".into();
-    }
     Ok(())
 }
 

@@ -37,7 +37,7 @@ struct Source {
 
 /// The cluster that is filled.
 struct Target {
-    /// Unknown if the host runs 0.1.0, or if the user is not an admin.
+    /// Unknown if the user is not an admin.
     registry: Registry,
     founded_at: Millis,
     used_shards: Vec<String>,
@@ -158,8 +158,8 @@ impl Target {
     async fn read(z4: &Session, find_data: bool) -> Result<Self, Failure> {
         let plan = match z4.patient_client()?.plan_restore(PlanRestoreRequest { find_data }).await {
             Ok(plan) => plan,
-            // An old host refuses by itself to replace data. And it takes no admin to bring back a queue.
-            Err(error) if error.kind() == Kind::Unsupported || error.kind() == Kind::Denied && !find_data => {
+            // It takes no admin to bring back a queue.
+            Err(error) if error.kind() == Kind::Denied && !find_data => {
                 return Ok(Self {
                     registry: Registry::unknown(),
                     founded_at: Millis(0),

@@ -12,7 +12,6 @@ use z4_types::shell::Command;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::backup::meter;
-use super::removal::if_supported;
 use super::task_export::Export;
 use super::task_import::{Head, Importer};
 use crate::ask::{Consent, Preview, some_of};
@@ -145,13 +144,7 @@ async fn missing_setup(
     let mut changed = Vec::new();
     for line in saved.setup_lines()? {
         let request = ImportSetupRequest { queue: queue.into(), line: line.clone(), dry_run: true };
-        let Some(part) = if_supported(client.import_setup(request).await)? else {
-            preview.line(
-                "not back",
-                Text::warn("settings and schedules: upgrade the hosts, and run this again"),
-            );
-            return Ok(Vec::new());
-        };
+        let part = client.import_setup(request).await?;
         if !part.existed {
             lines.push(line);
             brought.push(part.what);

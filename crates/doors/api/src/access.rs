@@ -76,7 +76,7 @@ async fn create_user(call: Call<'_>, request: v1::CreateUserRequest) -> Result<A
 async fn new_token(call: Call<'_>, lifetime: Option<z4_proto::Duration>) -> Result<(String, Token), Failure> {
     match lifetime {
         Some(lifetime) => {
-            call.users().new_expiring_token(z4_proto::convert::duration(lifetime, "expires_in")?).await
+            call.users().new_expiring_token(z4_proto::convert::duration(lifetime, "expires_in")?)
         }
         None => Ok(call.users().new_token()),
     }

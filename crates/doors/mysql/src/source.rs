@@ -19,7 +19,7 @@ use z4_host::Destination;
 
 use z4_service::{KEY_STORE, Session};
 use z4_sql::{Bounds, Order, Result, RowBudget, Rows, Scan, Source, Table, Type, Value};
-use z4_types::{BucketId, ClusterVersion, QueueName, ShardId, TaskId};
+use z4_types::{BucketId, QueueName, ShardId, TaskId};
 
 use crate::errno;
 use crate::memory::{Memory, Share};
@@ -36,11 +36,6 @@ pub(crate) use shards::Surroundings;
 const FIRST_ROWS: u64 = 256;
 /// The same for a search by metadata, which passes over most rows quickly.
 const FIRST_SEARCHED_ROWS: u64 = 1_024;
-
-/// Returns whether hosts of cluster version 1 would refuse this column. It is NULL until an upgrade is finished.
-fn is_new_column(table: &str, column: &str) -> bool {
-    table == Table::Tasks.name() && ["task_type", "started_at", "run_time_ms", "cause"].contains(&column)
-}
 
 /// The cluster as one statement sees it.
 pub(crate) struct Cluster {
@@ -93,11 +88,8 @@ impl Cluster {
 impl Source for Cluster {
     fn open(&self, scan: &Scan) -> Result<Box<dyn Rows>> {
         let sight = sight::of(&self.shards.caller, scan).map_err(errno::of_failure)?;
-        let mut request = ReadRequest { sight, ..request(scan) };
+        let request = ReadRequest { sight, ..request(scan) };
         let around = &self.shards.around;
-        if !around.service.handle().registry().has_version(ClusterVersion::SECOND) {
-            request.columns.retain(|column| !is_new_column(&request.table, column));
-        }
 
         let mut page = Builder::new(&request.columns);
         match scan.table {
@@ -253,13 +245,6 @@ impl Rows for Cursor {
                 pages::task_id(&self.page, row + place, &mut self.id)
             }
             Some((place, ty)) => pages::value(&self.page, row + place, ty),
-            None if Table::Tasks
-                .columns()
-                .get(column)
-                .is_some_and(|(name, _)| is_new_column(&self.request.table, name)) =>
-            {
-                Some(Value::Null)
-            }
             None => None,
         };
         value

@@ -73,7 +73,7 @@ impl Relay {
 
     async fn connect_and_relay(&self) -> Result<Infallible, Failure> {
         // A cluster that may not relay must not become the owner either.
-        self.service.session(Caller::Host).call().may_hand_over().await?;
+        self.service.session(Caller::Host).call().may_hand_over()?;
         let session = match &self.config.user {
             Some(user) => self.service.session_of(user)?,
             None => self.service.session(Caller::Anonymous),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use z4_port::{Exchange, Lanes, Port, SignedApi};
 use z4_service::{Claim, Deadline, PoolKind, Service, Session};
-use z4_types::{ClusterVersion, Failure, Kind, reason};
+use z4_types::{Failure, Kind, reason};
 
 use crate::actions::Action;
 use crate::context::Context;
@@ -101,10 +101,7 @@ impl Door {
             has_tls: exchange.has_tls(),
             client: exchange.remote().address.ip(),
         };
-        let running = async {
-            context.call.require_version(ClusterVersion::SECOND, "the API of SQS").await?;
-            action.run(&context, Input(parameters)).await
-        };
+        let running = action.run(&context, Input(parameters));
         let output = exchange.run(&session, action.describe(), running).await??;
 
         let answer = protocol.success(&name, output, request_id);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use z4_env::Disk;
-use z4_registry::Registry;
+use z4_registry::{Registry, Versions};
 use z4_types::{ClusterId, Kind};
 use z4_wal::Wal;
 
@@ -45,7 +45,7 @@ pub(super) fn form(
         cluster_name: config.cluster_name.clone(),
         host: config.host.clone(),
         instance,
-        required: Default::default(),
+        required: registry.map(|_| Versions::oldest()).unwrap_or_default(),
     };
     write_identity(config, &**disk, &identity)?;
     Ok(identity)

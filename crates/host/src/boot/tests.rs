@@ -28,7 +28,7 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
     let golden = format!(
         "z4 host directory\ncluster = {cluster}\ncluster_name = z4\nhost = one\ninstance = {instance:016x}\n"
     );
-    assert!(text.starts_with(&(golden + "check = ")), "{text}");
+    assert!(text.starts_with(&(golden + "version = 2\nrelease = 0.2.0\ncheck = ")), "{text}");
     for file in [&config.data_dir, &config.peer_dir].map(|dir| dir.join("HOST")) {
         std::fs::write(&file, text.replace("one", "onu")).expect("is written");
         drop(start(&config, Absent::Form).expect("repairs it"));
@@ -36,6 +36,25 @@ fn the_identity_of_a_host_is_stored_in_its_directories() {
     }
     let again = start(&config, Absent::Form).expect("starts");
     assert_eq!((again.records, again.identity), (records, identity));
+}
+
+#[test]
+fn p15_directories_of_version_1_are_refused_before_anything_is_repaired() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = config(&dir);
+    let formed = start(&config, Absent::Form).expect("forms").identity;
+    let copy = config.peer_dir.join("HOST");
+
+    // The founders of such a cluster have no version in their directories. Hosts that joined later have 1.
+    for number in [0, 1] {
+        let required = Versions { number, release: "0.1.0".into(), ..Versions::default() };
+        write_identity(&config, &RealDisk, &Identity { required, ..formed.clone() }).expect("is written");
+        std::fs::write(&copy, "damaged").expect("is written");
+
+        let refusal = start(&config, Absent::Form).map(drop).expect_err("is refused").to_string();
+        assert!(refusal.contains("z4 0.2.0") && refusal.contains("z4t upgrade finish"), "{refusal}");
+        assert_eq!(std::fs::read_to_string(&copy).expect("is there"), "damaged");
+    }
 }
 
 #[test]

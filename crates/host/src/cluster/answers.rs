@@ -278,10 +278,12 @@ impl Cluster {
         address: String,
     ) -> Result<Command, Refusal> {
         let (registry, host) = (self.registry(), &peer.host);
-        if greeting.version < registry.upgrade.wanted.number {
+        let mut required = z4_registry::Versions::oldest();
+        required.raise(&registry.upgrade.wanted);
+        if greeting.version < required.number {
             return Err(Refusal::Invalid(format!(
                 "the program of host {host} is too old: this cluster needs z4 {} or later",
-                registry.upgrade.wanted.release
+                required.release
             )));
         }
         if !greeting.runs_tasks && registry.task_shards().next().is_some() {
@@ -298,8 +300,6 @@ impl Cluster {
             return Err(Refusal::Invalid(super::recovery::RESCUE_UNFINISHED.into()));
         }
         if greeting.standby && registry.host(host).is_none_or(|known| !known.is_member()) {
-            // Older hosts could not even read the command.
-            registry.require_standby_version()?;
             return Ok(Command::AddStandby { host: host.clone(), address, instance: peer.instance });
         }
 

@@ -35,6 +35,7 @@ use tokio::time::sleep;
 use z4_registry::Registry;
 use z4_types::{HostId, Kind};
 
+use super::upgrade::require_supported;
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::bootstrap::NETWORK_WAIT;
 use crate::error::Error;
@@ -145,6 +146,12 @@ impl Cluster {
                 continue;
             }
 
+            if let Ok((_, PeerAnswer::Greeting(greeting))) = &answer
+                && let Err(refusal) = require_supported(&host, greeting)
+            {
+                return Decision::Wait(refusal.to_string());
+            }
+
             match answer {
                 // The id comes from the first list of peers, whose addresses may have changed since.
                 Ok((from, PeerAnswer::Greeting(Greeting { your_instance: 1.., .. })))
@@ -224,7 +231,13 @@ impl Cluster {
     async fn join(self: &Arc<Self>, address: &str) -> Result<(), Error> {
         let (mut address, mut expects) = (address.to_owned(), None);
         for _ in 0..HOPS_MAX {
-            self.require_standby_support(&address).await?;
+            // Greet first, because a cluster that is too old would add us although we can never serve it.
+            let (from, answer) =
+                self.ask(&address, expects.as_ref(), Question::Greet(()), QUESTION_TIMEOUT).await?;
+            if let PeerAnswer::Greeting(greeting) = answer {
+                require_supported(&from.host, &greeting)?;
+            }
+
             let question = Question::Join(self.config.advertise.clone());
             let (from, answer) = self.ask(&address, expects.as_ref(), question, CHANGE_TIMEOUT).await?;
             match answer {

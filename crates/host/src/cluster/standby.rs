@@ -28,13 +28,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use z4_env::OpenMode;
 use z4_registry::Registry;
-use z4_types::{ClusterVersion, HostId, Index, Kind, Millis, ShardId};
+use z4_types::{HostId, Index, Kind, Millis, ShardId};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS, QUESTION_TIMEOUT};
 use crate::error::Error;
 use crate::machine::{read, reply};
-use crate::questions::{OfShard, PeerAnswer, Question};
+use crate::questions::OfShard;
 use crate::registry_shard::SHARD;
 
 const FILE: &str = "STANDBY";
@@ -129,22 +129,6 @@ impl Cluster {
             call.await?;
         }
         Ok(())
-    }
-
-    /// If this host wants to join the standby, checks that the one at `address` would not make it a voter instead.
-    pub(super) async fn require_standby_support(&self, address: &str) -> Result<(), Error> {
-        if !self.config.standby {
-            return Ok(());
-        }
-        match self.ask(address, None, Question::Greet(()), QUESTION_TIMEOUT).await?.1 {
-            PeerAnswer::Greeting(greeting) if greeting.version >= ClusterVersion::SECOND.number().into() => {
-                Ok(())
-            }
-            _ => Err(Error::Peer(
-                Kind::Unsupported,
-                "its release knows no standby; upgrade the cluster first".into(),
-            )),
-        }
     }
 
     fn offer_standby_calls(self: &Arc<Self>) {

@@ -6,17 +6,50 @@
 use std::sync::{Arc, Weak};
 
 use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
-use z4_types::{ClusterVersion, Kind};
+use z4_types::{ClusterVersion, HostId, Kind};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS};
 use crate::boot::write_identity;
-use crate::error::Error;
+use crate::error::{Error, UPGRADE_PATH};
 use crate::identity::Identity;
+use crate::questions::Greeting;
 use crate::registry_shard::SHARD;
 
 /// The pause between two steps of a host that forms a cluster alone. Its first callers wait for these.
 const FOUNDING_PASS: std::time::Duration = std::time::Duration::from_millis(5);
+
+/// Refuses a host whose program is too old to run beside this one (ADR-0069).
+pub(super) fn require_supported(host: &HostId, greeting: &Greeting) -> Result<(), Error> {
+    if greeting.version >= ClusterVersion::OLDEST.number().into() {
+        return Ok(());
+    }
+    let why =
+        format!("host {host} runs z4 0.1.0, which cannot share a cluster with this release. {UPGRADE_PATH}");
+    Err(Error::Peer(Kind::Unsupported, why))
+}
+
+/// Returns the versions that a new member records in its directories. `newest` are those of its program.
+///
+/// # Errors
+/// `Unsupported` if the cluster is too old or too new for the program.
+pub(super) fn required_to_join(registry: &Registry, newest: &Versions) -> Result<Versions, Error> {
+    if registry.has_retired_version() {
+        // We see the registry only after we were added to it, and a missing member would block the upgrade.
+        let why = format!(
+            "the cluster has version 1, which the new host's release no longer supports; stop that host, remove it \
+             with `z4t host remove`, and upgrade the cluster. {UPGRADE_PATH}"
+        );
+        return Err(Error::Peer(Kind::Unsupported, why));
+    }
+
+    let mut required = Versions::oldest();
+    required.raise(&registry.upgrade.wanted);
+    newest
+        .can_run(&required)
+        .map_err(|needed| Error::Peer(Kind::Unsupported, format!("this cluster needs {needed}")))?;
+    Ok(required)
+}
 
 /// Takes the next step, again and again, until the host stops.
 pub(super) async fn follow(this: Weak<Cluster>) {
@@ -74,4 +107,26 @@ async fn automate_replication(cluster: &Cluster, registry: &Registry) -> Result<
         cluster.router.change(&Command::AutomateReplication { founded_with }).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p15_a_host_joins_only_clusters_of_supported_versions() {
+        let newest = Versions::new(ClusterVersion::NEWEST, Default::default());
+        let join = |number| {
+            let mut registry = Registry::unknown();
+            registry.upgrade.current.number = number;
+            registry.upgrade.wanted.number = number;
+            required_to_join(&registry, &newest).map(|required| required.number)
+        };
+
+        assert_eq!(join(0), Ok(2), "a new cluster never uses version 1");
+        assert!(join(1).expect_err("is too old").to_string().contains(UPGRADE_PATH));
+        assert_eq!(join(2), Ok(2), "the previous release can still open the directories");
+        assert_eq!(join(newest.number), Ok(newest.number));
+        assert!(join(newest.number + 1).is_err());
+    }
 }

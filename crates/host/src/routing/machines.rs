@@ -13,7 +13,7 @@ use z4_types::{HostId, Index, Kind, ShardId, Term};
 use super::{Attempt, Repeat, Route, Router, Who, is_learner};
 use crate::error::Error;
 use crate::local::EVENTS_WAIT;
-use crate::questions::{MachineAnswer, MachineCall, PeerAnswer, Propose, Query, Question, Wanted};
+use crate::questions::{MachineAnswer, MachineCall, Payer, PeerAnswer, Propose, Query, Question, Wanted};
 use crate::registry_shard::{self, SHARD};
 use crate::request::Request;
 
@@ -147,10 +147,7 @@ impl Router {
             if let Wanted::Propose(propose) = wanted {
                 self.local.check_version(shard, &propose.command, propose.batch)?;
             }
-            if let Wanted::OpenStream(_) = wanted {
-                self.require_streams()?;
-            }
-            let payer = self.payer(route.claim);
+            let payer = Payer::of(route.claim);
             let _forwarded =
                 held.as_ref().map(|held| self.count_forwarded(held.claim(), held.amount())).transpose()?;
             let question =

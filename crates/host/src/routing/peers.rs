@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_registry::{Refusal, Registry};
 use z4_transport::{Boxed, Transport};
-use z4_types::{ClusterVersion, HostId, Kind, ShardId};
+use z4_types::{HostId, Kind, ShardId};
 
 use super::Router;
 use crate::error::Error;
@@ -67,7 +67,7 @@ impl Router {
     ) -> impl Future<Output = Result<Bytes, Error>> + Send + use<> {
         let sent = self.count_forwarded(claim, arguments.len()).map(|held| {
             let call =
-                ServiceCall { name: name.to_owned(), shard: shard.0, arguments, payer: self.payer(claim) };
+                ServiceCall { name: name.to_owned(), shard: shard.0, arguments, payer: Payer::of(claim) };
             (held, self.ask(host, shard, Question::Service(call)))
         });
         async {
@@ -83,11 +83,6 @@ impl Router {
         let is_free = claim.user == 0 && claim.purpose != Purpose::Load;
         let bytes = if is_free { 0 } else { bytes + FORWARDED_OVERHEAD };
         Ok(self.local.pools[PoolKind::Forwarded].take(claim, bytes)?)
-    }
-
-    pub(super) fn payer(&self, Claim { user, is_admin, .. }: Claim) -> Option<Payer> {
-        let is_sent = user != 0 && self.local.registry().has_version(ClusterVersion::SECOND);
-        is_sent.then_some(Payer { user, is_admin })
     }
 
     /// Answers another member's call to a function.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use z4_types::{ClusterVersion, Index, Kind};
+use z4_types::{Index, Kind};
 
 use super::{Attempt, Route, Router};
 use crate::error::Error;
@@ -88,16 +88,6 @@ impl Router {
             items: VecDeque::new(),
             open: Some(open),
         })
-    }
-
-    /// Checks that other hosts understand streams. The error allows a retry, because a new cluster needs a moment.
-    pub(super) fn require_streams(&self) -> Result<(), Error> {
-        if self.local.registry().has_version(ClusterVersion::SECOND) {
-            return Ok(());
-        }
-        let what =
-            "a stream from another host needs cluster version 2; upgrade all hosts, and finish the upgrade";
-        Err(Error::Peer(Kind::Unavailable, what.into()))
     }
 
     /// Keeps a stream open until its reader is `dropped`. Failures are left to the next read.

@@ -49,7 +49,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Invalid` before cluster version 2.
-    pub fn require_standby_version(&self) -> Result<(), Refusal> {
+    fn require_standby_version(&self) -> Result<(), Refusal> {
         if self.has_version(ClusterVersion::SECOND) {
             return Ok(());
         }

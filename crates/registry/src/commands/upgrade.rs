@@ -170,6 +170,22 @@ mod tests {
     }
 
     #[test]
+    fn version_1_counts_as_retired_until_its_upgrade_has_finished() {
+        let new = cluster(0);
+        assert!(!new.has_retired_version());
+        assert_eq!(new.version_in_use(), z4_types::ClusterVersion::OLDEST);
+
+        let registry = &mut cluster(1);
+        let both_upgraded = [report("a", 2, 0), report("b", 2, 0)];
+        let finished = [UpgradeCommand::Finish, report("a", 2, 2), report("b", 2, 2)];
+        for command in both_upgraded.into_iter().chain(finished) {
+            assert!(registry.has_retired_version());
+            step(registry, command);
+        }
+        assert!(!registry.has_retired_version());
+    }
+
+    #[test]
     fn a_new_cluster_does_not_wait_a_day() {
         assert_eq!(cluster(3).upgrade.wanted.number, 3);
     }

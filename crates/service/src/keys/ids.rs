@@ -1,6 +1,6 @@
 //! Request ids and lease ids. All users share them, so none may guess or take those of another (ADR-0050).
 
-use z4_types::{ClusterVersion, Failure, RequestId, reason};
+use z4_types::{Failure, RequestId, reason};
 
 use super::Keys;
 use crate::lease_tag::{LeaseTag, hash};
@@ -9,8 +9,7 @@ use crate::storage::limited;
 impl Keys<'_> {
     /// Returns the id under which the store remembers a request of this caller.
     pub(super) fn own_request_id(self, id: RequestId) -> RequestId {
-        // A repeat through a host of 0.1.0 must have the same id.
-        if !self.0.session.is_named() || !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
+        if !self.0.session.is_named() {
             return id;
         }
         RequestId(u128::from_le_bytes(hash(

@@ -1,8 +1,6 @@
 //! Sees to it that the work of a transaction is limited (ADR-0048).
 //!
-//! The store counts the rows, if a transaction is marked for that. Until an upgrade from 0.1.0 has finished, not all
-//! replicas can. Then we count the keys of its ranges before we propose it. That stops an accident, but it knows
-//! nothing of large values, or of keys that are written in between.
+//! The store counts the rows, if a transaction is marked for that.
 
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use z4_kv::{
     Body, Command, Error, KeyRange, KvAnswer, Operation, Question, Range, Reads, TXN_OPERATIONS_MAX,
     TXN_ROWS_MAX, TXN_SCANS_MAX, Txn, limited,
 };
-use z4_types::{ClusterVersion, Failure};
+use z4_types::Failure;
 
 use super::Keys;
 
@@ -33,8 +31,7 @@ impl Keys<'_> {
             return Ok(Ok(command.encode()));
         }
 
-        let is_counted = self.store_counts_rows();
-        if reads.scans > TXN_SCANS_MAX || !is_counted && Box::pin(self.has_too_many_keys(&reads)).await? {
+        if reads.scans > TXN_SCANS_MAX {
             return Ok(Err(Error::TooMuchWork));
         }
         if reads.scans > UNTRIED_SCANS_MAX
@@ -42,7 +39,7 @@ impl Keys<'_> {
         {
             return Ok(Err(refusal));
         }
-        Ok(Ok(if is_counted { limited(&command.encode()) } else { command.encode() }))
+        Ok(Ok(limited(&command.encode())))
     }
 
     /// Reads the ranges from a view, and refuses them if that takes long. After a large delete, even a range without
@@ -70,15 +67,11 @@ impl Keys<'_> {
         Ok(Ok(()))
     }
 
-    pub(super) fn encode_question(self, question: &Question) -> Bytes {
+    pub(super) fn encode_question(question: &Question) -> Bytes {
         match question {
-            Question::Txn(_) if self.store_counts_rows() => limited(&question.encode()),
+            Question::Txn(_) => limited(&question.encode()),
             _ => question.encode(),
         }
-    }
-
-    fn store_counts_rows(self) -> bool {
-        self.0.handle().registry().has_version(ClusterVersion::SECOND)
     }
 
     async fn has_too_many_keys(self, reads: &Reads<'_>) -> Result<bool, Failure> {

@@ -52,7 +52,7 @@ pub(super) async fn watch(mut job: Job) {
 }
 
 async fn look(job: &Job) -> Result<Found, Failure> {
-    job.session.call().may_hand_over().await?;
+    job.session.call().may_hand_over()?;
     let bucket = job.bucket;
     let mut found = Found::Nothing;
     let mut after = None;

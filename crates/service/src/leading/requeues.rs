@@ -33,7 +33,7 @@ pub(super) async fn run(session: &Session, turns: &Semaphore, queue: QueueName, 
 }
 
 async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u64) -> Result<(), Failure> {
-    session.call().may_hand_over().await?;
+    session.call().may_hand_over()?;
     let requeues = session.call().queues().setup(queue).await?.config.requeues;
     let Some(requeue) = requeues.into_iter().find(|requeue| requeue.id == id) else { return Ok(()) };
     if requeue.order.user.is_some() {

@@ -5,7 +5,7 @@
 
 use z4_access::{Resource, Verb};
 use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, Settings};
-use z4_types::{BucketId, ClusterVersion, Failure, QueueName, reason};
+use z4_types::{BucketId, Failure, QueueName, reason};
 
 use super::Queues;
 use crate::step::Step;
@@ -29,7 +29,6 @@ impl Queues<'_> {
         // Otherwise one could read a queue by letting its tasks die into one's own.
         self.0.authorize(Verb::ReadPayloads, from)?;
         self.0.authorize(Verb::Push, Resource::Queue(to.as_str()))?;
-        self.0.require_version(ClusterVersion::SECOND, "a dead-letter queue").await?;
 
         let invalid = |what: String| Err(Failure::invalid("dead_letter_queue", reason::FIELD_INVALID, what));
         if to.as_str().ends_with('*') {

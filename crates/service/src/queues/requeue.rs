@@ -4,7 +4,7 @@ use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::Command;
 use z4_tasks::{Requeue, RequeueOrder, RequeueState, RequeueStep};
-use z4_types::{ClusterVersion, Failure, QueueName, reason};
+use z4_types::{Failure, QueueName, reason};
 
 use super::Queues;
 use crate::step::outcome;
@@ -63,7 +63,6 @@ impl Queues<'_> {
         step: RequeueStep,
     ) -> Result<Requeue, Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
-        self.0.require_version(ClusterVersion::SECOND, "a requeue").await?;
         let command = Command::Requeue(queue.clone(), step);
         Ok(*self.0.manage_audited(note, queue, Repeat::Unsafe, command, outcome!(Requeued)).await?)
     }

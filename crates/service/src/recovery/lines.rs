@@ -9,7 +9,7 @@ use z4_tasks::TaskLine;
 use z4_tasks::command::{Command, Import};
 use z4_tasks::outcome::{Made, Outcome};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, ClusterVersion, Failure, Kind, QueueName, TaskId, reason};
+use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
 
 use super::Recovery;
 use crate::leading::link;
@@ -90,9 +90,8 @@ impl Recovery<'_> {
         let whole = self.0.ask(bucket, &EXPORT, (queue.clone(), after)).await;
         let mut page = whole.map(|lines| Exported { lines, ..Exported::default() });
 
-        let may_skip = skips_damage && self.0.handle().registry().has_version(ClusterVersion::SECOND);
         for _ in 0..DAMAGED_TRIES {
-            if !may_skip || !page.as_ref().is_err_and(|failure| failure.kind == Kind::Corrupt) {
+            if !skips_damage || !page.as_ref().is_err_and(|failure| failure.kind == Kind::Corrupt) {
                 break;
             }
             page = self.0.ask(bucket, &EXPORT_READABLE, (queue.clone(), after)).await;

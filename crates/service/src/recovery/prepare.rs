@@ -49,7 +49,7 @@ impl Recovery<'_> {
 
         // The shards of an interrupted restore have no leaders, and nothing but its own rows.
         let looks = finds_data && !registry.recovery.is_restoring;
-        if looks && registry.has_version(ClusterVersion::SECOND) {
+        if looks {
             // A silent host would stop the restore anyway, and should do so before the clients are shut out.
             self.is_closed_everywhere().await?;
         }
@@ -63,6 +63,7 @@ impl Recovery<'_> {
     /// If some host may still accept tasks. The cluster is closed all the same.
     pub async fn prepare_restore(self, closes: bool, carried: String) -> Result<(), Failure> {
         self.require_admin()?;
+        // The registry records the lives of a cluster only after its founders have agreed on a version.
         self.0.require_version(ClusterVersion::SECOND, "a restore into a cluster with data").await?;
 
         let text = match (closes, carried.as_str()) {
@@ -95,7 +96,7 @@ impl Recovery<'_> {
             return Err(refusal("the restore has not finished; run `z4t restore FROM` again"));
         }
 
-        if begins_empty && self.0.settled_versions().await?.has_version(ClusterVersion::SECOND) {
+        if begins_empty {
             let text = "let the cluster go on without a restore".to_owned();
             self.0.audited("restore-declined", text, self.record(RecoveryCommand::BeginEmpty)).await?;
         }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use z4_host::Error;
-use z4_types::{ClusterVersion, Failure, Losses, ShardId, ShardKind};
+use z4_types::{Failure, Losses, ShardId, ShardKind};
 
 use super::{JOBS_MAX, LONG_POLL_TIMEOUT, Recovery, refusal};
 use crate::step::{Here, Step};
@@ -124,7 +124,6 @@ impl Recovery<'_> {
                  a new cluster, and fill it with `z4t restore FROM`",
             ));
         }
-        call.require_version(ClusterVersion::SECOND, "a salvage").await?;
 
         let registry = call.handle().registry();
         let known = registry.shard(shard).ok_or(Error::NoSuchShard(shard))?;

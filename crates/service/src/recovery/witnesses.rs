@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_host::Sighting;
-use z4_types::{ClusterVersion, Failure, HostId, Millis, ShardId};
+use z4_types::{Failure, HostId, Millis, ShardId};
 
 use super::{LONG_POLL_TIMEOUT, Recovery, refusal};
 use crate::step::Step;
@@ -41,11 +41,7 @@ impl Recovery<'_> {
         let call = self.0.until(self.0.deadline.sooner(3 * LONG_POLL_TIMEOUT));
         let registry = call.handle().registry();
 
-        // Hosts of 0.1.0 do not know the step.
-        let can_testify = |host: &HostId| {
-            registry.has_version(ClusterVersion::SECOND) || *host == call.handle().identity().host
-        };
-        let witnesses = registry.members().filter(|host| !lost.contains(&host.id) && can_testify(&host.id));
+        let witnesses = registry.members().filter(|host| !lost.contains(&host.id));
         let asked =
             Vec::from_iter(witnesses.map(|host| call.on_host(&host.id, ShardId(0), &TESTIFY, lost.clone())));
         Ok(Testimony::combine(try_join_all(asked).await?))

@@ -17,7 +17,7 @@ use z4_task_shard::{ScheduleChange, portable_expression};
 use z4_tasks::command::{Command, SetMode, check_schedule_name};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, QueueName, reason};
+use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, reason};
 
 use super::{FIND, Schedules, times_text};
 use crate::refusals::accepted;
@@ -71,7 +71,6 @@ impl Schedules<'_> {
     ) -> Result<Declared, Failure> {
         let own_queues = self.0.session.allowed_names(Verb::Configure, Realm::Queues)?;
         let listed = self.check_declaration(set, &schedules)?;
-        self.0.require_version(ClusterVersion::SECOND, "a set of schedules").await?;
 
         let changes = Vec::from_iter(schedules.into_iter().map(|((queue, name), mut patch)| {
             patch.cron = patch.cron.as_deref().map(portable_expression);

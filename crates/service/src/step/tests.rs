@@ -7,40 +7,13 @@ use z4_host::{Config, Host};
 
 use super::*;
 
-/// The variants that were added after 0.1.0, with their cluster version: `(2, "Outcome::Archived")`. Whoever adds one
+/// The variants that were added after 0.2.0, with their cluster version: `(3, "Outcome::Archived")`. Whoever adds one
 /// promises that it is not sent before the cluster has that version.
-const LATER_VARIANTS: &[(u8, &str)] = &[
-    (2, "Outcome::Requeued"),
-    (2, "Refusal::RequeueRunning"),
-    (2, "Refusal::NoRequeue"),
-    (2, "Attention::Failing"),
-    (2, "Attention::Interrupted"),
-    (2, "Attention::Expiring"),
-    (2, "Attention::Stuck"),
-    (2, "Attention::ScheduleSkips"),
-    (2, "Attention::Full"),
-    (2, "Attention::OutgoingStuck"),
-    (2, "Attention::BatchOpen"),
-    (2, "OnFailure::Wait"),
-    (2, "Why::Moving"),
-    (2, "Outcome::Taken"),
-    (2, "Outcome::BatchOpened"),
-    (2, "Outcome::Changed"),
-    (2, "Refusal::FollowUpsRefused"),
-    (2, "Refusal::TaskMoving"),
-    (2, "Refusal::QueueHasJobs"),
-    (2, "Refusal::KeyOutsideBatch"),
-    (2, "Refusal::BatchNotFound"),
-    (2, "Refusal::BatchFinished"),
-    (2, "Refusal::BatchTooWide"),
-    (2, "Refusal::TooManyBatches"),
-    (3, "Outcome::Rejected"),
-    (3, "Refusal::Quarantined"),
-];
+const LATER_VARIANTS: &[(u8, &str)] = &[(3, "Outcome::Rejected"), (3, "Refusal::Quarantined")];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \
     the types of all fields and variants.\n\
-    - Mark a new field with the next cluster version: #[serde(with = \"z4_types::Since::<2>\")].\n\
+    - Mark a new field with the next cluster version: #[serde(with = \"z4_types::Since::<3>\")].\n\
     - Put a new variant last, send it only in that version, and list it in LATER_VARIANTS of this test.\n\
     - If you have only renamed something, add #[serde(rename = \"old_name\")].";
 
@@ -51,7 +24,7 @@ thread_local! {
 
 /// Called by [`Step::offer`], so that no step can be forgotten.
 pub(super) fn note_schema<A: Sent, R: Sent>(name: &str) {
-    for version in 1..=ClusterVersion::NEWEST.number() {
+    for version in served_versions() {
         let name = name_in(version, name);
         let later = LATER_VARIANTS.iter().filter(|(since, _)| *since > version);
         let later: Vec<_> = later.map(|(_, variant)| *variant).collect();
@@ -70,20 +43,21 @@ async fn steps_have_the_released_schemas() {
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let _service = Service::start(host.handle().clone(), stopping);
 
-    z4_golden::pin("steps", &SCHEMAS.take(), ADVICE);
+    // The names of version 1 have no `@`, and are no longer served (ADR-0069).
+    z4_golden::pin_except("steps", &SCHEMAS.take(), ADVICE, |subject| !subject.contains('@'));
 }
 
 #[test]
 fn leftover_bytes_are_refused() {
-    assert_eq!(read::<u8>(1, &[7]), Ok(7));
-    assert_eq!(read::<u8>(1, &[7, 0]), Err(Error::unreadable()));
+    assert_eq!(read::<u8>(2, &[7]), Ok(7));
+    assert_eq!(read::<u8>(2, &[7, 0]), Err(Error::unreadable()));
 }
 
 /// A type that has gained a field and a variant.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Grown {
     Old {
-        #[serde(with = "z4_types::Since::<2>")]
+        #[serde(with = "z4_types::Since::<3>")]
         colour: u8,
         id: u8,
     },
@@ -94,22 +68,22 @@ enum Grown {
 fn a_new_field_is_sent_only_under_the_new_name() {
     let value = Grown::Old { colour: 5, id: 7 };
 
-    assert_eq!(name_in(1, "tasks.get"), "tasks.get");
-    assert_eq!(*written(1, &value), [0, 7]);
-    assert_eq!(read(1, &[0, 7]), Ok(Grown::Old { colour: 0, id: 7 }));
+    assert_eq!(name_in(2, "tasks.get"), "tasks.get@2");
+    assert_eq!(*written(2, &value), [0, 7]);
+    assert_eq!(read(2, &[0, 7]), Ok(Grown::Old { colour: 0, id: 7 }));
     assert_eq!(serde_json::json!(value)["Old"]["colour"], 5, "other formats have all fields");
 
-    assert_eq!(name_in(2, "tasks.get"), "tasks.get@2");
-    assert_eq!(*written(2, &value), [0, 5, 7]);
-    assert_eq!(read(2, &[0, 5, 7]), Ok(value));
+    assert_eq!(name_in(3, "tasks.get"), "tasks.get@3");
+    assert_eq!(*written(3, &value), [0, 5, 7]);
+    assert_eq!(read(3, &[0, 5, 7]), Ok(value));
 }
 
 #[test]
 fn a_schema_has_exactly_the_fields_and_variants_of_its_version() {
-    let first = with_wire_version(1, || schema::<Grown>("", &["Grown::New"]));
+    let first = with_wire_version(2, || schema::<Grown>("", &["Grown::New"]));
     assert_eq!(Vec::from_iter(first.values()), ["enum of 1", "Old {id: u8}"]);
 
-    let second = with_wire_version(2, || schema::<Grown>("", &[]));
+    let second = with_wire_version(3, || schema::<Grown>("", &[]));
     let all = ["enum of 2", "Old {colour: u8, id: u8}", "New enum of 2", "Ok bool", "Err text"];
     assert_eq!(Vec::from_iter(second.values()), all);
 }

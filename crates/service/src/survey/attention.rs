@@ -98,11 +98,6 @@ impl Attention {
     pub fn is_urgent(self) -> bool {
         !matches!(self, Self::Paused | Self::Dead)
     }
-
-    /// Returns whether hosts of cluster version 1 know this kind.
-    pub(super) fn is_in_first_version(self) -> bool {
-        (self as usize) < FIRST_KINDS
-    }
 }
 
 impl Needing {

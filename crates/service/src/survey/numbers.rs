@@ -40,7 +40,6 @@ pub struct SurveyedQueue {
     /// One bit for each kind of attention that its counters show.
     pub(super) needs: u8,
     /// The facts behind the other kinds.
-    #[serde(with = "z4_types::Since::<2>")]
     pub troubles: Option<Box<Troubles>>,
 }
 

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Names, Realm, Verb};
 use z4_host::{Error, Pauses, Repeat, Route};
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Millis, ShardId};
+use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
 use super::attention::{Attention, Needing};
 use super::numbers::{Numbers, Survey, SurveyedQueue};
@@ -46,7 +46,6 @@ pub struct QueueOverview {
     /// How many of them need each kind of attention that cluster version 1 has. See [`QueueOverview::needing`].
     needing: [u64; 4],
     /// The same for the later kinds.
-    #[serde(with = "z4_types::Since::<2>")]
     needing_later: Vec<u64>,
     /// The selected queues, the most urgent first.
     pub queues: Vec<SurveyedQueue>,
@@ -76,10 +75,6 @@ impl Queues<'_> {
         let handle = self.0.handle();
         let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         handle.router().refuse_if_idle()?;
-        if selection.attention.is_some_and(|attention| !attention.is_in_first_version()) {
-            call.require_version(ClusterVersion::SECOND, "selecting queues by this kind of attention")
-                .await?;
-        }
 
         // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
         let mut overview = QueueOverview::default();

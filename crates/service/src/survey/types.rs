@@ -15,7 +15,7 @@ use z4_access::{Names, Realm, Resource, Verb};
 use z4_host::{Error, PoolKind, Repeat, Route};
 use z4_task_shard::{AttemptStats, Resolution, TypeKey, TypeRecord};
 use z4_tasks::CommonError;
-use z4_types::{BucketId, ClusterVersion, Duration, Failure, HostId, Millis, QueueName, ShardId};
+use z4_types::{BucketId, Duration, Failure, HostId, Millis, QueueName, ShardId};
 
 use super::is_unanswered;
 use super::ring::Span;
@@ -184,7 +184,6 @@ impl Call<'_> {
         }
         let names = self.session.allowed_names(Verb::Read, Realm::Queues)?.ranges().to_vec();
         self.handle().router().refuse_if_idle()?;
-        self.require_version(ClusterVersion::SECOND, "counting attempts by type").await?;
 
         // During an outage we cannot know whether the queue exists, and answer anyway.
         if let Some(queue) = &queue {

@@ -13,7 +13,7 @@
 use z4_access::{Resource, Verb};
 use z4_filter::{Field, Fields, Filter, ParseError, Window};
 use z4_tasks::{ListFilter, TaskInfo};
-use z4_types::{ClusterVersion, Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
+use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
 
 use crate::call::Call;
 
@@ -32,25 +32,18 @@ impl Wanted {
     }
 }
 
-/// Checks a filter for the tasks of `queues`, and returns the text to send to other hosts, which may run an older
-/// release.
+/// Checks a filter for the tasks of `queues`.
 ///
 /// # Errors
-/// `Invalid`, with the position of the mistake. Also fails if the caller or the cluster cannot use one of its fields.
-pub(crate) async fn portable(call: Call<'_>, queues: Resource<'_>, text: &str) -> Result<String, Failure> {
-    let portable = z4_filter::portable(text).map_err(invalid)?;
+/// `Invalid`, with the position of the mistake. Also fails if the caller may not use one of its fields.
+pub(crate) fn check(call: Call<'_>, queues: Resource<'_>, text: &str) -> Result<(), Failure> {
     let needs = parse(text, Millis(0))?.bounds().needs();
 
     // Which tasks match would tell their payloads, one guess at a time.
     if needs.has(Field::Payload) {
         call.authorize(Verb::ReadPayloads, queues)?;
     }
-    for field in [Field::Type, Field::Cause, Field::Payload, Field::Label] {
-        if needs.has(field) {
-            call.require_version(ClusterVersion::SECOND, &format!("a filter by {}", field.name())).await?;
-        }
-    }
-    Ok(portable)
+    Ok(())
 }
 
 /// Returns a filter as the audit trail has it. That is read without `read-payloads`, and outlives the tasks. So a

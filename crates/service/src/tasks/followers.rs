@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_access::{Resource, Verb};
 use z4_tasks::Follower;
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, TaskId};
+use z4_types::{BucketId, BucketSet, Failure, TaskId};
 
 use super::Tasks;
 use super::removal::check_count;
@@ -60,7 +60,6 @@ impl Tasks<'_> {
     ) -> Result<(Vec<Follower>, String), Failure> {
         check_count(ids.len())?;
         self.0.authorize_tasks(&[Verb::Read], ids.iter().copied()).await?;
-        self.0.require_version(ClusterVersion::SECOND, "a list of followers").await?;
         let last = last_pair(page_token)?;
         let start = last.map(|(waits_for, follower)| (follower.bucket(), waits_for));
 

@@ -14,7 +14,7 @@ use z4_host::{Error, Repeat};
 use z4_tasks::command::Which;
 use z4_tasks::{ListFilter, Page, PageToken, Read, TaskInfo};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, hex, unhex};
+use z4_types::{BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, hex, unhex};
 
 use super::Tasks;
 use super::filters::{self, Wanted};
@@ -50,7 +50,6 @@ pub struct Listing {
     /// The largest number of tasks on a page. Without a filter, there are never more than a thousand.
     pub limit: u32,
     /// Whether to begin with the latest `deliver_at`.
-    #[serde(with = "z4_types::Since::<2>")]
     pub newest_first: bool,
 }
 
@@ -92,8 +91,8 @@ pub(super) static LIST: Step<Paging, (Millis, Page)> =
 
 impl Tasks<'_> {
     /// Returns a page of tasks. Each page is linearizable. `page_token` is empty for the first one.
-    pub async fn list(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.prepare_list(&mut listing).await?;
+    pub async fn list(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+        self.check_list(&listing)?;
         let (now, mut page) =
             self.0.ask(BucketId::of(&listing.queue), &LIST, (listing, after(page_token)?, None)).await?;
         self.hide_payloads(&mut page.tasks);
@@ -102,8 +101,8 @@ impl Tasks<'_> {
     }
 
     /// Returns a page of tasks as the nearest replica knows them. No page is older than the one before it.
-    pub async fn list_stale(self, mut listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
-        self.prepare_list(&mut listing).await?;
+    pub async fn list_stale(self, listing: Listing, page_token: &str) -> Result<TaskPage, Failure> {
+        self.check_list(&listing)?;
         let (way, before) =
             (self.0.route(BucketId::of(&listing.queue), Repeat::Reads), stale::Position::of(page_token)?);
         let mut page = self.0.run(way.stale(), &stale::LIST, || (listing.clone(), before)).await?;
@@ -111,14 +110,10 @@ impl Tasks<'_> {
         Ok(page)
     }
 
-    async fn prepare_list(self, listing: &mut Listing) -> Result<(), Failure> {
+    fn check_list(self, listing: &Listing) -> Result<(), Failure> {
         let queue = Resource::Queue(listing.queue.as_str());
         self.0.authorize(Verb::Read, queue)?;
-        listing.filter = filters::portable(self.0, queue, &listing.filter).await?;
-        if listing.newest_first {
-            self.0.require_version(ClusterVersion::SECOND, "a list in another order").await?;
-        }
-        Ok(())
+        filters::check(self.0, queue, &listing.filter)
     }
 
     /// Returns the results of the tasks on a page, in their order. If they are large, it shortens the page.

@@ -9,7 +9,7 @@ use z4_tasks::command::{Condition, Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_tasks::{encode_create, task_of, with_condition, with_standings};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, ClusterVersion, Failure, Millis, QueueName, RequestId, TaskId, reason};
+use z4_types::{BucketId, Failure, Millis, QueueName, RequestId, TaskId, reason};
 
 use super::Tasks;
 use super::split::ITEM_OVERHEAD;
@@ -69,7 +69,6 @@ impl<'a> Tasks<'a> {
         condition: Condition,
         tasks: &[NewTask],
     ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
-        self.0.require_version(ClusterVersion::SECOND, "a conditional push").await?;
         if tasks.iter().any(|task| !task.after.is_empty() || task.batch().is_some()) {
             return Err(Failure::invalid(
                 "tasks",
@@ -95,12 +94,7 @@ impl<'a> Tasks<'a> {
     pub(crate) async fn may_wait_for(self, awaited: &BTreeSet<TaskId>) -> Result<(), Failure> {
         // Whoever waits for a task learns when and how it ends.
         let tasks = awaited.clone().into_iter().map(task_of);
-        self.0.authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], tasks).await?;
-
-        if awaited.iter().any(|id| task_of(*id) != *id) {
-            self.0.require_version(ClusterVersion::SECOND, "waiting for the retry of a dead task").await?;
-        }
-        Ok(())
+        self.0.authorize_tasks(&[Verb::Read, Verb::Push, Verb::Consume], tasks).await
     }
 
     fn count_refused(self, made: &[Result<Made, Refusal>]) {

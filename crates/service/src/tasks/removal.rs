@@ -16,9 +16,7 @@ use z4_tasks::ListFilter;
 use z4_tasks::command::{Command, Target};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
-use z4_types::{
-    BucketId, ClusterVersion, Failure, Kind, Millis, QueueName, TaskId, TaskState, TaskStates, hex, reason,
-};
+use z4_types::{BucketId, Failure, Kind, Millis, QueueName, TaskId, TaskState, TaskStates, hex, reason};
 
 use super::list::{self, LIST, Listing, Timing};
 use super::selection::{BATCH, REST_MAX};
@@ -85,10 +83,10 @@ impl Tasks<'_> {
         before: Option<u64>,
         page_token: &str,
     ) -> Result<RemovalPlan, Failure> {
-        self.check_removal(removal).await?;
+        self.check_removal(removal)?;
         let Removal { queue, purged, filter } = removal;
         self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
-        let filter = filters::portable(self.0, Resource::Queue(queue.as_str()), filter).await?;
+        filters::check(self.0, Resource::Queue(queue.as_str()), filter)?;
         let states = purged.unwrap_or(TaskStates::OPEN);
 
         // The token has the place in `ORDER`, and then the token of that list.
@@ -152,7 +150,6 @@ impl Tasks<'_> {
         for verb in [Verb::Read, Verb::ReadPayloads] {
             self.0.authorize_tasks(&[verb], ids.iter().copied()).await?;
         }
-        self.0.require_version(ClusterVersion::SECOND, "an export by id").await?;
 
         let text = || format!("export tasks by id, beginning with {}", ids[0]);
         self.0.audit_series("tasks-exported", &format!("#{}", ids[0].queue()), ids.len() as u64, text).await;
@@ -168,7 +165,7 @@ impl Tasks<'_> {
         removal: &Removal,
         tasks: &[(TaskId, Option<u64>)],
     ) -> Result<Vec<bool>, Failure> {
-        self.check_removal(removal).await?;
+        self.check_removal(removal)?;
         check_count(tasks.len())?;
         let Some(&(first, _)) = tasks.first() else { return Ok(Vec::new()) };
 
@@ -239,15 +236,13 @@ impl Tasks<'_> {
         Ok(removed)
     }
 
-    async fn check_removal(self, removal: &Removal) -> Result<(), Failure> {
+    fn check_removal(self, removal: &Removal) -> Result<(), Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(removal.queue.as_str()))?;
         let problem = match (removal.purged, removal.filter.trim()) {
             (None, "") => {
                 "is empty, which would cancel all tasks. Give a filter, or purge the queue if you mean all"
             }
-            (None, _) | (_, "") => {
-                return self.0.require_version(ClusterVersion::SECOND, "an exact removal").await;
-            }
+            (None, _) | (_, "") => return Ok(()),
             (Some(_), _) => "cannot be combined with `states`; leave one of them out",
         };
         let reason = if removal.purged.is_some() { reason::FIELD_INVALID } else { reason::FIELD_MISSING };

@@ -90,11 +90,11 @@ impl Tasks<'_> {
         let call = self.0.aside();
         let began = Instant::now();
         let mut names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
-        let filter = filters::portable(call, Resource::Any(Realm::Queues), filter).await?;
-        if filters::parse(&filter, Millis(0))?.bounds().needs().has(z4_filter::Field::Payload) {
+        filters::check(call, Resource::Any(Realm::Queues), filter)?;
+        if filters::parse(filter, Millis(0))?.bounds().needs().has(z4_filter::Field::Payload) {
             names = names.intersection(&call.session.allowed_names(Verb::ReadPayloads, Realm::Queues)?);
         }
-        let (mut unread, mut from) = unread(&filter, page_token)?;
+        let (mut unread, mut from) = unread(filter, page_token)?;
         call.handle().router().refuse_if_idle()?;
 
         let mut room =
@@ -109,7 +109,7 @@ impl Tasks<'_> {
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
             let names = names.ranges().to_vec();
-            let part = Part { filter: filter.clone(), names, buckets, from: from.clone(), room };
+            let part = Part { filter: filter.to_owned(), names, buckets, from: from.clone(), room };
 
             let found = match call.run(call.route(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
                 Ok(found) => found,

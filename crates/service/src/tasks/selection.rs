@@ -129,7 +129,7 @@ impl Tasks<'_> {
     /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be
     /// done.
     pub async fn change_all(self, mut selection: Selection, action: Action) -> Result<Matched, Failure> {
-        let Selection { queue, filter, dry_run, page_token } = &mut selection;
+        let Selection { queue, filter, dry_run, page_token } = &selection;
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
         if *dry_run || !filter.trim().is_empty() {
             // Counts of matches would tell all about the tasks, one guess at a time.
@@ -141,7 +141,7 @@ impl Tasks<'_> {
             // Tasks that have this payload already are not counted, so the answer tells about payloads.
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
         }
-        *filter = filters::portable(self.0, Resource::Queue(queue.as_str()), filter).await?;
+        filters::check(self.0, Resource::Queue(queue.as_str()), filter)?;
         if *dry_run {
             return self.change_batches(selection, action).await;
         }

@@ -11,8 +11,7 @@ use z4_tasks::command::{Command, FollowUp, NewTask, Settlement, Target, Verdict,
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Read, TaskInfo};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels,
-    reason,
+    BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels, reason,
 };
 
 use super::split::each;
@@ -77,7 +76,6 @@ impl Tasks<'_> {
     pub async fn predecessors(self, id: TaskId, page_token: &str) -> Result<(Summaries, String), Failure> {
         let verbs = [Verb::Read, Verb::Push, Verb::Consume];
         self.0.authorize_tasks(&verbs, once(id)).await?;
-        self.0.require_version(ClusterVersion::SECOND, "a list of predecessors").await?;
         let from: usize =
             if page_token.is_empty() { 0 } else { page_token.parse().map_err(|_| bad_token())? };
 
@@ -96,7 +94,6 @@ impl Tasks<'_> {
             let what = format!("has {} tasks; send back at most {SENT_BACK_MAX} at a time", ids.len());
             return Err(Failure::invalid("ids", reason::BATCH_TOO_LARGE, what));
         }
-        self.0.require_version(ClusterVersion::SECOND, "a dead-letter queue").await?;
 
         let mut answers = Vec::new();
         let mut moves = Vec::new();
@@ -125,14 +122,14 @@ impl Tasks<'_> {
     }
 
     /// Turns the acks whose follow-ups cannot be accepted into nacks or releases. Returns their positions and refusals.
-    pub(super) async fn admit_follow_ups(
+    pub(super) fn admit_follow_ups(
         self,
         settlements: &mut [Settlement],
     ) -> Result<Vec<(usize, Refusal)>, Failure> {
         let mut refusals = Vec::new();
         for (at, Settlement { verdict, .. }) in settlements.iter_mut().enumerate() {
             let Verdict::AckThen { follow_ups, .. } = verdict else { continue };
-            let Err(failure) = Box::pin(self.may_follow_up(follow_ups)).await else { continue };
+            let Err(failure) = self.may_follow_up(follow_ups) else { continue };
 
             // Another host or another moment will do, and the handler need not run again for that.
             if !matches!(failure.kind, Kind::Denied | Kind::Conflict | Kind::Overloaded) {
@@ -150,12 +147,11 @@ impl Tasks<'_> {
         Ok(refusals)
     }
 
-    async fn may_follow_up(self, follow_ups: &[FollowUp]) -> Result<(), Failure> {
+    fn may_follow_up(self, follow_ups: &[FollowUp]) -> Result<(), Failure> {
         for FollowUp { queue, task } in follow_ups {
             self.admit_labels(task)?;
             self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
         }
-        self.0.require_version(ClusterVersion::SECOND, "a follow-up").await?;
 
         let tasks = || follow_ups.iter().map(|follow_up| &follow_up.task);
         self.0.session.count_follow_ups(Amount::of(tasks()))?;
@@ -164,11 +160,6 @@ impl Tasks<'_> {
 
     /// Checks those labels of a new task that have a meaning for z4.
     pub(crate) fn admit_labels(self, task: &NewTask) -> Result<(), Failure> {
-        if task.has_large_labels() && !self.0.handle().registry().has_version(ClusterVersion::SECOND) {
-            let what = "large data labels need cluster version 2; see `z4t upgrade`";
-            return Err(Failure::new(Kind::Conflict, reason::UPGRADE_NEEDED, what));
-        }
-
         // A task with the labels of a dead letter may be sent "back" by an operator. So it counts as a push there.
         let origin = labels::get(&task.metadata, labels::DEAD_QUEUE);
         origin.map_or(Ok(()), |queue| self.0.authorize(Verb::Push, Resource::Queue(queue)))

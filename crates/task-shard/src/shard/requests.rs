@@ -162,7 +162,6 @@ pub struct Terms {
     /// Who the consumer is.
     pub origin: Origin,
     /// Whether the consumer takes several tasks of a serial group at a time.
-    #[serde(with = "z4_types::Since::<2>")]
     pub in_runs: bool,
 }
 
@@ -201,7 +200,6 @@ pub struct ConsumerInfo {
     /// Some of these tasks.
     pub tasks: Vec<TaskId>,
     /// Whether it polls, or is known only by its leases.
-    #[serde(with = "z4_types::Since::<2>")]
     pub is_without_stream: bool,
 }
 

@@ -52,7 +52,6 @@ pub enum Why {
         /// When the lease ends.
         until: Millis,
         /// Whether it has not begun, because it waits there for a chance to run alone (ADR-0054).
-        #[serde(with = "z4_types::Since::<2>")]
         awaits_isolation: bool,
     },
     /// The task waits until other tasks have ended.

@@ -46,7 +46,6 @@ pub struct FailureCount {
     /// The one that has failed last. It is dead if any is.
     pub example: TaskId,
     /// More about them. `None` if the answer comes from another host, and the cluster still has version 1.
-    #[serde(with = "z4_types::Since::<2>")]
     pub details: Option<FailureDetails>,
 }
 

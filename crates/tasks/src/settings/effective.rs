@@ -59,16 +59,12 @@ pub struct Effective {
     /// How long dead tasks are kept.
     pub dead_retention: Option<Duration>,
     /// Whether nobody has set a retention, so that the latest finished tasks are kept.
-    #[serde(with = "z4_types::Since::<2>")]
     pub keeps_recent: bool,
     /// The queue to which dead tasks move.
-    #[serde(with = "z4_types::Since::<2>")]
     pub dead_letter_queue: Option<QueueName>,
     /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks.
-    #[serde(with = "z4_types::Since::<2>")]
     pub retroactive: bool,
     /// How long a request of the queue's webhook may take. `None`: it has no webhook.
-    #[serde(with = "z4_types::Since::<2>")]
     pub webhook_timeout: Option<Duration>,
 }
 

@@ -25,7 +25,6 @@ pub struct Policies {
     /// Whether nothing is delivered and no schedule fires, as after a restore.
     pub is_held: bool,
     /// How many bytes of recent tasks the shard may keep. Cluster version 1 keeps none.
-    #[serde(with = "z4_types::Since::<2>")]
     pub recent_bytes: u64,
 }
 

@@ -294,7 +294,7 @@ fn write_directories(
         cluster_name: config.cluster_name.clone(),
         host: config.host.clone(),
         instance,
-        required: Default::default(),
+        required: z4_registry::Versions::oldest(),
     };
     z4_host::write_identity(config, &**disk, &identity).map_err(|error| error.to_string())
 }

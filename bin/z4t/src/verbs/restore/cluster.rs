@@ -9,7 +9,7 @@
 use serde_json::json;
 use z4_backup::{Backup, Contents, Place, RATE_DEFAULT, SavedQueue};
 use z4_proto::v1::{BeginRestoreRequest, ImportSetupRequest, PrepareRestoreRequest};
-use z4_types::{BucketSet, ClusterVersion, QueueName};
+use z4_types::{BucketSet, QueueName};
 
 use super::upload::Upload;
 use super::{Source, Target, described_queues, tasks_by_queue, users};
@@ -48,10 +48,9 @@ pub(super) async fn run(
 
     let present = Present::of(&source, target);
     present.check(options)?;
-    let can_close = target.registry.has_version(ClusterVersion::SECOND);
-    if present.has_data() && !can_close {
+    if target.registry.has_retired_version() {
         return Err(Failure::Conflict(
-            "this cluster has data, and needs cluster version 2 to save it; see `z4t upgrade status`".into(),
+            "this cluster has version 1; upgrade it first, or use z4t 0.2.0".into(),
         ));
     }
 
@@ -62,23 +61,15 @@ pub(super) async fn run(
 
     source.announce(&contents, options.empty, &mut preview)?;
     preview.needs_yes = present.has_data();
-    if target.registry.is_known() {
-        present.show(z4, &save_to, &mut preview).await?;
-    } else {
-        preview.line(
-            "goes",
-            "nothing: this host of 0.1.0 cannot say whether there is data, but refuses if there is",
-        );
-    }
+    present.show(z4, &save_to, &mut preview).await?;
     show_state(&source, target, &mut preview);
     let warning = users::choose(&mut source, target, options.old_users, &mut preview).await;
     if !preview.agreed(z4, options.consent, "Restore this backup?")? {
         return Ok(());
     }
 
-    // An empty cluster of version 1 cannot be closed, but it can be restored as in 0.1.0.
     let mut carried = state.carried.clone();
-    if can_close && !state.is_restoring {
+    if !state.is_restoring {
         let saved = close_and_save(z4, &source, &save_to, options).await;
         if saved.is_err() && prepare(z4, false, "").await.is_ok() {
             output::talk(format_args!("the restore has not begun, and nothing was changed"));
@@ -192,10 +183,6 @@ fn show_state(source: &Source, Target { registry, .. }: &Target, preview: &mut P
     if !carried.is_empty() && !registry.recovery.is_preparing {
         let fate = if registry.recovery.is_restoring { "stays" } else { "goes" };
         preview.line(fate, format!("what an interrupted restore has saved in {carried}"));
-    }
-    if !registry.has_version(ClusterVersion::SECOND) {
-        preview
-            .line("clients", Text::warn("must be restarted, because this cluster does not have version 2"));
     }
 }
 

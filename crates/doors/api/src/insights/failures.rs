@@ -3,7 +3,7 @@
 use z4_proto::v1;
 use z4_service::Call;
 use z4_tasks::{FailureCount, Failures};
-use z4_types::{ClusterVersion, Failure};
+use z4_types::Failure;
 
 use crate::convert::{queue_name, timestamp};
 use crate::messages::id_text;
@@ -14,12 +14,11 @@ pub(super) async fn list(
 ) -> Result<v1::ListFailuresResponse, Failure> {
     let Failures { errors, counted, is_sample, .. } =
         call.queues().failures(queue_name(&request.queue, "queue")?).await?;
-    let can_filter = call.service().handle().registry().has_version(ClusterVersion::SECOND);
-    let failures = errors.into_iter().map(|each| count(each, can_filter)).collect();
+    let failures = errors.into_iter().map(count).collect();
     Ok(v1::ListFailuresResponse { failures, counted, is_sample })
 }
 
-fn count(count: FailureCount, can_filter: bool) -> v1::FailureCount {
+fn count(count: FailureCount) -> v1::FailureCount {
     let FailureCount { error, dead, retrying, example, details } = count;
     let counts =
         v1::FailureCount { error, dead, retrying, example_id: id_text(example), ..Default::default() };
@@ -28,7 +27,7 @@ fn count(count: FailureCount, can_filter: bool) -> v1::FailureCount {
         details.location.map(|location| (location.place, location.code)).unwrap_or_default();
     v1::FailureCount {
         cause: details.cause.to_string(),
-        filter: if can_filter { format!("cause = \"{}\"", details.cause) } else { String::new() },
+        filter: format!("cause = \"{}\"", details.cause),
         first_seen: details.first_seen.map(timestamp),
         last_seen: details.last_seen.map(timestamp),
         r#type: details.task_type.unwrap_or_default(),

@@ -203,7 +203,7 @@ async fn a_task_is_created_leased_and_acked_and_then_deleted() {
     assert_eq!((leased[0].id.as_str(), &leased[0].payload[..]), (id.as_str(), &b"hello"[..]));
     assert_eq!(z4.get(&id).await.expect("is there").state(), v1::TaskState::Leased);
     assert!(z4.settle(vec![ack(&id, leased[0].token)]).await.is_empty());
-    // This host has no controller, so it stays in cluster version 1.
+    // This host has no controller, so it is never founded and keeps no recent tasks.
     refused(z4.get(&id).await, Code::NotFound, reason::TASK_NOT_FOUND);
     let again = z4.settle(vec![ack(&id, leased[0].token)]).await;
     assert_eq!(again[0].1.reason, reason::TASK_NOT_FOUND);

@@ -46,21 +46,8 @@ pub(super) struct Offer {
 pub(super) async fn offer(visit: &Visit, action: Bulk, total: u64) -> Result<Offer, Failure> {
     let no_file =
         |why: &str| Html::from(Notice::new(Tone::Warn, "Only a backup can undo this.").line(why.to_owned()));
-    let looked = async {
-        let page = plan(visit, action, 0, String::new()).await?;
-        Ok::<_, Failure>((
-            followers(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?,
-            page,
-        ))
-    };
-    let (mut followers, page) = match looked.await {
-        Err(failure) if failure.reason == reason::UPGRADE_NEEDED => {
-            let about =
-                no_file("The dashboard can save tasks when the upgrade is finished. Until then, use z4t.");
-            return Ok(Offer { about: Some(about), ..Offer::default() });
-        }
-        looked => looked?,
-    };
+    let page = plan(visit, action, 0, String::new()).await?;
+    let mut followers = followers(visit, page.tasks.iter().map(|task| task.id.clone()).collect()).await?;
 
     let bytes = (page.bytes / page.tasks.len().max(1) as u64).saturating_mul(total);
     let file = if total == 0 {

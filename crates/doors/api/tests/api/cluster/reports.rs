@@ -39,8 +39,9 @@ async fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
 
     // The host stays connected, so it does not count as silent. The step has a name in each cluster version, and a new
     // cluster changes its version at about this moment.
-    for name in ["cluster.report", "cluster.report@2"] {
-        cluster.machines[1].handle().router().offer(name, |_, _, _| std::future::pending());
+    for version in z4_types::ClusterVersion::OLDEST.number()..=z4_types::ClusterVersion::NEWEST.number() {
+        let name = format!("cluster.report@{version}");
+        cluster.machines[1].handle().router().offer(&name, |_, _, _| std::future::pending());
     }
     let without_b = until("the others answer in time", async || {
         let answer = tokio::time::timeout(Duration::from_secs(5), reporting(&client)).await;

@@ -199,7 +199,7 @@ async fn a_new_leader_knows_that_a_queue_fails_and_types_are_added_up_over_hosts
     let mut cluster = Cluster::start().await;
     let client = cluster.client(0);
     let types = async |queue| client.types(queue, Span::Hour, TypeOrder::Unspecified, 0).await;
-    until("the cluster has version 2", async || types(None).await.is_ok()).await;
+    until("the cluster answers", async || types(None).await.is_ok()).await;
     assert_eq!(types(Some("mail")).await.expect_err("is not there").kind(), Kind::NotFound);
 
     for leader in [NAMES[1], NAMES[2]] {

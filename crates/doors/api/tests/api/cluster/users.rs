@@ -536,7 +536,7 @@ async fn she_sees_only_the_types_of_her_queues_and_no_line_of_code() {
     let cluster = Secured::start(1).await;
     let (admin, ann) = (&cluster.admin, cluster.ann(&["viewer"]).await);
     let types = async |client: &Client, queue| client.types(queue, Span::Hour, TypeOrder::Failures, 0).await;
-    until("the cluster has version 2", async || types(admin, None).await.is_ok()).await;
+    until("the cluster answers", async || types(admin, None).await.is_ok()).await;
     for queue in ["mail/a", "pay/a"] {
         cluster.push(queue).await;
         let task = until("it is due", async || admin.lease(Lease::one(queue)).await.ok()?.pop()).await;

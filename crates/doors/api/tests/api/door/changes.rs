@@ -86,7 +86,7 @@ async fn a_task_can_be_changed_if_it_is_waiting_and_its_etag_matches() {
     fails(refused, Kind::Conflict, reason::TASK_LEASED);
     let word = held.settle(Verdict::NackDead { reason: "no".into() });
     client.settle(&[word]).await.expect("settles");
-    fails(client.update(id, TaskPatch::new().priority(1)).await, Kind::Conflict, reason::TASK_STATE);
+    fails(client.update(id, TaskPatch::new().delay(HOUR)).await, Kind::Conflict, reason::TASK_STATE);
 
     let dead = client.get(id).await.expect("is kept");
     let other = client.create("mail", NewTask::new("c")).await.expect("created");

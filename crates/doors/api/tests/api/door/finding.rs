@@ -162,7 +162,7 @@ async fn a_filter_with_the_quoted_error_redrives_exactly_its_tasks() {
     }
     let found = client.failures("mail").await.expect("counts");
     assert_eq!((found.failures.len(), found.counted, found.is_sample), (8, 77, false));
-    assert!(found.failures.iter().all(|group| group.filter.is_empty()), "cluster version 1 would refuse it");
+    assert!(found.failures.iter().all(|group| group.filter.starts_with("cause = ")));
     for (count, error) in (1..).zip(errors) {
         let quoted = z4_filter::quote(z4_types::cut(error, REASON_BYTES_MAX));
         let filter = format!("state = dead AND last_error = {quoted}");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 use z4_proto::v1::{self, Task};
-use z4_types::{Failure, TaskId, reason};
+use z4_types::{Failure, TaskId};
 
 use crate::clock::millis;
 use crate::visit::{Called as _, ROWS, Visit};
@@ -43,16 +43,9 @@ pub(super) async fn sorted(
     order: &str,
     token: &str,
 ) -> Result<Found, Failure> {
-    let found = match queue {
+    match queue {
         "" => of_all_queues(visit, filter, order, token).await,
         _ => read(visit, queue, filter, order, token).await,
-    };
-    match found {
-        Err(failure) if failure.reason == reason::UPGRADE_NEEDED => {
-            let caveat = "They can be sorted when the upgrade is finished.".to_owned();
-            Ok(Found { caveat, ..read(visit, queue, filter, "", token).await? })
-        }
-        found => found,
     }
 }
 
