@@ -25,9 +25,9 @@ pub(super) const TOOLS: &[&str] =
 
 /// What happens under load, and how many hosts there are afterwards.
 const STEPS: [(&str, &str, usize); 8] = [
-    ("a rolling upgrade", "helm upgrade z4 chart --reuse-values", 3),
+    ("a rolling upgrade", "helm upgrade z4 chart --reuse-values --set image.tag=new", 3),
     ("a rollback", "helm rollback z4", 3),
-    ("the second upgrade", "helm upgrade z4 chart --reuse-values", 3),
+    ("the second upgrade", "helm upgrade z4 chart --reuse-values --set image.tag=new", 3),
     ("finishing it", "z4t upgrade finish --yes", 3),
     ("scaling to 5", "helm upgrade z4 chart --reuse-values --set replicas=5", 5),
     ("scaling to 3", "helm upgrade z4 chart --reuse-values --set replicas=3", 3),

@@ -16,7 +16,8 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::ChildStdout;
-use z4_client::{Lease, OverviewRequest};
+use z4_client::{Lease, OverviewRequest, Span};
+use z4_proto::v1::{ExportTasksByIdRequest, ListFollowersRequest, PlanRestoreRequest};
 use z4_testkit::{Port, Process, Servers, TIMEOUT, isolate, say};
 
 use crate::previous_release::{self, VERSION};
@@ -35,6 +36,22 @@ const NOT_LOGGED: [&str; 2] = [
     "hand-over",
 ];
 
+/// The prefixes of calls that this test does not make yet. Only their recorded schemas are compared.
+const NOT_MADE: [&str; 9] = [
+    // These need damaged rows.
+    "salvage.",
+    "tasks.export-readable",
+    // These need a browser, an SQS client, and a user with a share of the schedules.
+    "sessions.",
+    "tasks.first_deliveries",
+    "schedules.check_share",
+    // These need a user's machine with streams.
+    "machine.open_stream",
+    "machine.read_stream",
+    "machine.keep_stream",
+    "machine.close_stream",
+];
+
 /// Commands, and something that each must print. `ID` is a waiting task. Spaces separate arguments, so SQL has tabs.
 const DAILY_WORK: &[(&str, &str)] = &[
     ("queue set mail --events-kept 100 --retention 1h --max-attempts 1", ""),
@@ -49,6 +66,7 @@ const DAILY_WORK: &[(&str, &str)] = &[
     ("queue list", r#""dead":1"#),
     ("queue explain mail", "mail"),
     ("queue failures mail", "broken"),
+    ("queue types mail", ""),
     ("queue forecast mail", r#""later":1"#),
     ("queue group get mail acme", r#""waiting":1"#),
     ("queue group list mail", "acme"),
@@ -120,7 +138,8 @@ fn released_calls() -> Result<BTreeSet<String>> {
             workspace::root().join("testing/golden/releases").join(VERSION).join(file),
         )?;
         let names = recording.lines().filter_map(|line| line.split([' ', '@']).next());
-        calls.extend(names.filter(|name| !NOT_LOGGED.contains(name)).map(str::to_owned));
+        let made = names.filter(|name| !NOT_MADE.iter().any(|prefix| name.starts_with(prefix)));
+        calls.extend(made.filter(|name| !NOT_LOGGED.contains(name)).map(str::to_owned));
     }
     Ok(calls)
 }
@@ -139,6 +158,7 @@ impl<'a> Cluster<'a> {
 
         // First `peer1` is a follower, which applies the entries of the other program.
         cluster.work(&task).await?;
+        cluster.run_workflows(&task).await?;
         cluster.z4t("shard split 1").await?;
         cluster.verify().await?;
 
@@ -183,6 +203,13 @@ impl<'a> Cluster<'a> {
             server.serving(TIMEOUT).await?;
         }
 
+        // Until the founders have agreed on a version, 0.2.0 calls steps by names that this build no longer serves.
+        for server in &servers[..3] {
+            let has_version =
+                async || Ok(server.admin().get_upgrade(Default::default()).await?.version != "1");
+            WAIT.until("the cluster has its version", has_version).await?;
+        }
+
         // Whoever was elected, the second transfer of each shard goes to the other program.
         let cluster = Self { servers, called };
         for host in ["peer3", "peer2"] {
@@ -205,18 +232,39 @@ impl<'a> Cluster<'a> {
         ensure!(leased.len() == 1 && leased[0].payload == "report", "{leased:?}");
         ensure!(client.list_queues(10, "").await?.items.len() == 2, "a queue is not listed");
         client.overview(OverviewRequest::default()).await?;
+        client.type_history(None, None, Span::Hour).await?;
+        client.plan_restore(PlanRestoreRequest { find_data: true }).await?;
 
         let done = self.field("task push mail quick", "id").await?;
         self.prints("consume mail --count 1", "quick").await?;
         self.prints(&format!("task wait {done}"), "done").await?;
 
         // A user of only some queues makes the host ask which queue a task is in. Its quota makes it ask for reports.
-        let url = self.field("user create ann --role viewer --queues mail --tasks 100", "url").await?;
+        let url =
+            self.field("user create ann --role viewer --queues mail --tasks 100 --bytes 1GiB", "url").await?;
         let (login, _) = url.split_once('@').context("the URL has no token")?;
         let (_, ca) = url.split_once('?').context("the URL has no CA")?;
         let url = format!("{login}@{}?{ca}", self.servers[0].service.address());
         let as_ann = tools::z4t(self.called, ("Z4_URL", url));
         tools::with_words(as_ann(), &format!("task get {task}")).await.map(drop)
+    }
+
+    /// Makes the calls about batches, dependencies, dead letters and sets of schedules.
+    async fn run_workflows(&self, task: &str) -> Result<()> {
+        let batch = self.field("batch open photos --description holiday", "id").await?;
+        self.prints(&format!("batch get {batch}"), "holiday").await?;
+        self.prints("batch list photos", "holiday").await?;
+        self.z4t("queue set photos --dead-letter-queue reports").await?;
+        std::fs::write(self.servers.folder().join("schedules.toml"), "schedule = []")?;
+        self.z4t("schedule declare shop schedules.toml").await?;
+
+        let client = self.servers[0].admin();
+        let follower = self.field(&format!("task push photos next --after {task}"), "id").await?;
+        ensure!(client.predecessors(follower.parse()?).await?.len() == 1, "the predecessor is not listed");
+        let ids = vec![task.to_owned()];
+        client.list_followers(ListFollowersRequest { ids: ids.clone(), ..Default::default() }).await?;
+        client.export_tasks_by_id(ExportTasksByIdRequest { ids }).await?;
+        Ok(())
     }
 
     /// Makes the reads that a host passes on only if it has no replica.
@@ -269,10 +317,7 @@ impl<'a> Cluster<'a> {
         self.z4t("shard update kv --voters 1 --pin peer2").await?;
         self.verify().await?;
         self.servers[2].kill()?;
-        if let Err(refusal) = self.z4t("rescue apply --lost peer3 --yes").await {
-            ensure!(format!("{refusal:#}").contains("0.1.0, which cannot check"), refusal);
-            self.z4t("rescue apply --lost peer3 --yes --assume-stopped").await?;
-        }
+        self.z4t("rescue apply --lost peer3 --yes").await?;
         self.prints("kv get colour", "green").await?;
 
         self.z4t("restore saved --shard kv --yes").await?;

@@ -12,8 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use crate::{tools, workspace};
 
 /// The newest tagged release, and its commit. Change both after each release.
-pub(crate) const VERSION: &str = "0.1.0";
-const COMMIT: &str = "9880772cf3c9acdb7012ead50d3ca273324f7376";
+pub(crate) const VERSION: &str = "0.2.0";
+const COMMIT: &str = "c07a5b7bf44b2496ea52f7b0843a2aae3c46cce8";
 
 /// A user's program, which we build unchanged with the old library.
 const COUNTER: &str = "examples/counter/src/main.rs";

@@ -32,7 +32,7 @@ pub(super) use damage::damage;
 pub(super) use disasters::disasters;
 pub(super) use lives::lives;
 pub(super) use mistakes::mistakes;
-pub(super) use releases::{record, releases};
+pub(super) use releases::{record, releases, upgrade_retired_directories};
 pub(super) use rescue::rescue;
 pub(super) use salvage::salvage;
 pub(super) use scrub::scrub;

@@ -14,23 +14,13 @@ use z4_testkit::crash::{CrashTest, Load};
 use z4_testkit::{Server, Servers, TIMEOUT, say};
 
 use super::pushers::Pushers;
-use super::recovery::places;
+use super::recovery::{places, upgrade_retired_directories};
 use super::store::WAIT;
 use super::tools::{self, shell};
 use crate::{previous_release, workspace};
 
 /// How long each mix of programs runs.
 const MIXED: Duration = Duration::from_secs(2);
-
-/// What the previous release does not have. These work on an open cluster.
-const NEW_FEATURES: [&str; 6] = [
-    "batch open new",
-    "queue create new/letters --dead-letter-queue new",
-    "queue create new/hooks --webhook https://192.0.2.1/",
-    "queue create new/labels --label team=mail",
-    "queue create new/rules --retroactive",
-    "task search cause=error",
-];
 
 /// Which programs the hosts run.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,6 +63,7 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
         tools::with_words(old_z4t(), words).await?;
     }
 
+    let first_version = cluster_version(&servers[0]).await?;
     let pushers = Pushers::start(Client::connect(servers.addresses())?, old_z4t);
     let mut test = CrashTest::start(&mut servers, Load::light(1))?;
 
@@ -90,13 +81,6 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
             test.servers[host].serving(TIMEOUT).await?;
             test.outage_ends();
             check_new_field(test.servers, None).await?;
-            if *program != old {
-                for answer in try_new_features(programs, &test.servers[host]).await {
-                    let says_why =
-                        answer.as_ref().is_err_and(|error| error.to_string().contains("cluster version"));
-                    ensure!(says_why, "before the end of the upgrade: {answer:?}");
-                }
-            }
             test.watch(MIXED, |_| false).await?;
         }
         WAIT.until("the replicas agree", async || z4t("shard verify").await.map(|_| true)).await?;
@@ -108,11 +92,11 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
             .map(|(files, mark)| !places(&folder, files, mark).is_empty())
     };
     ensure!(has_new_bytes() == [false; 2], "new formats were written too early");
+    ensure!(cluster_version(&test.servers[0]).await? == first_version, "the version rose too early");
     say!("finished:\n{}", z4t("upgrade finish").await?);
     test.watch(MIXED, |_| false).await?;
     pushers.finish(test).await?;
     say!("{}", z4t("shard verify --deep").await?);
-    Result::<Vec<_>>::from_iter(try_new_features(programs, &servers[0]).await)?;
     check_new_field(&servers, (route == Route::ToNextRelease).then_some("blue")).await?;
 
     servers[0].stop()?;
@@ -122,18 +106,14 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
         check_no_way_back(&mut servers).await?;
     }
     drop(servers);
+    if route != Route::Restart {
+        upgrade_retired_directories(programs, &first).await?;
+    }
     check_restore(programs, &backup).await
 }
 
-async fn try_new_features(programs: &Path, server: &Server) -> Vec<Result<String>> {
-    let address = server.service.address();
-    let sqs = format!("curl -s --fail-with-body {address} -d Action=CreateQueue -d QueueName=messages");
-    let mut answers = vec![shell(programs, &sqs).await];
-    let z4t = tools::z4t(programs, ("Z4_TARGET", address));
-    for words in NEW_FEATURES {
-        answers.push(tools::with_words(z4t(), words).await);
-    }
-    answers
+async fn cluster_version(server: &Server) -> Result<String> {
+    Ok(server.admin().get_upgrade(Default::default()).await?.version)
 }
 
 /// Starts the first host, which has the old program again.
@@ -147,7 +127,7 @@ async fn check_no_way_back(servers: &mut Servers) -> Result<()> {
         !servers[0].wait()?.success() && files().await? == before,
         "the old program has not left the data alone"
     );
-    ensure!(servers[0].log_tail().contains("needs z4 0.2."), "{}", servers[0].log_tail());
+    ensure!(servers[0].log_tail().contains("needs z4 0.3."), "{}", servers[0].log_tail());
     say!("{}", servers[0].log().lines().last().unwrap_or_default());
     Ok(())
 }

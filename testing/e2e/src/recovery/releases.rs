@@ -1,7 +1,7 @@
 //! Reads the data directory and the backup that each release has recorded in `testing/e2e/releases` (P15).
 //!
 //! A recording also has the answers of that release to some questions. Later releases may add fields to them, but must
-//! not change any.
+//! not change any. Directories with a retired cluster version must be refused, untouched (ADR-0069).
 
 use std::path::Path;
 
@@ -11,7 +11,11 @@ use z4_testkit::say;
 
 use super::tools::shell;
 use super::{Cluster, files, push};
+use crate::store::WAIT;
 use crate::workspace;
+
+/// The recording whose directories have a cluster version that is no longer supported.
+const RETIRED: &str = "0.1.0.tar.gz";
 
 /// `#` is `base` for what gets into a checkpoint, and `log` for what does not. Nothing here comes due before 2099.
 /// `LARGE` is a payload that compresses well.
@@ -85,19 +89,69 @@ pub(crate) async fn releases(programs: &Path) -> Result<()> {
         shell(cluster.servers.folder(), &format!("tar xzf '{}' backup answers.json", file.display())).await?;
         cluster.z4t("restore backup").await?;
         compare(&cluster).await?;
-        cluster.servers[0].kill()?;
-        shell(cluster.servers.folder(), &format!("rm -r peer1 && tar xzf '{}' peer1", file.display()))
-            .await?;
-        cluster.servers.start().await?;
-        compare(&cluster).await?;
-        for command in ["shard verify --deep", "consume alpha --count 100", "consume after --count 2"] {
-            cluster.z4t(command).await?;
+        let name = file.file_name().unwrap_or_default().display();
+        say!("the backup of {name} gives the recorded answers");
+
+        replace_directories(&mut cluster, &file).await?;
+        if file.ends_with(RETIRED) {
+            check_refusal(&mut cluster).await?;
+            say!("the directories of {name} are refused, untouched");
+        } else {
+            check_directories(&mut cluster).await?;
+            say!("the directories of {name} give the recorded answers");
         }
-        say!(
-            "the backup and the directories of {} give the recorded answers",
-            file.file_name().unwrap_or_default().display()
-        );
     }
+    Ok(())
+}
+
+/// Follows the advice of the refusal: the `previous` release finishes its upgrade, and then this build takes over. The
+/// directories still have rows and log entries of the retired version.
+pub(crate) async fn upgrade_retired_directories(programs: &Path, previous: &Path) -> Result<()> {
+    let mut old = Cluster::start(previous, 1, &[]).await?;
+    replace_directories(&mut old, &workspace::root().join("testing/e2e/releases").join(RETIRED)).await?;
+    old.servers.start().await?;
+
+    // Until the host has reported its new program, there is nothing to finish.
+    let has_finished = async || {
+        old.z4t("upgrade finish --yes").await?;
+        Ok(old.client()?.get_upgrade(Default::default()).await?.version != "1")
+    };
+    WAIT.until("the previous release has finished its upgrade", has_finished).await?;
+    old.servers[0].kill()?;
+    shell(old.servers.folder(), "tar czf upgraded.tar.gz peer1 answers.json").await?;
+
+    let mut new = Cluster::start(programs, 1, &[]).await?;
+    replace_directories(&mut new, &old.servers.folder().join("upgraded.tar.gz")).await?;
+    check_directories(&mut new).await?;
+    say!("the directories of {RETIRED} give the recorded answers after two upgrades");
+    Ok(())
+}
+
+async fn replace_directories(cluster: &mut Cluster, archive: &Path) -> Result<()> {
+    cluster.servers[0].kill()?;
+    let unpack = format!("rm -r peer1 && tar xzf '{}' peer1 answers.json", archive.display());
+    shell(cluster.servers.folder(), &unpack).await.map(drop)
+}
+
+async fn check_directories(cluster: &mut Cluster) -> Result<()> {
+    cluster.servers.start().await?;
+    compare(cluster).await?;
+    for command in ["shard verify --deep", "consume alpha --count 100", "consume after --count 2"] {
+        cluster.z4t(command).await?;
+    }
+    Ok(())
+}
+
+async fn check_refusal(cluster: &mut Cluster) -> Result<()> {
+    let folder = cluster.folder(0);
+    let checksums = || shell(&folder, "find db peer -type f | sort | xargs cksum");
+    let before = checksums().await?;
+
+    let server = &mut cluster.servers[0];
+    server.start()?;
+    ensure!(!server.wait()?.success(), "the host does not report an error");
+    ensure!(server.log().contains("First run z4 0.2.0 on all hosts"), "{}", server.log_tail());
+    ensure!(checksums().await? == before, "the host has changed its directories");
     Ok(())
 }
 

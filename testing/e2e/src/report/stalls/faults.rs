@@ -148,7 +148,7 @@ impl Stage {
         stage.configure(row).await?;
         stage.servers.start().await?;
 
-        // Hosts compare their health only from cluster version 2 on, which a new cluster reaches after a moment.
+        // We want to measure the newest cluster version, which a new cluster reaches after a moment.
         for server in stage.servers.iter() {
             let is_settled = async || {
                 let upgrade = server.admin().get_upgrade(UpgradeRequest {}).await?;
