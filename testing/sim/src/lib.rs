@@ -32,6 +32,7 @@ mod net;
 pub mod report;
 pub mod shell;
 pub mod swarm;
+mod versions;
 pub mod world;
 
 pub use clock::SimClock;

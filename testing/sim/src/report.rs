@@ -48,6 +48,8 @@ pub const REACHED: &[&str] = &[
     "task dead",
     "task expired",
     "task cancelled",
+    "recent task read",
+    "upgrade under load",
     "redelivered",
     "stale settlement refused",
     "unanswered ack took effect",

@@ -15,11 +15,11 @@ use std::fmt::Write as _;
 use xxhash_rust::xxh3::Xxh3;
 use z4_env::disk::{Faults, Injected, MemoryDisk};
 use z4_env::{Clock, Rng, SeededRng};
-use z4_host::{Config, Error};
-use z4_multiraft::Fault;
+use z4_host::{Config, Error, change_registry};
+use z4_multiraft::{Fault, Input};
 use z4_tasks::QueueStats;
 use z4_tasks::outcome::Settled;
-use z4_types::{Kind, Millis};
+use z4_types::{Kind, Millis, ShardId};
 
 use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensure};
 use crate::client::Clients;
@@ -30,6 +30,7 @@ use crate::model::Model;
 use crate::report::{Outcome, Reached};
 use crate::shell::{Shell, Stage, Step};
 use crate::swarm::Swarm;
+use crate::versions::VersionPlan;
 
 mod drain;
 mod full_api;
@@ -40,6 +41,8 @@ const BAD_STARTS_MAX: u32 = 6;
 /// How often all rows of the host are checked: on average after one in this many events. When the faults have ended,
 /// each settlement is a step of its own, and the check is ten times rarer.
 const CHECK_EVERY: u64 = 24;
+/// How many events pass between two looks at the version, so that the log is not full of repeated reports.
+const VERSIONS_EVERY: u32 = 8;
 
 /// What can happen in a simulation of one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,7 +209,10 @@ impl World {
         self.start()?;
         let registry = self.shell().registry();
         self.full_api.place(|queue| registry.shard_of(queue));
-        for _ in 0..self.swarm.events {
+        for number in 0..self.swarm.events {
+            if number.is_multiple_of(VERSIONS_EVERY) {
+                self.follow_version_plan();
+            }
             let event = self.draw_event();
             self.note(format_args!("{event:?}"));
             let result = self.act(event);
@@ -218,6 +224,15 @@ impl World {
             }
         }
         self.drain()
+    }
+
+    fn follow_version_plan(&mut self) {
+        let plan = VersionPlan::of(self.swarm.seed);
+        let shell = self.shell.as_mut().expect("a host that died was started again");
+        if let Some(command) = plan.next_step(&self.config.host, shell, &mut self.reached) {
+            shell.driver.input(Input::Write(ShardId(0), change_registry(&command, Box::new(drop))));
+        }
+        plan.share_recent_bytes(shell);
     }
 
     fn draw_event(&mut self) -> Event {

@@ -88,7 +88,7 @@ impl World {
                 let disk = &self.nodes[at].disk;
                 disk.set_capacity(full.then(|| disk.used_bytes() + room));
             }
-            Fault::SlowDisk if self.swarm.has_second_version && self.rng.chance(1, 2) => {
+            Fault::SlowDisk if self.swarm.has_mtu_faults && self.rng.chance(1, 2) => {
                 let at = self.some_node();
                 self.lose_large_frames(at);
                 self.mend_later();

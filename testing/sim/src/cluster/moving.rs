@@ -5,7 +5,7 @@
 //! (`moving/links.rs`). They often use an old copy of the registry. On top of the
 //! random faults, leaders die in the middle of moves. `moving/judge.rs` checks the logs of all shards together.
 //!
-//! The cluster has the newest version, and also hands tasks over (`moving/hand_overs.rs`).
+//! The cluster also hands tasks over (`moving/hand_overs.rs`).
 //!
 //! When the faults end, all moves must finish, and every task must be delivered.
 //!
@@ -25,11 +25,11 @@ use std::sync::Arc;
 
 use z4_env::Rng;
 use z4_host::{Budget, Reply};
-use z4_registry::{BucketCommand, Command as Change, Placement, Program, Registry, UpgradeCommand, Versions};
+use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
 use z4_task_shard::{TaskProposal, Write};
 use z4_tasks::command::{Command, FollowUp, NewTask, SetMode, SetQueue, Settlement, Verdict};
 use z4_tasks::{Owner, Patch, Settings};
-use z4_types::{BucketId, ClusterVersion, Duration, QueueName, RequestId, ShardId, ShardKind};
+use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
 
 use super::World;
 use super::scenario;
@@ -187,29 +187,13 @@ impl Scenario {
         registry.buckets.is_settled().then_some(registry)
     }
 
-    /// Raises the version of the cluster, as its hosts would. After that, gives a queue its dead-letter queue.
+    /// Gives a queue its dead-letter queue.
     fn set_up(&mut self) {
-        if self.routes.has_version(ClusterVersion::NEWEST) {
-            let queue = self.queues[self.world.rng.below(2) as usize].clone();
-            let set = Settings { dead_letter_queue: self.queues.last().cloned(), ..Settings::default() };
-            let set = SetQueue {
-                queue,
-                mode: SetMode::Upsert,
-                etag: None,
-                patch: Patch { set, ..Patch::default() },
-            };
-            return self.send(BucketId::of(&set.queue), &Command::SetQueue(Box::new(set)));
-        }
-
-        let newest = Versions::new(ClusterVersion::NEWEST, Default::default());
-        let program = Program { required: newest.clone(), newest, ..Program::default() };
-        let Some(leader) = self.world.nodes.iter_mut().find(|node| node.leads(ShardId(0))) else { return };
-        for host in self.routes.members() {
-            leader.change(Change::Upgrade(UpgradeCommand::Report {
-                host: host.id.clone(),
-                program: program.clone(),
-            }));
-        }
+        let queue = self.queues[self.world.rng.below(2) as usize].clone();
+        let set = Settings { dead_letter_queue: self.queues.last().cloned(), ..Settings::default() };
+        let set =
+            SetQueue { queue, mode: SetMode::Upsert, etag: None, patch: Patch { set, ..Patch::default() } };
+        self.send(BucketId::of(&set.queue), &Command::SetQueue(Box::new(set)));
     }
 
     /// Returns a task whose payload no other has.

@@ -10,7 +10,7 @@ use z4_env::disk::{Counters, MemoryDisk};
 use z4_env::{Clock, Disk, Rng, SeededRng};
 use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
 use z4_multiraft::{Fault, Input, ReplicaStatus};
-use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
+use z4_registry::{Command, Registry};
 use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
@@ -24,6 +24,7 @@ use crate::kv;
 use crate::net::SimNet;
 use crate::report::Reached;
 use crate::shell::{Shell, Step};
+use crate::versions::VersionPlan;
 
 /// Time between two runs of the controller, nanoseconds on the host's own clock.
 const CONTROL_NS: u64 = 100_000_000;
@@ -101,8 +102,7 @@ pub struct Node {
     pub(super) defect: Defect,
     controller: Option<Controller>,
     controlled_ns: u64,
-    /// See [`Swarm::has_second_version`].
-    has_second_version: bool,
+    versions: VersionPlan,
     /// Commands that the host's controller wants to send to the registry.
     pub commands: Vec<Command>,
     rng: SeededRng,
@@ -144,7 +144,7 @@ impl Node {
             defect,
             controller: None,
             controlled_ns: 0,
-            has_second_version: swarm.has_second_version,
+            versions: VersionPlan::of(swarm.seed),
             commands: Vec::new(),
             rng: rng.fork(2),
             errors_before: (0, 0),
@@ -321,13 +321,8 @@ impl Node {
         let errands = controller.pass(&mut shell.driver, &registry, &shell.records);
         self.commands.clear();
 
-        // A real host first writes the version to its directories (`host/src/cluster/upgrade.rs`).
-        let is_unreported = registry.host(&self.name).is_some_and(|host| host.program.newest.number == 0);
-        if self.has_second_version && is_unreported {
-            let second = Versions { number: 2, ..Versions::default() };
-            let program = Program { newest: second.clone(), required: second, ..Program::default() };
-            self.commands.push(Command::Upgrade(UpgradeCommand::Report { host: self.name.clone(), program }));
-        }
+        self.commands.extend(self.versions.next_step(&self.name, shell, reached));
+        self.versions.share_recent_bytes(shell);
 
         let unless_full = |done: Result<(), Fault>| match done {
             Err(fault) if fault.kind == Kind::Overloaded => Ok(()),

@@ -18,7 +18,7 @@ use z4_env::Rng;
 use z4_host::Error;
 use z4_tasks::command::NewTask;
 use z4_tasks::encode_create;
-use z4_types::{ClusterVersion, HostId, QueueName, ShardId, TaskId, Term};
+use z4_types::{HostId, QueueName, ShardId, TaskId, Term};
 
 use super::World;
 use super::scenario::{self, Scenario};
@@ -66,7 +66,6 @@ impl Scenario for Stalls {
         let mut swarm = Swarm::draw(seed);
         swarm.hosts = if seed.is_multiple_of(4) { 5 } else { 3 };
         swarm.replication = swarm.hosts as u32;
-        swarm.has_second_version = true;
         (swarm.host_changes, swarm.actions, swarm.has_counter, swarm.has_kv) = Default::default();
 
         // Times are judged here, so these are as on a real host.
@@ -115,11 +114,6 @@ impl Run {
         self.world.heal();
         self.world.converge()?;
         self.run(2_000)?;
-        ensure!(
-            self.world.registry.has_version(ClusterVersion::SECOND),
-            "LIVE",
-            "the cluster is still upgrading"
-        );
 
         for _ in 0..ROUNDS {
             let ms = 500 + self.world.rng.below(500);

@@ -161,8 +161,8 @@ pub struct Swarm {
     pub has_counter: bool,
     /// Whether there is a shard with a key-value store (see `kv.rs`).
     pub has_kv: bool,
-    /// Whether the cluster gets version 2. Then hosts compare their health, and a slow disk may be a small MTU instead.
-    pub has_second_version: bool,
+    /// Whether a slow disk may be a small MTU instead.
+    pub has_mtu_faults: bool,
     /// Whether the registers keep their state in memory, and not in rows.
     pub registers_in_memory: bool,
     /// Whether they keep it in files of their own instead.
@@ -188,7 +188,7 @@ impl Swarm {
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         if WITHOUT_KV.contains(&seed) {
-            return Self { has_kv: false, has_second_version: false, ..Self::draw(seed - WITHOUT_KV.start) };
+            return Self { has_kv: false, has_mtu_faults: false, ..Self::draw(seed - WITHOUT_KV.start) };
         }
         let mut rng = SeededRng::new(seed).fork(11);
         let rng = &mut rng;
@@ -219,7 +219,7 @@ impl Swarm {
             host_changes: HostChanges::draw(seed, hosts),
             has_counter: SeededRng::new(seed).fork(COUNTER_STREAM).chance(1, 2),
             has_kv: true,
-            has_second_version: seed.is_multiple_of(2),
+            has_mtu_faults: seed.is_multiple_of(2),
             registers_in_files: seed % 3 == 2,
             registers_in_memory: operator.chance(1, 3),
             action_every: spread(&mut operator, 8, 80),

@@ -150,7 +150,7 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
         commands.push(Command::SetPolicies(Policies {
             version,
             list: BTreeMap::new(),
-            ..Policies::default()
+            ..judge.policies.clone()
         }));
     }
     let Some(queue) = judge.queues.get(name) else { return commands };

@@ -355,7 +355,7 @@ impl Generator<'_> {
                 let version = (self.judge.policies.version + 3).saturating_sub(self.rng.below(5));
                 let patterns = ["lively/*".to_owned(), queue.as_str().to_owned()];
                 let list = patterns.into_iter().map(|pattern| (pattern, self.settings())).collect();
-                Command::SetPolicies(Policies { version, list, ..Policies::default() })
+                Command::SetPolicies(Policies { version, list, ..self.judge.policies.clone() })
             }
             Action::Pause | Action::Resume => Command::Pause(Pause {
                 queue,

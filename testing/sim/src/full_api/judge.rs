@@ -520,6 +520,7 @@ impl Judge {
         }
         let mut known = queue.stats;
         (known.waiting, known.leased, known.dead, known.finished) = (0, 0, 0, stats.finished);
+        known.recent = stats.recent;
         // The machine checks the bytes against its own rows.
         (known.blocked, known.awaited, known.bytes) = (0, awaited, stats.bytes);
         for id in &queue.open {

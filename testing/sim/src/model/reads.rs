@@ -4,7 +4,7 @@
 //! with the model, the model takes over what it shows.
 
 use z4_tasks::{LeaseInfo, TaskInfo};
-use z4_types::{Millis, TaskId, TaskState};
+use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
 use super::{End, Lease, Model, read_tag};
 use crate::checks::{Checked, Violation, ensure};
@@ -34,6 +34,20 @@ impl Model {
         Ok(())
     }
 
+    /// Checks a recent task: it must have had a reason to end, and a confirmed ack must show.
+    fn seen_finished(&mut self, info: &TaskInfo, reached: &mut Reached) -> Checked {
+        let TaskInfo { id, state, .. } = *info;
+        let is_acked = self.tasks[&id].end == Some(End::Acked);
+        ensure!(
+            !is_acked || state == TaskState::Done,
+            "P5",
+            "task {id} is {state:?} although its ack returned OK"
+        );
+
+        reached.reach("recent task read");
+        self.absent(id, info.ended_at.unwrap_or_default(), reached)
+    }
+
     /// Checks a task that a linearizable read has returned, and updates what is known about it.
     pub fn seen(&mut self, queue: Option<usize>, info: &TaskInfo, reached: &mut Reached) -> Checked {
         let id = info.id;
@@ -52,6 +66,10 @@ impl Model {
             "T1",
             "task {id} is in another queue than the one it was pushed to"
         );
+        if !TaskStates::OPEN.contains(info.state) {
+            return self.seen_finished(info, reached);
+        }
+
         let (latest, timeless) = (self.latest, self.timeless);
         let task = self.tasks.get_mut(&id).expect("known by now");
         ensure!(
@@ -113,9 +131,8 @@ impl Model {
                     );
                 }
                 TaskState::Dead => {}
-                // The plain queues do not keep finished tasks.
                 TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
-                    ensure!(false, "T1", "task {id} was kept after its end: {:?}", info.state)
+                    unreachable!("the task is open")
                 }
                 // The tasks of plain queues do not wait for others.
                 TaskState::Blocked => {

@@ -33,7 +33,6 @@ fn clusters_keep_every_promise_while_some_turns_take_long() {
 
 #[test]
 fn many_shards_hibernate_and_survive_the_death_of_a_host() {
-    // Only the even seed has cluster version 2.
     for seed in [1, 2] {
         assert_eq!(cluster::many::run(seed, 100, |_, _| ()), Ok(()), "seed {seed}");
     }

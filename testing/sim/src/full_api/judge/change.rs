@@ -456,7 +456,7 @@ impl Judge {
     ) -> Checked {
         let newest = policies.version.max(self.policies.version);
         ensure!(version == newest, "STATE", "the policies have version {version} but must have {newest}");
-        if policies.version <= self.policies.version {
+        if !policies.replace(&self.policies) {
             reached.reach("older policies changed nothing");
             return Ok(());
         }
