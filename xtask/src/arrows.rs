@@ -146,6 +146,7 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
     ("z4-golden", Only(&["z4db-types", "z4-machine"])),
+    ("z4-random", Only(&[])),
     ("z4-workspace-hack", Only(&[])),
     (
         "z4-fuzz",
