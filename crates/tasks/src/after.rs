@@ -46,7 +46,7 @@ use crate::index::FoundTask;
 use crate::link::{Standing, Standings};
 use crate::outcome::Refusal;
 use crate::queue::decrease;
-use crate::rows::{State, key, read_body};
+use crate::rows::{State, key, read_unlabelled_body};
 use crate::stored_texts::StoredText;
 use crate::{Fault, Read, Store};
 
@@ -464,7 +464,7 @@ pub(crate) fn first_blockers(store: &dyn Read, id: TaskId, limit: usize) -> Resu
 fn edges_to(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
     let value =
         store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
-    let item = read_body(&value)?;
+    let item = read_unlabelled_body(&value)?;
     let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.awaited()).collect();
     drop(value);
     let (mut open, mut seen) = (Vec::with_capacity(named.len()), BTreeSet::new());

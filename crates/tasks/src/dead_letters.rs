@@ -20,7 +20,7 @@ use crate::index::state_row;
 use crate::keys::holder;
 use crate::outcome::Refusal;
 use crate::outgoing::moving_to;
-use crate::rows::{QueueRecord, State, key, read_body};
+use crate::rows::{QueueRecord, State, key, read_unlabelled_body};
 use crate::stored_texts::StoredText;
 use crate::{Fault, Read, Store};
 
@@ -142,7 +142,7 @@ pub(crate) fn original(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
 /// Returns what a task takes along. The defaults of its queue stay behind.
 fn content(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
     let body = store.get(&key::body(id))?.ok_or_else(|| lost(id))?;
-    let mut task = Item::read(&mut Reader::new(read_body(&body)?.raw))?.to_new_task();
+    let mut task = Item::read(&mut Reader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
     task.metadata.retain(|(name, _)| name != labels::BATCH);
     Ok(NewTask { due: Due::Now, ttl: None, request: None, after: Vec::new(), ..task })
 }

@@ -21,7 +21,7 @@ use crate::chunks::GroupLine;
 use crate::fair::{Groups, Hold, Number};
 use crate::head::{First, Point, locate, sooner};
 use crate::queue::{Queue, limits_of};
-use crate::rows::{Member, State, key, read_body, read_group_settings};
+use crate::rows::{Member, State, key, read_group_settings, read_unlabelled_body};
 use crate::{Fault, Read, Store};
 
 /// Groups without tasks are forgotten at the end of a log entry. This is the largest number for each queue that the
@@ -142,7 +142,7 @@ impl Bucket {
     pub(crate) fn group_name(&self, store: &dyn Read, id: TaskId) -> Result<String, Fault> {
         let value =
             store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
-        let item = read_body(&value)?;
+        let item = read_unlabelled_body(&value)?;
         let name = item
             .group
             .ok_or_else(|| Fault::corrupt(format!("the body of task {id} does not name its group")))?;

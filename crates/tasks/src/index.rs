@@ -27,7 +27,7 @@ use crate::bucket::Bucket;
 use crate::chunks::{self, GroupLine};
 use crate::prompt::is_prompt;
 use crate::queue::decrease;
-use crate::rows::{LeaseRow, Member, OwnedTexts, Scheduled, State, Texts, key, read_body};
+use crate::rows::{LeaseRow, Member, OwnedTexts, Scheduled, State, Texts, key, read_unlabelled_body};
 use crate::signature::Signature;
 use crate::{Fault, Owner, Read, Store};
 
@@ -115,7 +115,7 @@ impl Bucket {
         let Some(value) = store.get(&key::body(id))? else {
             return Ok(None);
         };
-        Ok(Some(FoundTask { state: State::pristine(id, &read_body(&value)?), has_state: false }))
+        Ok(Some(FoundTask { state: State::pristine(id, &read_unlabelled_body(&value)?), has_state: false }))
     }
 
     /// Looks up several tasks by id, and returns those that exist. Does the same as [`Bucket::find`] for each of
@@ -140,7 +140,7 @@ impl Bucket {
         }
         let keys: Vec<_> = ids.iter().map(|id| key::body(*id)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        store.get_many(&keys, &mut |at, value| match read_body(value) {
+        store.get_many(&keys, &mut |at, value| match read_unlabelled_body(value) {
             Ok(item) => {
                 let state = State::pristine(ids[at], &item);
                 all.insert(ids[at], FoundTask { state, has_state: false });

@@ -36,9 +36,9 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, RawKey, Reader};
 use crate::command::{Due, OnConflict, Target, UpdateTask};
 use crate::head::{Point, locate};
-use crate::index::FoundTask;
+use crate::index::{FoundTask, state_row};
 use crate::outcome::Refusal;
-use crate::rows::{State, key, read_body};
+use crate::rows::{State, key, read_unlabelled_body};
 use crate::{Fault, Read, Store};
 
 /// When a queue is deleted, so are the task keys that are still reserved after the end of their tasks. This is the
@@ -141,12 +141,13 @@ impl Bucket {
         if asked.on_conflict == OnConflict::Fail {
             return Ok(Claim::Refused(Refusal::KeyTaken { key: key(), id }));
         }
-        let found = self
-            .find(store, id)?
-            .ok_or_else(|| Fault::corrupt(format!("the row of a key has task {id}, which does not exist")))?;
-        let leased_until = self.time().wall_at(found.state.at);
+        // A task without a state row is waiting. Its body, which can be large, would not tell us more.
+        let state =
+            state_row(store, id)?.map(|row| State::read(id, &row).map(|(state, _)| state)).transpose()?;
+        let phase = state.map_or(TaskState::Waiting, |state| state.phase);
+        let leased_until = self.time().wall_at(state.map_or(Millis(0), |state| state.at));
         let debounce_waits = self.version >= ClusterVersion::SECOND;
-        Ok(match (found.state.phase, asked.on_conflict, next) {
+        Ok(match (phase, asked.on_conflict, next) {
             (TaskState::Dead, ..) => Claim::From(id),
             (_, OnConflict::Keep, next) => Claim::Kept(next.unwrap_or(id)),
             (_, OnConflict::Coalesce, Some(next)) => Claim::Coalesced(next),
@@ -200,17 +201,14 @@ impl Bucket {
         }
 
         // A task behind this one would have an edge. If there is none, a damaged body need not stop the shard.
-        let may_have_next = self.queue(state.queue)?.stats.awaited > 0;
-        let value = match store.get(&key::body(id)) {
-            Err(_) if !may_have_next => return Ok(None),
-            value => value?,
-        };
-        let value = value.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
-        let item = read_body(&value)?;
+        if self.queue(state.queue)?.stats.awaited == 0 {
+            return Ok(None);
+        }
+        let value =
+            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let item = read_unlabelled_body(&value)?;
         let holder = item.key.map(|key| holder(store, id.queue(), key.name)).transpose()?.flatten();
-        let next = holder.and_then(|holder| holder.next);
-        debug_assert!(may_have_next || next.is_none(), "the next task with a key waits for this one");
-        Ok(next)
+        Ok(holder.and_then(|holder| holder.next))
     }
 
     /// Returns whether a batch or a follower waits until this task succeeds, also if that takes a redrive.
@@ -337,7 +335,7 @@ impl Bucket {
         }
         let value =
             store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
-        let (queue, item) = (id.queue(), read_body(&value)?);
+        let (queue, item) = (id.queue(), read_unlabelled_body(&value)?);
         let asked = item.key.ok_or_else(|| {
             Fault::corrupt(format!("the state of task {id} has a key, but its body has none"))
         })?;

@@ -3,6 +3,7 @@
 //! # Not here
 //! - Going on without them: `salvage.rs`.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use z4_types::{BucketId, TaskId};
@@ -31,7 +32,7 @@ impl Machine {
     pub fn probe(&self, store: &dyn Read, encoded: &[u8], tasks_max: usize) -> Result<usize, Fault> {
         let Some(command) = change_of_tasks(encoded) else { return Ok(0) };
         let bucket = |queue| self.bucket(BucketId::of(queue));
-        let ids = match &command {
+        let mut ids = match &command {
             Command::Purge(purge) => {
                 bucket(&purge.queue).map_or(Ok(Vec::new()), |bucket| bucket.purged_by(store, purge))?
             }
@@ -51,6 +52,10 @@ impl Machine {
             }
             _ => Vec::new(),
         };
+
+        // With damaged rows there is no `tasks_max`, and a command can name one large task thousands of times.
+        let mut seen = BTreeSet::new();
+        ids.retain(|id| tasks_max < usize::MAX || seen.insert(*id));
 
         // If the disk was known to be cold, `prefetch` has read the tasks that the command names.
         let mut is_loaded = store.is_cold() && !matches!(command, Command::Purge(_) | Command::Import(_));

@@ -24,7 +24,7 @@ use crate::command::{Target, Which};
 use crate::keys::Holder;
 use crate::prompt::block_of;
 use crate::rows::key::{self, Scope};
-use crate::rows::{State, read_body};
+use crate::rows::{State, read_unlabelled_body};
 use crate::{Machine, Read};
 
 /// Bodies are read ahead until they have this many bytes. More might push each other out of the caches.
@@ -154,7 +154,7 @@ pub(crate) fn load_tasks<'b>(
         load(store, some.iter().copied().map(key::body), |row, value| {
             body_bytes += value.len();
             let id = key::read_id(row).ok()?;
-            let item = read_body(value).ok()?;
+            let item = read_unlabelled_body(value).ok()?;
             let queue = bucket(id.bucket())?.queues.get(id.queue())?;
             rows.extend(
                 item.key.filter(|_| queue.stats.awaited > 0).map(|key| key::task_key(id.queue(), key.name)),

@@ -29,5 +29,6 @@ pub(crate) use request::{Remembered, write_list, write_run};
 pub(crate) use run::Run;
 pub(crate) use schedule::{Definition, Progress, read_fate, write_definition, write_fate};
 pub(crate) use state::{
-    Dated, Defaults, Member, OwnedTexts, Scheduled, State, Texts, read_body, read_defaults, write_body,
+    Dated, Defaults, Member, OwnedTexts, Scheduled, State, Texts, read_body, read_defaults,
+    read_unlabelled_body, write_body,
 };

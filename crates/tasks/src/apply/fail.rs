@@ -10,7 +10,7 @@ use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
 use crate::outcome::Settled;
 use crate::retry;
-use crate::rows::{State, Texts, key, read_body};
+use crate::rows::{State, Texts, key, read_unlabelled_body};
 use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
@@ -184,6 +184,6 @@ impl Bucket {
 fn policy(store: &dyn Store, id: TaskId) -> Result<(u32, Retry), Fault> {
     let value =
         store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
-    let item = read_body(&value)?;
+    let item = read_unlabelled_body(&value)?;
     Ok((item.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT), item.retry.unwrap_or_default()))
 }

@@ -13,7 +13,7 @@ use z4_types::{Millis, Reader, TaskId, TaskState};
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::index::FoundTask;
-use crate::rows::{key, read_body};
+use crate::rows::{key, read_unlabelled_body};
 use crate::settings::Effective;
 use crate::{Fault, Read, Store};
 
@@ -68,7 +68,7 @@ impl Bucket {
             return Ok(None);
         }
         let Some(body) = store.get(&key::body(id))? else { return Ok(None) };
-        let as_created = Item::read(&mut Reader::new(read_body(&body)?.raw))?;
+        let as_created = Item::read_without_labels(&mut Reader::new(read_unlabelled_body(&body)?.raw))?;
         Ok((!has_own(&as_created)).then_some(settings))
     }
 }

@@ -15,7 +15,7 @@ use crate::command::{Due, NewTask, Retry, Target, UpdateTask, Which};
 use crate::event::{EventKind, Facts};
 use crate::index::FoundTask;
 use crate::outcome::{Refusal, Updated};
-use crate::rows::{State, key, read_body, read_defaults, write_body};
+use crate::rows::{State, key, read_body, read_defaults, read_unlabelled_body, write_body};
 use crate::{Fault, Store};
 
 /// The new times of an open task that was changed by another create request with the same key.
@@ -308,7 +308,7 @@ impl Bucket {
         let value = store
             .get(&key::body(id))?
             .ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
-        let item = read_body(&value)?;
+        let item = read_unlabelled_body(&value)?;
         let defaults = read_defaults(&value)?;
         let before = (item.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT), item.retry.unwrap_or_default());
         let own = (

@@ -81,7 +81,7 @@ impl<'a> RawAfter<'a> {
 }
 
 /// A new task whose texts and payload are not copied: they are slices of the encoded bytes. Invariant: `metadata`
-/// contains exactly `pairs` valid pairs.
+/// begins with `pairs` valid pairs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Item<'a> {
     /// The encoded task, from which the other fields were read.
@@ -106,6 +106,19 @@ pub(crate) struct Item<'a> {
 impl<'a> Item<'a> {
     /// Reads a task from the front of `reader`.
     pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+        let item = Self::read_unchecked(reader)?;
+        check_metadata(item.metadata, item.pairs)?;
+        Ok(item)
+    }
+
+    /// Reads a task as if it had no labels, although they still count towards its size. Validating a megabyte of UTF-8
+    /// takes milliseconds, and everything else takes constant time.
+    pub(crate) fn read_without_labels(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+        Ok(Self { pairs: 0, ..Self::read_unchecked(reader)? })
+    }
+
+    #[inline]
+    fn read_unchecked(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let all = reader.rest();
         let flags = reader.u8("item flags")?;
         let named = Priority(reader.u8("item priority")?);
@@ -170,14 +183,20 @@ impl<'a> Item<'a> {
 
     /// Returns the type of the task, if it has one.
     pub(crate) fn task_type(&self) -> Option<&'a str> {
-        self.pairs().find(|(name, _)| *name == z4_types::TYPE_LABEL).map(|(_, value)| value)
+        self.label(z4_types::TYPE_LABEL)
+    }
+
+    /// Returns the value of a label, without decoding the other labels.
+    #[inline]
+    pub(crate) fn label(&self, name: &str) -> Option<&'a str> {
+        let (_, value) = self.raw_pairs().find(|(other, _)| *other == name.as_bytes())?;
+        std::str::from_utf8(value).ok()
     }
 
     /// Returns the batch that the task joins.
     #[inline]
     pub(crate) fn batch(&self) -> Option<TaskId> {
-        let (_, id) = self.raw_pairs().find(|(name, _)| *name == z4_types::labels::BATCH.as_bytes())?;
-        std::str::from_utf8(id).ok()?.parse().ok()
+        self.label(z4_types::labels::BATCH)?.parse().ok()
     }
 
     /// Returns whether the metadata has this pair. It compares bytes, so it is faster than [`Self::pairs`].
@@ -268,14 +287,18 @@ impl<'a> RawKey<'a> {
     }
 }
 
-/// Checks the pairs of a task's metadata, and returns their bytes.
+/// Returns the encoded pairs of a task's metadata.
 fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Malformed> {
     let before = reader.rest();
     for _ in 0..2 * u64::from(pairs) {
         let len = reader.u32("metadata")?;
         reader.bytes(len as usize, "metadata")?;
     }
-    let metadata = &before[..before.len() - reader.rest().len()];
+    Ok(&before[..before.len() - reader.rest().len()])
+}
+
+/// Checks that all keys and values are UTF-8.
+fn check_metadata(metadata: &[u8], pairs: u32) -> Result<(), Malformed> {
     // Usually all bytes are ASCII, even those of the lengths. One test for that is much faster than one for each text.
     if !metadata.is_ascii() {
         let mut texts = Reader::new(metadata);
@@ -284,7 +307,7 @@ fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Ma
             texts.long_text("metadata value")?;
         }
     }
-    Ok(metadata)
+    Ok(())
 }
 
 /// Appends the name of a task's key. A name that is too long would be cut, but such names are refused earlier.

@@ -21,7 +21,7 @@ use crate::index::state_row;
 use crate::machine::Machine;
 use crate::paused::Paused;
 use crate::queue::Queue;
-use crate::rows::{Run, State, Texts, key, read_body};
+use crate::rows::{Run, State, Texts, key, read_unlabelled_body};
 use crate::{Fault, Read};
 
 /// To explain why a task has to wait, we count the tasks and the groups that come before it. Each count stops at
@@ -145,7 +145,7 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
     let time = bucket.meta.time_at(time);
     let now = time.wall;
     let Some(body) = store.get(&key::body(id))? else { return Ok(None) };
-    let (number, item) = (id.queue(), read_body(&body)?);
+    let (number, item) = (id.queue(), read_unlabelled_body(&body)?);
     let row = state_row(store, id)?;
     let (state, texts) = match &row {
         Some(value) => State::read(id, value)?,

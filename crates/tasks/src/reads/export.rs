@@ -11,7 +11,7 @@ use z4_types::{BucketId, Duration, Millis, Priority, QueueName, SubMillis, TaskI
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::after::blockers_of;
 use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
-use crate::rows::{State, key, read_body};
+use crate::rows::{State, key, read_unlabelled_body};
 use crate::{Fault, Read};
 
 /// A page ends with this many tasks, or when their bodies have this many bytes.
@@ -98,7 +98,7 @@ fn page(
     let (mut lines, mut texts) = (Vec::new(), 0);
     let mut last = None;
     for (id, body) in rows {
-        let (id, key_window_ms) = (id?, read_body(&body)?.key.map(|key| key.window));
+        let (id, key_window_ms) = (id?, read_unlabelled_body(&body)?.key.map(|key| key.window));
         let state = state_row(store, id)?;
         last = Some(id);
         if let Some(row) = &state
@@ -131,7 +131,7 @@ pub fn export_by_id(store: &dyn Read, ids: &[TaskId]) -> Result<Vec<Option<TaskL
         };
 
         bytes += task.weight() + task.result_bytes.unwrap_or(0) as usize;
-        let key_window_ms = read_body(&body)?.key.map(|key| key.window);
+        let key_window_ms = read_unlabelled_body(&body)?.key.map(|key| key.window);
         lines.push(Some(TaskLine { key_window_ms, ..TaskLine::of(store, task)? }));
         if bytes >= PAGE_BYTES {
             break;

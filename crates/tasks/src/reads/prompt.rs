@@ -10,7 +10,7 @@ use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use super::list::{Collector, Row, read_states};
 use crate::prompt::{BLOCK, block_of, is_prompt};
-use crate::rows::{State, key, read_body};
+use crate::rows::{State, key, read_unlabelled_body};
 use crate::{Fault, Read};
 
 /// Collects the waiting tasks of a queue that have a group and were due when they were created, if their due time
@@ -59,7 +59,7 @@ fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result
 fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Result<Vec<(TaskId, u32)>, Fault> {
     let (mut made, mut malformed) = (Vec::new(), None);
     store.scan(&key::body(from), Some(&key::body(to)), &mut |key, value| {
-        match key::read_id(key).and_then(|id| Ok((id, read_body(value)?))) {
+        match key::read_id(key).and_then(|id| Ok((id, read_unlabelled_body(value)?))) {
             Ok((id, item)) if item.group.is_some() => made.push((id, State::pristine(id, &item))),
             Ok(_) => {}
             Err(error) => malformed = Some(error),

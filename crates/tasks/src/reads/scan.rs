@@ -165,6 +165,12 @@ impl<'a> Details<'a> {
         self.item.task_type()
     }
 
+    /// Returns the value of a label. Unlike a search in [`Details::metadata`], this does not decode the other labels.
+    #[must_use]
+    pub fn label(&self, name: &str) -> Option<&'a str> {
+        self.item.label(name)
+    }
+
     /// Returns the names and values of the metadata, sorted by name.
     pub fn metadata(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
         self.item.pairs()

@@ -131,10 +131,22 @@ pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, Malformed> {
 /// Reads the stored body of a task. Returns the task as it was in the log entry, with the defaults of its queue
 /// filled in.
 pub(crate) fn read_body(value: &[u8]) -> Result<Item<'_>, Malformed> {
+    read_body_with(value, Item::read)
+}
+
+/// Like [`read_body`], but leaves out the labels, so the size of the task does not matter.
+pub(crate) fn read_unlabelled_body(value: &[u8]) -> Result<Item<'_>, Malformed> {
+    read_body_with(value, Item::read_without_labels)
+}
+
+fn read_body_with<'a>(
+    value: &'a [u8],
+    read_item: impl FnOnce(&mut Reader<'a>) -> Result<Item<'a>, Malformed>,
+) -> Result<Item<'a>, Malformed> {
     let mut reader = Reader::new(value);
     check_body(&mut reader)?;
     let defaults = Defaults::read(&mut reader)?;
-    let mut item = Item::read(&mut reader)?;
+    let mut item = read_item(&mut reader)?;
     defaults.fill(&mut item);
     reader.end("trailing bytes in a body row")?;
     Ok(item)

@@ -285,6 +285,6 @@ impl Fields for Scanned<'_> {
     }
 
     fn metadata(&self, name: &str) -> Option<&str> {
-        self.details().metadata().find(|(other, _)| *other == name).map(|(_, value)| value)
+        self.details().label(name)
     }
 }
