@@ -39,6 +39,18 @@ pub trait Read {
     /// Prefetches the first blocks of scans that start at these keys. A store may ignore this.
     #[doc(hidden)]
     fn prepare_scans(&self, _starts: &[&[u8]]) {}
+
+    /// Like [`Read::get_many`], but only to warm the caches. It ignores errors, and does not count as work.
+    #[doc(hidden)]
+    fn read_ahead(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) {
+        drop(self.get_many(keys, found));
+    }
+
+    /// Returns how much work was done through this value, or 0 if it has no meter.
+    #[doc(hidden)]
+    fn work(&self) -> u64 {
+        0
+    }
 }
 
 /// Reads and changes rows. Reads see all earlier changes.

@@ -38,6 +38,8 @@ pub fn refused(why: &Refusal) -> Failure {
             Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
         }
         Refusal::Quarantined(_) => Failure::new(Kind::Internal, reason::INTERNAL, why.to_string()),
+        Refusal::OverBudget => Failure::new(Kind::Overloaded, reason::OVERLOADED, why.to_string())
+            .with_retry_after(Duration::from_millis(z4_host::RETRY_AFTER.0)),
         Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
         Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
             .with_retry_after(QUEUE_FULL_WAIT),

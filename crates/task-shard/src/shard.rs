@@ -149,6 +149,8 @@ enum Waiter {
         _permit: Option<Arc<dyn Send + Sync>>,
     },
     Lease(Asked),
+    /// The leader's own settlements. Those that are over the work budget are proposed again.
+    Settlements(Vec<Settlement>),
     /// Nobody waits: the command creates the task of a schedule.
     Slot,
     /// Nobody waits: the command ends what is overdue.
@@ -339,9 +341,7 @@ impl TaskShard {
             let mut words = self.owners.look(rows, now)?;
             // The rows of a bucket that has left or not yet arrived are not ours to change.
             words.retain(|word| self.machine.serves(word.id.bucket()));
-            if !words.is_empty() {
-                self.pend(encode(&Command::Settle(words)), Waiter::Nobody);
-            }
+            self.settle(words);
         }
         Ok(())
     }

@@ -336,7 +336,7 @@ impl Bucket {
     /// Tells up to `limit` waiting tasks that one of the tasks they wait for has ended. Returns how many were told.
     pub(crate) fn process_endings(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
         let mut left = limit;
-        while left > 0 && self.has_endings(store)? {
+        while left > 0 && !self.budget.is_used_up() && self.has_endings(store)? {
             let Some((predecessor, bound, ending)) = self.first_ending(store)? else {
                 self.endings.set(Some(false));
                 break;
@@ -366,19 +366,21 @@ impl Bucket {
             if let Some(error) = malformed {
                 return Err(error.into());
             }
-            left -= found.len() as u32;
-            for successor in found {
-                self.isolated(Scope::Task(task_of(predecessor)), |bucket| {
+            let done = self.each_within_budget(store, &found, |bucket, store, successor| {
+                bucket.isolated(Scope::Task(task_of(predecessor)), |bucket| {
                     if successor.bucket() == bucket.id {
                         bucket.process_edge(store, predecessor, successor, ending)
                     } else {
                         bucket.end_link(store, (predecessor, successor), bound, ending)
                     }
                 })?;
-            }
-            if all {
+                Ok(())
+            })?;
+            left -= done as u32;
+            if all && done == found.len() {
                 store.delete(&key::ending(predecessor, bound));
                 self.endings.set(None);
+                self.budget.end_step(store);
             }
         }
         Ok(limit - left)

@@ -10,7 +10,8 @@
 //! # Invariants
 //! - Elapsed time never goes back. An entry with an earlier one is applied at the elapsed time of the entry before
 //!   it. The wall clock can go back: see `clock_change.rs`.
-//! - The time and memory that an entry takes are bounded by its size and by the limits in `z4_types::limits`.
+//! - The time and memory that an entry takes are bounded by its size, by the limits in `z4_types::limits`, and by
+//!   its work budget (`budget.rs`).
 
 mod ack;
 mod advance;
@@ -50,6 +51,7 @@ use z4_machine::bug_log::Scope;
 use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
+use crate::budget::WorkKind;
 use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
 use crate::command::Target;
 use crate::copy::Tracked;
@@ -123,6 +125,7 @@ impl Machine {
     pub(crate) fn start(&mut self, store: &mut dyn Store, time: Time) -> Result<(), Fault> {
         self.active.clear();
         self.released_tallies.clear();
+        self.entry_excess = 0;
         let before = self.time;
         self.time = Time::new(time.elapsed.max(before.elapsed), time.ahead_ms());
         self.lift_quarantines();
@@ -153,9 +156,13 @@ impl Machine {
                 self.one(store, of(&import.queue), |bucket, store| bucket.import(store, &import))?
             }
             Raw::Link(step) => Outcome::Linked(self.link_step(store, step)?),
-            Raw::Lease(lease) => {
-                self.one(store, named(lease.queue), |bucket, store| bucket.lease(store, &lease))?
-            }
+            // Leases come last in an entry, so expensive commands would starve them. They limit their own work.
+            Raw::Lease(lease) => match named(lease.queue) {
+                id if self.serves(id) => {
+                    self.within(store, id, |bucket, store| bucket.lease(store, &lease))?
+                }
+                id => Outcome::BucketMoved(id),
+            },
             Raw::Settle(list) => Outcome::Settled(self.each(store, list, List::next_settlement, |one| {
                 (one.id.bucket(), move |bucket, store| bucket.settle(store, one))
             })?),
@@ -252,7 +259,12 @@ impl Machine {
         id: BucketId,
         run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Outcome, Fault>,
     ) -> Result<Outcome, Fault> {
-        if self.serves(id) { self.within(store, id, run) } else { Ok(Outcome::BucketMoved(id)) }
+        if !self.serves(id) {
+            return Ok(Outcome::BucketMoved(id));
+        }
+        self.within(store, id, |bucket, store| {
+            if bucket.budget.is_used_up() { Ok(Outcome::OverBudget) } else { run(bucket, store) }
+        })
     }
 
     /// Calls a function for each element of a list, in the bucket that the element belongs to. The elements can
@@ -282,7 +294,12 @@ impl Machine {
         id: BucketId,
         run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Result<R, Refusal>, Fault>,
     ) -> Result<Result<R, Refusal>, Fault> {
-        if self.serves(id) { self.within(store, id, run) } else { Ok(Err(Refusal::BucketMoved(id))) }
+        if !self.serves(id) {
+            return Ok(Err(Refusal::BucketMoved(id)));
+        }
+        self.within(store, id, |bucket, store| {
+            if bucket.budget.is_used_up() { Ok(Err(Refusal::OverBudget)) } else { run(bucket, store) }
+        })
     }
 
     /// Returns the buckets that have rows in this shard, by number.
@@ -342,7 +359,9 @@ impl Machine {
                 more |= is_urgent;
                 continue;
             }
-            let advanced = self.visit(store, id, |bucket, store| bucket.advance(store, left))?;
+            let advanced = self.visit(store, id, |bucket, store| {
+                bucket.metered(store, WorkKind::Background, |bucket, store| bucket.advance(store, left))
+            })?;
             left -= advanced.rows;
             dead += advanced.dead;
             more |= advanced.more;

@@ -23,6 +23,7 @@ use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
 use crate::absence::Absence;
+use crate::budget::{WorkBudget, WorkKind};
 use crate::chunks::Chunks;
 use crate::events::Streams;
 use crate::fair::Gate;
@@ -175,6 +176,8 @@ pub(crate) struct Bucket {
     pub(crate) chunks: Chunks,
     /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
     pub(crate) remembered: u32,
+    /// The work that the current log entry has done here.
+    pub(crate) budget: WorkBudget,
     /// Whether the current log entry uses this bucket.
     pub(crate) is_active: bool,
     /// Whether the current log entry has a command for this bucket.
@@ -243,6 +246,7 @@ impl Bucket {
             slots: Slots::open(id, store)?,
             chunks: Chunks::new(),
             remembered: 0,
+            budget: WorkBudget::default(),
             is_active: false,
             has_command: false,
             buffer: Vec::new(),
@@ -315,6 +319,7 @@ impl Bucket {
     pub(crate) fn begin(&mut self, time: Time, buffer: Vec<u8>) {
         (self.is_active, self.has_command, self.buffer) = (true, false, buffer);
         (self.ended, self.remembered) = (0, 0);
+        self.budget = WorkBudget::default();
         self.set_time(time);
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
@@ -326,8 +331,10 @@ impl Bucket {
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that
     /// have changed. Deletes some old data if `cleans_up` is set. Returns the buffer.
     pub(crate) fn finish(&mut self, store: &mut dyn Store, cleans_up: bool) -> Result<Vec<u8>, Fault> {
-        self.lift_some(store)?;
-        self.process_some_endings(store)?;
+        self.metered(store, WorkKind::Background, |bucket, store| {
+            bucket.lift_some(store)?;
+            bucket.process_some_endings(store)
+        })?;
         self.write_lines(store);
         if cleans_up {
             self.isolated(Scope::Cleanup(self.id), |bucket| {

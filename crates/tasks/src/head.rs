@@ -79,6 +79,11 @@ impl Head {
         }
     }
 
+    /// Notes that the rows from `point` on may still be there, although a scan has moved the head past them.
+    pub(crate) fn rewind(&mut self, point: Point) {
+        *self = Self { low: self.low.min(point), known: false };
+    }
+
     /// Notes that the row at `point` was deleted from the index.
     pub(crate) fn deleted(&mut self, point: Point) {
         if point == self.low {

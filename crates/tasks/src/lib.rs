@@ -90,6 +90,7 @@
 //! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
 //! - Follow-ups and dead letters get to their queues by `hand_over.rs`. Tasks can be counted together: `batch.rs`.
 //! - Work that triggers a bug is left out: `culprit.rs` names it, and `quarantine.rs` skips it.
+//! - How much work a log entry may do: `budget.rs`, `meter.rs`.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -107,6 +108,7 @@ mod attempts;
 mod batch;
 mod breaker;
 mod bucket;
+mod budget;
 mod cached_map;
 mod cause;
 mod check;
@@ -134,6 +136,7 @@ mod keys;
 mod link;
 mod lost;
 mod machine;
+mod meter;
 mod news;
 pub mod outcome;
 mod outgoing;
@@ -196,7 +199,7 @@ pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, FailureDetails,
     Failures, Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease,
     LeaseInfo, ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan,
-    ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due,
+    ScanPage, ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due,
     buckets_with_followers, by_key, coming_due, events, explain, explain_queue, export, export_by_id,
     failures, followers, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
     list, list_newest, open_with_key, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes,

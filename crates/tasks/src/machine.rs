@@ -21,6 +21,7 @@ use z4_machine::bug_log::{self, BugLog, Quarantine};
 use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
 
 use crate::bucket::{Bucket, Counts};
+use crate::budget::WorkKind;
 use crate::config::QueueConfig;
 use crate::copy::Copier;
 use crate::head::sooner;
@@ -56,6 +57,8 @@ pub struct Machine {
     /// How many queues, groups and schedules all buckets have together, because the limits for these apply to the
     /// whole shard.
     pub(crate) counts: Counts,
+    /// The work that the current log entry has charged to the budgets of all buckets.
+    pub(crate) entry_excess: u64,
     /// The buckets that the current log entry has used. Between log entries: those that the
     /// last one has used.
     pub(crate) active: Vec<BucketId>,
@@ -117,6 +120,7 @@ impl Machine {
             standard: Arc::new(Effective::from(Settings::default())),
             buckets,
             counts: Counts::default(),
+            entry_excess: 0,
             active: Vec::new(),
             touched: Vec::new(),
             eventful: Vec::new(),
@@ -438,7 +442,7 @@ impl Machine {
     ) -> Result<T, Fault> {
         self.visit(store, id, |bucket, store| {
             bucket.has_command = true;
-            run(bucket, store)
+            bucket.metered(store, WorkKind::Command, run)
         })
     }
 
@@ -455,7 +459,9 @@ impl Machine {
         }
         let bucket = self.buckets[usize::from(id.number())].as_deref_mut().expect("it has begun");
         bucket.elsewhere = self.counts.minus(bucket.counts());
+        bucket.budget.entry_excess = self.entry_excess;
         let done = run(bucket, store)?;
+        self.entry_excess = bucket.budget.entry_excess;
         self.counts = bucket.elsewhere.plus(bucket.counts());
         Ok(done)
     }

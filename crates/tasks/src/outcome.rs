@@ -77,6 +77,8 @@ pub enum Outcome {
     Requeued(Result<Box<Requeue>, Refusal>),
     /// Answer to any command that is left out because of a bug (ADR-0067). Nothing was done.
     Rejected,
+    /// Answer to any command about a single bucket that has used up its work budget for this entry. Nothing was done.
+    OverBudget,
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.
@@ -578,4 +580,10 @@ pub enum Refusal {
          again; see `z4t status`"
     )]
     Quarantined(TaskId),
+    /// The bucket has used up its work budget for this entry. Nothing was done, and a later entry can succeed.
+    #[error(
+        "the shard is busy with large tasks or long `after` lists, so nothing was done for this task; try again, \
+         with a smaller batch if it happens often"
+    )]
+    OverBudget,
 }

@@ -144,7 +144,9 @@ impl Bucket {
         from: u32,
         follow_up: FollowUp,
     ) -> Result<(), Fault> {
-        self.add_outgoing(store, from, follow_up.queue, Content::New(Box::new(follow_up.task)))
+        self.add_outgoing(store, from, follow_up.queue, Content::New(Box::new(follow_up.task)))?;
+        self.budget.end_step(store);
+        Ok(())
     }
 
     pub(crate) fn add_outgoing(
@@ -180,6 +182,8 @@ impl Bucket {
             {
                 self.end_moved(store, task, &row.to)?;
             }
+            // The sender relies on all rows being gone, so we go on in any case. Its offers have limited their size.
+            self.budget.end_step(store);
         }
         Ok(())
     }

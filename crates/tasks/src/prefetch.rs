@@ -196,7 +196,7 @@ pub(crate) fn load(
     let mut keys = Vec::from_iter(keys.iter().map(AsRef::as_ref));
     keys.sort_unstable();
     keys.dedup();
-    drop(store.get_many(&keys, &mut |at, value| {
+    store.read_ahead(&keys, &mut |at, value| {
         see(keys[at], value);
-    }));
+    });
 }

@@ -38,7 +38,7 @@ pub use groups::{GroupCursor, GroupInfo, GroupPage};
 pub use leases::{Lease, holder_of, leases, leases_in};
 pub(crate) use list::in_line;
 pub use list::{ListFilter, Page, PageToken, list, list_newest};
-pub use scan::{Details, Scan, ScanPosition, ScannedTask};
+pub use scan::{Details, Scan, ScanPage, ScanPosition, ScannedTask};
 pub use schedules::{schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set};
 pub use setup::{Setup, SetupLine};
 pub use survey::{QueueReading, is_open};

@@ -1,5 +1,6 @@
 //! Tests of the whole state machine: golden scripts, a comparison with a simple model, and damaged input.
 
+mod budget;
 mod bytes;
 mod cold;
 mod limits;

@@ -9,12 +9,14 @@ use z4_host::{Pauses, Repeat};
 use z4_registry::RecoveryCommand;
 use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
-use z4_tasks::{Attempt, LinkStep, MoveState, MoveStep, Notice};
+use z4_tasks::outcome::Refusal;
+use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice};
 use z4_types::{BucketSet, Failure, ShardId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
 use crate::leading::link;
+use crate::refusals::refused;
 use crate::step::{Proposal, Step, outcome};
 
 /// How many links are renewed at a time.
@@ -103,15 +105,27 @@ impl Recovery<'_> {
                 let standings = link(call, to, &tasks).await?;
                 let ended =
                     notices.iter().filter_map(|notice| notice.if_ended(standings[&notice.task])).collect();
-                call.propose(
-                    shard,
-                    Repeat::Safe,
-                    Proposal::own(&Command::Link(LinkStep::Notify(ended))),
-                    outcome!(Linked),
-                )
-                .await?;
+                self.notify_all(shard, ended).await?;
             }
         }
         Ok(())
+    }
+
+    /// Sends notices until all are handled. One command handles only as many as its limits allow.
+    async fn notify_all(self, shard: ShardId, mut notices: Vec<Notice>) -> Result<(), Failure> {
+        let mut pauses = Pauses::default();
+        loop {
+            let notify = Proposal::own(&Command::Link(LinkStep::Notify(notices.clone())));
+            if let LinkAnswer::Handled(handled) =
+                self.0.propose(shard, Repeat::Safe, notify, outcome!(Linked)).await?
+            {
+                // All are for the same bucket, which handles them in order.
+                notices.drain(..handled.len());
+            }
+            if notices.is_empty() {
+                return Ok(());
+            }
+            self.0.pause(&mut pauses, refused(&Refusal::OverBudget)).await?;
+        }
     }
 }

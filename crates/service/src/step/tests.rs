@@ -9,7 +9,12 @@ use super::*;
 
 /// The variants that were added after 0.2.0, with their cluster version: `(3, "Outcome::Archived")`. Whoever adds one
 /// promises that it is not sent before the cluster has that version.
-const LATER_VARIANTS: &[(u8, &str)] = &[(3, "Outcome::Rejected"), (3, "Refusal::Quarantined")];
+const LATER_VARIANTS: &[(u8, &str)] = &[
+    (3, "Outcome::Rejected"),
+    (3, "Refusal::Quarantined"),
+    (3, "Outcome::OverBudget"),
+    (3, "Refusal::OverBudget"),
+];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \
     the types of all fields and variants.\n\

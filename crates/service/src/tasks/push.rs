@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::{Error, PoolKind, Purpose, RETRY_AFTER, Repeat};
+use z4_host::{Error, Pauses, PoolKind, Purpose, RETRY_AFTER, Repeat};
 use z4_tasks::command::{Condition, Due, NewTask};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_tasks::{encode_create, task_of, with_condition, with_standings};
@@ -15,7 +15,7 @@ use super::Tasks;
 use super::split::ITEM_OVERHEAD;
 use crate::leading::link;
 use crate::ledger::{Area, ROW_OVERHEAD};
-use crate::refusals::valid;
+use crate::refusals::{in_part, refused, valid};
 use crate::step::{Proposal, outcome};
 use crate::usage::Amount;
 
@@ -42,6 +42,7 @@ impl<'a> Tasks<'a> {
         let after: BTreeSet<TaskId> = tasks.iter().flat_map(NewTask::awaited).collect();
         let batches: BTreeSet<TaskId> = tasks.iter().filter_map(NewTask::batch).collect();
         let joining = (!batches.is_empty()).then(|| queue.clone());
+        let count = tasks.len();
         let proposal = self.encode(queue, request, tasks);
         async move {
             let proposal = proposal?;
@@ -51,11 +52,15 @@ impl<'a> Tasks<'a> {
                 }
             }
 
-            let made = if after.is_empty() {
+            let again = (repeat == Repeat::Safe && count > 1).then(|| proposal.clone());
+            let mut made = if after.is_empty() {
                 self.0.propose(bucket, repeat, proposal, outcome!(Created)).await?
             } else {
-                Box::pin(self.push_after(bucket, repeat, proposal, after)).await?
+                Box::pin(self.push_after(bucket, repeat, proposal, after.clone())).await?
             };
+            if let Some(proposal) = again.filter(|_| over_budget(&made) > 0) {
+                Box::pin(self.push_rest(bucket, proposal, after, &mut made)).await.map_err(in_part)?;
+            }
             self.count_refused(&made);
             Ok(made)
         }
@@ -141,6 +146,39 @@ impl<'a> Tasks<'a> {
         })
     }
 
+    /// Repeats a push whose last tasks were over the work budget. Its request ids make the shard skip the others.
+    async fn push_rest(
+        self,
+        bucket: BucketId,
+        create: Proposal,
+        after: BTreeSet<TaskId>,
+        made: &mut [Result<Made, Refusal>],
+    ) -> Result<(), Failure> {
+        let mut pauses = Pauses::default();
+        while self.0.pause(&mut pauses, refused(&Refusal::OverBudget)).await.is_ok() {
+            let before = over_budget(made);
+            let answers = if after.is_empty() {
+                self.0.propose(bucket, Repeat::Safe, create.clone(), outcome!(Created)).await?
+            } else {
+                self.push_after(bucket, Repeat::Safe, create.clone(), after.clone()).await?
+            };
+
+            // Only the first answer for a task says whether it existed.
+            for (earlier, answer) in made.iter_mut().zip(answers) {
+                if earlier.is_err() && answer != Err(Refusal::OverBudget) {
+                    *earlier = answer;
+                }
+            }
+
+            // Tasks that are refused for another reason are tried each time, and may use up every budget.
+            let left = over_budget(made);
+            if left == 0 || left == before {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     async fn push_after(
         self,
         bucket: BucketId,
@@ -192,6 +230,11 @@ impl<'a> Tasks<'a> {
         };
         attempts.await.map_err(|failure| if may_be_done { Error::Unknown.into() } else { failure })
     }
+}
+
+/// Returns how many tasks of a batch were over the work budget.
+fn over_budget(made: &[Result<Made, Refusal>]) -> usize {
+    made.iter().filter(|made| matches!(made, Err(Refusal::OverBudget))).count()
 }
 
 fn is_due(due: Due, now: Millis) -> bool {

@@ -213,9 +213,10 @@ impl Tasks<'_> {
                 .await
             {
                 Ok(answers) => {
-                    // The caller sends these again, and they then reach the bucket's new shard.
-                    let served =
-                        answers.iter().take_while(|answer| !matches!(answer, Err(Refusal::BucketMoved(_))));
+                    // The caller sends these again, and they then reach the bucket's new shard or a later entry.
+                    let served = answers.iter().take_while(|answer| {
+                        !matches!(answer, Err(Refusal::BucketMoved(_) | Refusal::OverBudget))
+                    });
                     let before = removed.len();
                     removed.extend(served.map(Result::is_ok));
                     if removed.len() - before < batch.len() {

@@ -1,7 +1,7 @@
 //! Splits a batch of settlements, cancels or redrives, because its tasks may be on several shards.
 //!
 //! Each shard gets one command with its items, all at the same time. Items whose bucket is moving are divided again
-//! after a pause.
+//! after a pause, and so are those that were over the work budget of their entry.
 //!
 //! # Invariants
 //! - A part goes to the shard for which it was made, and does not follow a bucket. That shard has held all its buckets,
@@ -12,13 +12,13 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use z4_host::{Destination, Error, Pauses, Repeat};
+use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_types::{BucketId, Failure, Kind, ShardId};
 
 use crate::call::Call;
-use crate::refusals::{has_moved, in_part};
+use crate::refusals::{has_moved, in_part, refused};
 
 /// The memory that is counted for each task, ack or nack of a request besides its bytes.
 pub(super) const ITEM_OVERHEAD: usize = 96;
@@ -38,7 +38,8 @@ pub(super) async fn each<I: Clone, T>(
     let failure = loop {
         let registry = call.handle().registry();
         let mut parts = BTreeMap::<ShardId, Vec<usize>>::new();
-        for (at, bucket) in unanswered(&answers) {
+        for (at, _) in unanswered(&answers) {
+            let bucket = bucket_of(&items[at]);
             parts.entry(Destination::Bucket(bucket).shard(&registry)?).or_default().push(at);
         }
         let call = if parts.len() > 1 { call.aside() } else { call };
@@ -76,11 +77,11 @@ pub(super) async fn each<I: Clone, T>(
         }
 
         is_begun |= unanswered(&answers).count() < items.len();
-        let Some((_, bucket)) = unanswered(&answers).next() else { return Ok(answers) };
+        let Some((_, why)) = unanswered(&answers).next() else { return Ok(answers) };
         if let Some(failure) = failed {
             break failure;
         }
-        if let Err(failure) = call.pause(&mut pauses, Error::BucketMoved(bucket).into()).await {
+        if let Err(failure) = call.pause(&mut pauses, refused(why)).await {
             break failure;
         }
     };
@@ -89,10 +90,10 @@ pub(super) async fn each<I: Clone, T>(
     Err(if is_begun { in_part(failure) } else { failure })
 }
 
-/// Returns the positions and buckets of the items that no shard has handled yet.
-fn unanswered<T>(answers: &[Result<T, Refusal>]) -> impl Iterator<Item = (usize, BucketId)> {
+/// Returns the positions of the items that no shard has handled yet, and the reasons.
+fn unanswered<T>(answers: &[Result<T, Refusal>]) -> impl Iterator<Item = (usize, &Refusal)> {
     answers.iter().enumerate().filter_map(|(at, answer)| match answer {
-        Err(Refusal::BucketMoved(bucket)) => Some((at, *bucket)),
+        Err(why @ (Refusal::BucketMoved(_) | Refusal::OverBudget)) => Some((at, why)),
         _ => None,
     })
 }

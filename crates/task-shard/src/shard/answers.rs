@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::News;
+use z4_tasks::outcome::Refusal;
 
 use super::*;
 
@@ -34,12 +35,25 @@ impl TaskShard {
                 reply(match outcome {
                     Outcome::BucketMoved(bucket) => Err(Error::BucketMoved(bucket)),
                     Outcome::Rejected => Err(Error::rejected(self.shard)),
+                    Outcome::OverBudget => Err(Error::Overloaded(z4_host::RETRY_AFTER)),
                     outcome => Ok(outcome),
                 });
             }
             (Waiter::Lease(asked), Outcome::Leased(leased)) => self.hand_over(store, asked, leased)?,
             (Waiter::Lease(asked), Outcome::BucketMoved(_) | Outcome::Rejected) => {
                 self.consumers.answered(&asked, 0, 0)
+            }
+            (Waiter::Settlements(settlements), Outcome::Rejected) => {
+                for settlement in settlements {
+                    self.note_unsettled(settlement.id, settlement.token);
+                }
+            }
+            (Waiter::Settlements(settlements), Outcome::Settled(results)) => {
+                let deferred = settlements
+                    .into_iter()
+                    .zip(results)
+                    .filter(|(_, result)| *result == Err(Refusal::OverBudget));
+                self.settle(deferred.map(|(settlement, _)| settlement).collect());
             }
             (Waiter::Slot, outcome) => {
                 self.firing = self.firing.saturating_sub(1);
@@ -57,6 +71,13 @@ impl TaskShard {
             _ => unreachable!("an outcome is of its command's kind"),
         }
         Ok(())
+    }
+
+    /// Proposes settlements for which no caller waits, if there are any.
+    pub(super) fn settle(&mut self, settlements: Vec<Settlement>) {
+        if !settlements.is_empty() {
+            self.pend(encode(&Command::Settle(settlements.clone())), Waiter::Settlements(settlements));
+        }
     }
 
     /// Tells consumers and waiting callers what the last entry means for them.
@@ -120,7 +141,7 @@ impl TaskShard {
         }
         if !back.is_empty() {
             let release = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Unsent);
-            self.pend(encode(&Command::Settle(back.iter().map(release).collect())), Waiter::Nobody);
+            self.settle(back.iter().map(release).collect());
         }
         Ok(())
     }
@@ -151,9 +172,7 @@ impl TaskShard {
         let verdict = Verdict::Release { delay: UNREADABLE_DELAY };
         let back: Vec<_> =
             unreadable.map(|pick| Settlement::new(pick.id, pick.token, verdict.clone())).collect();
-        if !back.is_empty() {
-            self.pend(encode(&Command::Settle(back)), Waiter::Nobody);
-        }
+        self.settle(back);
     }
 
     /// Reads the content of as many of the first `picks` as there is memory for: the memory that was `reserved`,
@@ -206,7 +225,7 @@ impl Waiter {
     pub(super) fn fail(self, error: &Error) {
         match self {
             Self::Caller { reply, .. } => reply(Err(error.clone())),
-            Self::Lease(_) | Self::Slot | Self::Advance | Self::Nobody => {}
+            Self::Lease(_) | Self::Settlements(_) | Self::Slot | Self::Advance | Self::Nobody => {}
         }
     }
 }

@@ -9,6 +9,7 @@ use z4_tasks::command::{Due, NewTask};
 use z4_tasks::encode_create;
 use z4_types::{Duration, EntryKind};
 
+mod budget;
 mod cold;
 mod expiry;
 mod gone;

@@ -11,8 +11,8 @@
 //!    steps of all buckets.
 //!
 //! # Invariants
-//! - It handles at most `limit` rows. If urgent work is left, `more` is true and the leader proposes another
-//!   `Advance`.
+//! - It handles at most `limit` rows, within the work budget. If urgent work is left, `more` is true and the leader
+//!   proposes another `Advance`.
 
 use std::cell::Cell;
 
@@ -49,50 +49,47 @@ impl Bucket {
 
     fn run_timers(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
         let Time { wall, elapsed } = self.time();
+        // Without a budget, collecting and prefetching rows would be wasted.
+        let limit = if self.budget.is_used_up() { 0 } else { limit };
         let mut left = limit;
 
         let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
-        let expired = collect(
-            &self.runnable(store, Some(&self.ttls)),
-            &self.ttls,
-            from,
-            &key::span(b'X', self.id)[1],
-            wall,
-            left,
-            |key, _| key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id)),
-        )?;
+        let first_ttl = self.ttls.get().low();
+        let rows = self.runnable(store, Some(&self.ttls));
+        let expired =
+            collect(&rows, &self.ttls, from, &key::span(b'X', self.id)[1], wall, left, |key, _| {
+                key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id))
+            })?;
         if store.is_cold() {
             load_tasks(store, &expired, |_| Some(&*self));
         }
-        for &id in &expired {
-            self.end_ttl(store, id)?;
+        let done = self.each_within_budget(store, &expired, |bucket, store, id| bucket.end_ttl(store, id))?;
+        if done < expired.len() {
+            self.ttls.get_mut().rewind(first_ttl);
         }
-        left -= expired.len() as u32;
+        left -= done as u32;
 
         let from = |(until, token): Point| key::lease(self.id, Millis(until), Token(token as u64));
-        let expired_leases = collect(
-            &self.runnable(store, Some(&self.leases)),
-            &self.leases,
-            from,
-            &key::span(b'L', self.id)[1],
-            elapsed,
-            left,
-            |key, value| {
+        let first_lease = self.leases.get().low();
+        let rows = self.runnable(store, Some(&self.leases));
+        let expired_leases =
+            collect(&rows, &self.leases, from, &key::span(b'L', self.id)[1], elapsed, left, |key, value| {
                 let (until, token) = key::read_lease(key)?;
                 Ok(((until.0, token.0.into()), (LeaseRow::read(key, value)?.id, token)))
-            },
-        )?;
+            })?;
         if store.is_cold() {
             load_tasks(store, &Vec::from_iter(expired_leases.iter().map(|(id, _)| *id)), |_| Some(&*self));
         }
         let mut dead = 0;
-        for &(id, token) in &expired_leases {
-            dead += u32::from(
-                self.isolated(Scope::Task(id), |bucket| bucket.expire_lease(store, id, token))?
-                    == Some(Settled::Dead),
-            );
+        let done = self.each_within_budget(store, &expired_leases, |bucket, store, (id, token)| {
+            let settled = bucket.isolated(Scope::Task(id), |bucket| bucket.expire_lease(store, id, token))?;
+            dead += u32::from(settled == Some(Settled::Dead));
+            Ok(())
+        })?;
+        if done < expired_leases.len() {
+            self.leases.get_mut().rewind(first_lease);
         }
-        left -= expired_leases.len() as u32;
+        left -= done as u32;
 
         left -= self.lift(store, left)?;
         left -= self.process_endings(store, left)?;

@@ -95,6 +95,12 @@ impl Bucket {
                     EarlierRequest::Unknown => {}
                 }
             }
+            // This comes after the request ids, so that a task which exists is never reported as refused.
+            if self.budget.is_used_up() {
+                created.push(Err(Refusal::OverBudget));
+                in_a_row = false;
+                continue;
+            }
             // The queue is created here and not earlier, so that an empty batch or a repeated one creates none.
             let (number, effective) = match &queue {
                 Some((number, effective)) => (*number, effective),
@@ -105,15 +111,17 @@ impl Bucket {
                     (number, &found.1)
                 }
             };
-            let made =
-                match self.create_or_find(store, number, effective, item, standings, &mut known_open)? {
-                    Ok(made) => made,
-                    Err(refusal) => {
-                        created.push(Err(refusal));
-                        in_a_row = false;
-                        continue;
-                    }
-                };
+            self.budget.allow_new_task(&item);
+            let made = self.create_or_find(store, number, effective, item, standings, &mut known_open)?;
+            self.budget.end_step(store);
+            let made = match made {
+                Ok(made) => made,
+                Err(refusal) => {
+                    created.push(Err(refusal));
+                    in_a_row = false;
+                    continue;
+                }
+            };
             failpoint::reach("push", || item.payload)?;
             if let Some(request) = item.request {
                 let id = made.id;

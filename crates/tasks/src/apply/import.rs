@@ -32,11 +32,13 @@ impl Bucket {
         let queue = self.intern(store, import.queue.as_str());
         self.tune_events(queue)?;
         let mut known_open = BTreeSet::new();
-        let made = import
-            .tasks
-            .iter()
-            .map(|task| self.import_one(store, queue, task, &import.standings, &mut known_open));
-        made.collect::<Result<_, _>>().map(Outcome::Created)
+        let mut made = Vec::with_capacity(import.tasks.len());
+        self.each_within_budget(store, &Vec::from_iter(&import.tasks), |bucket, store, task| {
+            made.push(bucket.import_one(store, queue, task, &import.standings, &mut known_open)?);
+            Ok(())
+        })?;
+        made.resize(import.tasks.len(), Err(Refusal::OverBudget));
+        Ok(Outcome::Created(made))
     }
 
     fn import_one(
@@ -58,6 +60,7 @@ impl Bucket {
 
         put_item(&mut bytes, &task);
         let item = Item::read(&mut Reader::new(&bytes))?;
+        self.budget.allow_new_task(&item);
         let found = self.find(store, id)?;
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
         // a restore.

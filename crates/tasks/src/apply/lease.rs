@@ -20,6 +20,7 @@ use z4_types::limits::{
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
+use crate::budget::WorkKind;
 use crate::chunks::GroupLine;
 use crate::codec::{Malformed, RawLease, cut};
 use crate::event::{EventKind, Facts};
@@ -34,6 +35,10 @@ use crate::prompt::block_of;
 use crate::queue::Line;
 use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
 use crate::{Fault, Read, Store};
+
+/// How many payload bytes of expired tasks one command ends. It chooses all tasks before it reads any of them, so it
+/// cannot stop when the work budget is used up. The `Advance` that is due ends the others.
+const EXPIRED_BYTES_MAX: u64 = 16 << 20;
 
 /// A waiting task that is due and could be leased, as its row describes it.
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +58,8 @@ struct Budget {
     now: Millis,
     tasks: u32,
     expired: u32,
+    /// How many payload bytes the expired tasks may still have.
+    expired_bytes: u64,
     bytes_max: u64,
     /// Payload bytes of the tasks chosen so far. `None` before the first task, which may be larger than `bytes_max`.
     bytes: Option<u64>,
@@ -65,7 +72,7 @@ impl Budget {
     fn take(&mut self, row: &Scheduled) -> bool {
         let bytes = self.bytes.unwrap_or(0).saturating_add(row.payload_bytes.into());
         let fits = if row.ttl_at <= self.now {
-            self.expired > 0
+            self.expired > 0 && self.expired_bytes > 0
         } else {
             self.tasks > 0 && (self.bytes.is_none() || bytes <= self.bytes_max)
         };
@@ -73,6 +80,7 @@ impl Budget {
             self.spent = true;
         } else if row.ttl_at <= self.now {
             self.expired -= 1;
+            self.expired_bytes = self.expired_bytes.saturating_sub(row.payload_bytes.into());
         } else {
             self.tasks -= 1;
             self.bytes = Some(bytes);
@@ -105,11 +113,17 @@ impl Bucket {
                 return Ok(Outcome::Leased(Leased { queue, until: shown_until, picks: Vec::new() }));
             }
         };
+        let expired_bytes = match self.is_metered() {
+            true if self.budget.is_used_up_for(WorkKind::Background) => 0,
+            true => EXPIRED_BYTES_MAX,
+            false => u64::MAX,
+        };
         let mut budget = Budget {
             now: wall,
             tasks: command.max.min(LEASE_TASKS_MAX).min(room),
             // A task whose TTL may have become longer is left to the `Advance` that is due (`retroactive.rs`).
             expired: if self.queue(queue)?.effective.retroactive { 0 } else { LEASE_TASKS_MAX },
+            expired_bytes,
             bytes_max: command.max_bytes,
             bytes: None,
             spent: false,
@@ -144,6 +158,7 @@ impl Bucket {
                     &RawLease { consumer, ..*command },
                 )?);
             }
+            self.budget.end_step(store);
         }
         if let Some(first) = picks.first() {
             self.failpoint("lease", queue)?;

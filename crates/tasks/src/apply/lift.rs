@@ -35,6 +35,7 @@ impl Bucket {
     pub(super) fn lift(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
         let mut lifted = 0;
         while lifted < limit
+            && !self.budget.is_used_up()
             && let Some(&number) = self.needless_holds.first()
         {
             let Some(hold) = self.needless_hold(number) else {
@@ -51,6 +52,7 @@ impl Bucket {
             self.wait_out(&mut state, hold.until.since(time.elapsed));
             let until = time.wall_at(hold.until);
             self.wait_again(store, id, Some(&found.state), &mut state, until, texts.as_texts())?;
+            self.budget.end_step(store);
             lifted += 1;
         }
         // A replica that opens its rows now does not know of a queue in which nothing is left to do. So this one must

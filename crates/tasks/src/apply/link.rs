@@ -22,13 +22,17 @@ impl Machine {
         match step {
             LinkStep::Link(to, mut tasks) => {
                 tasks.retain(|task| self.serves(task.bucket()) && task.bucket() != to);
-                let link = |task: TaskId| {
-                    Ok((
-                        task,
-                        self.within(store, task.bucket(), |bucket, store| bucket.link(store, task, to))?,
-                    ))
-                };
-                tasks.into_iter().map(link).collect::<Result<_, _>>().map(LinkAnswer::Standings)
+                let mut standings = Standings::new();
+                for task in tasks {
+                    self.within(store, task.bucket(), |bucket, store| {
+                        // The caller asks again for the tasks that are missing in the answer.
+                        if !bucket.budget.is_used_up() {
+                            standings.insert(task, bucket.link(store, task, to)?);
+                        }
+                        Ok(())
+                    })?;
+                }
+                Ok(LinkAnswer::Standings(standings))
             }
             LinkStep::Notify(mut notices) => {
                 notices.retain(|notice| self.serves(notice.to));
@@ -94,6 +98,11 @@ impl Bucket {
 
     /// Tells up to `limit` tasks that wait for the task of a notice. Returns how many.
     fn notify(&mut self, store: &mut dyn Store, notice: Notice, limit: usize) -> Result<usize, Fault> {
+        // Without a budget we act as if `limit` were reached, so the notice is sent again.
+        if self.budget.is_used_up() {
+            return Ok(limit);
+        }
+
         self.remember_notice(store, notice)?;
         let (mut waiting, mut malformed) = (Vec::new(), None);
         let [first, end] = [0, u128::MAX].map(|id| key::linked_edge(self.id, notice.task, TaskId(id)));
@@ -109,8 +118,10 @@ impl Bucket {
             return Err(error.into());
         }
         let ending = if notice.is_done { Ending::Done } else { Ending::Failed };
-        waiting.iter().try_for_each(|id| self.process_edge(store, notice.task, *id, ending))?;
-        Ok(waiting.len())
+        let done = self.each_within_budget(store, &waiting, |bucket, store, id| {
+            bucket.process_edge(store, notice.task, id, ending)
+        })?;
+        Ok(if done < waiting.len() { limit } else { done })
     }
 
     /// Remembers the bound of a notice as long as a request id, and in the same rows.

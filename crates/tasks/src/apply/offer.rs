@@ -13,9 +13,12 @@ use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
 impl Refusal {
-    /// Returns whether a create was refused only for lack of room.
+    /// Returns whether a create was refused only for lack of room or time.
     fn will_pass(&self) -> bool {
-        matches!(self, Self::BacklogFull { .. } | Self::TooManyGroups(_) | Self::TooManyQueues(_))
+        matches!(
+            self,
+            Self::BacklogFull { .. } | Self::TooManyGroups(_) | Self::TooManyQueues(_) | Self::OverBudget
+        )
     }
 }
 

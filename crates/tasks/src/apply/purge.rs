@@ -34,6 +34,8 @@ use crate::{Fault, Read, Store};
 
 /// How many rows one `Purge` command looks at, including those of tasks that are too new to be purged.
 const ROWS_MAX: usize = 10_000;
+/// How many tasks are read together. If all are large, that is a third of the work budget.
+const READ_AT_ONCE: usize = 32;
 
 /// The tasks and keys that one `Purge` command has found so far, and how many more it may look at.
 struct Batch {
@@ -60,21 +62,41 @@ impl Bucket {
             queue.write_recent(store, number);
         }
         let (batch, next) = self.next_batch(store, number, purge)?;
-        let all = self.find_many(store, &batch.found)?;
-        let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
-        self.remember_purged(store, number, open.map(|(id, _)| *id))?;
-        for &id in &batch.found {
-            // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
-            // wait for it are told later.
-            let found = all.get(&id).ok_or_else(|| {
-                Fault::corrupt(format!("an index contains task {id}, which does not exist"))
-            })?;
-            self.purge_one(store, id, found)?;
+        let count = self.purge_tasks(store, number, &batch.found)?;
+        if count < batch.found.len() {
+            // The purged tasks are gone, so the next batch can begin where this one began.
+            let first = WALK.into_iter().find(|(states, _)| purge.states.and(*states) == *states);
+            let start = first.map(|(_, place)| PurgeCursor { place, key: Vec::new() });
+            return Ok(Ok(Purged { count: count as u32, next: purge.after.clone().or(start) }));
         }
+
         for name in &batch.keys {
             self.forget_key(store, number, name)?;
         }
         Ok(Ok(Purged { count: batch.found.len() as u32, next }))
+    }
+
+    /// Purges tasks until the work budget is used up. Returns how many.
+    fn purge_tasks(&mut self, store: &mut dyn Store, queue: u32, ids: &[TaskId]) -> Result<usize, Fault> {
+        let mut count = 0;
+        for ids in ids.chunks(if self.is_metered() { READ_AT_ONCE } else { usize::MAX }) {
+            if self.budget.is_used_up() {
+                break;
+            }
+            let all = self.find_many(store, ids)?;
+            let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
+            self.remember_purged(store, queue, open.map(|(id, _)| *id))?;
+
+            // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
+            // wait for it are told later.
+            count += self.each_within_budget(store, ids, |bucket, store, id| {
+                let found = all.get(&id).ok_or_else(|| {
+                    Fault::corrupt(format!("an index contains task {id}, which does not exist"))
+                })?;
+                bucket.purge_one(store, id, found)
+            })?;
+        }
+        Ok(count)
     }
 
     /// Returns the tasks that `purge` would remove now.

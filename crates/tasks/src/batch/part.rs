@@ -146,14 +146,23 @@ impl Bucket {
         part.sweep_from = members.get(SWEPT_PER_STEP).map(|(row, _)| key::read_id(row)).transpose()?;
         part.save(store, &key::part(self.id, batch));
 
-        for (row, _) in members.iter().take(SWEPT_PER_STEP).filter(|(_, of)| *of == batch) {
-            let task = Target::id(key::read_id(row)?, None);
+        let own = members.iter().take(SWEPT_PER_STEP).filter(|(_, of)| *of == batch);
+        let tasks = own.map(|(row, _)| key::read_id(row)).collect::<Result<Vec<_>, _>>()?;
+        let done = self.each_within_budget(store, &tasks, |bucket, store, id| {
+            let task = Target::id(id, None);
             // A redrive refuses the tasks that are not dead, as it should.
             if part.is_cancelled {
-                drop(self.cancel_if(store, &task)?);
+                bucket.cancel_if(store, &task).map(drop)
             } else {
-                drop(self.redrive(store, &task, Duration(0))?);
+                bucket.redrive(store, &task, Duration(0)).map(drop)
             }
+        })?;
+
+        // The next step continues where the budget has run out. The counts have changed, so we read the part again.
+        if let Some(&next) = tasks.get(done)
+            && let Some(part) = batch_part(store, self.id, batch)?
+        {
+            Part { sweep_from: Some(next), ..part }.save(store, &key::part(self.id, batch));
         }
         Ok(())
     }

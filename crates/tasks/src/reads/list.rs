@@ -28,6 +28,7 @@ use super::prompt::{self, made_between};
 use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
+use crate::meter::Metered;
 use crate::recent::recent_tasks;
 use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
 use crate::signature::Signature;
@@ -37,6 +38,10 @@ use crate::{Fault, Read};
 /// other fields of `LIST_PAGE_MAX` tasks need less than 1 MiB. So a page is smaller than 4 MiB, which is the
 /// default limit of gRPC clients.
 const PAGE_BYTES_MAX: usize = 2 << 20;
+/// A page that ends early still has this many tasks. Callers use up to two of them to find out whether there are more.
+pub(super) const SHORT_PAGE_MIN: usize = 3;
+/// How many bodies are read together. The indexes do not know the size of their labels and `after` lists.
+const BODIES_AT_ONCE: usize = 128;
 
 /// Selects the tasks to list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,6 +159,9 @@ pub(super) trait Collector {
     /// Returns whether neither a task at `at` nor any later one can be on the page.
     fn is_full_before(&self, at: (Millis, TaskId)) -> bool;
 
+    /// Lowers the limit to the number of tasks that were kept before `at`, unless these are too few for a page.
+    fn end_before(&mut self, at: (Millis, TaskId));
+
     /// Returns the place for the error of a row that could not be read.
     fn malformed(&mut self) -> &mut Option<Malformed>;
 
@@ -202,6 +210,14 @@ impl Collector for Top {
         self.kept.len() == self.limit && self.kept.last_key_value().is_none_or(|(last, _)| at > *last)
     }
 
+    fn end_before(&mut self, at: (Millis, TaskId)) {
+        let before = self.kept.range(..at).count();
+        if before >= SHORT_PAGE_MIN {
+            self.kept.retain(|kept, _| *kept < at);
+            self.limit = before;
+        }
+    }
+
     fn malformed(&mut self) -> &mut Option<Malformed> {
         &mut self.malformed
     }
@@ -233,10 +249,10 @@ pub fn list(
     let mut top = Top::new(limit + 1);
     if start.0 < end {
         let time = super::time(store, z4_types::BucketId::of(queue))?;
-        gather(store, number, &filter, start, end, time, &mut top)?;
+        gather(&Metered::new(store), number, &filter, start, end, time, &mut top)?;
         Recent::default().gather(store, number, filter.states, start, end, &mut top)?;
     }
-    fill(store, queue, &Vec::from_iter(top.kept), limit)
+    fill(store, queue, &Vec::from_iter(top.kept), top.limit - 1)
 }
 
 /// Lists tasks like [`list`], but in the opposite order. With bounds for the next try, a page can be short or empty
@@ -261,11 +277,12 @@ pub fn list_newest(
         end = end.min(ScanPosition::before(token.deliver_at, token.id));
     }
     let last = scan.last(start..end, limit + 1)?;
-    let found = Vec::from_iter(last.iter().map(|task| ((task.deliver_at, task.id), task.payload_bytes)));
+    let found =
+        Vec::from_iter(last.tasks.iter().map(|task| ((task.deliver_at, task.id), task.payload_bytes)));
 
     // The scan applies these bounds only to new tasks.
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
-    let mut page = fill(store, queue, &found, limit)?;
+    let mut page = fill(store, queue, &found, found.len() - usize::from(last.is_full))?;
     page.tasks.retain(|task| task.next_try().is_none_or(|at| tried.contains(&at)));
     Ok(page)
 }
@@ -444,11 +461,15 @@ fn fill(
         candidates += 1;
     }
     let shown = &shown[..candidates];
-    let bodies = read_sorted(store, shown.iter().map(|((_, id), _)| *id), key::body)?;
+    let mut bodies = BTreeMap::new();
     let mut tasks = Vec::with_capacity(candidates);
     let time = super::time_and_floor(store, z4_types::BucketId::of(queue))?;
     let mut bytes = 0;
-    for ((_, id), _) in shown {
+    for (at, ((_, id), _)) in shown.iter().enumerate() {
+        if at.is_multiple_of(BODIES_AT_ONCE) {
+            let ids = shown[at..].iter().take(BODIES_AT_ONCE).map(|((_, id), _)| *id);
+            bodies = read_sorted(store, ids, key::body)?;
+        }
         let body = bodies
             .get(id)
             .ok_or_else(|| Fault::corrupt(format!("an index has task {id}, which has no body row")))?;

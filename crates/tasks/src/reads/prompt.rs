@@ -5,6 +5,7 @@
 //!
 //! # Caveats
 //! - For each task that it shows, a list may read a whole block of bodies, including those of other queues.
+//! - The bodies can be large. So on a metered store, the page becomes shorter once it has cost [`PAGE_WORK_MAX`].
 
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
@@ -12,6 +13,9 @@ use super::list::{Collector, Row, read_states};
 use crate::prompt::{BLOCK, block_of, is_prompt};
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::{Fault, Read};
+
+/// The work after which a page ends early: eight times the bytes that a list can return.
+const PAGE_WORK_MAX: u64 = 16 << 20;
 
 /// Collects the waiting tasks of a queue that have a group and were due when they were created, if their due time
 /// is between `start` and `end`. Stops when the page is full. If `untouched` is set, only tasks are collected that
@@ -27,6 +31,9 @@ pub(super) fn visit(
     let [mut from, end] = made_between(queue, start, end);
     while let Some(block) = next_block(store, queue, block_of(from), end)? {
         from = from.max(block);
+        if store.work() > PAGE_WORK_MAX {
+            top.end_before((from.created_at(), from));
+        }
         if top.is_full_before((from.created_at(), from)) {
             return Ok(());
         }

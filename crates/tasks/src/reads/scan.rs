@@ -15,9 +15,10 @@ use std::ops::Range;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
 
-use super::list::{Collector, ListFilter, Recent, Row, gather, read_states};
+use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::codec::{Item, Malformed};
+use crate::meter::Metered;
 use crate::rows::{State, Texts, key, read_body};
 use crate::signature::Signature;
 use crate::{Fault, LatestAttempt, Read};
@@ -92,6 +93,15 @@ impl ScannedTask {
     pub fn next_try(&self) -> Option<Millis> {
         (self.state == TaskState::Waiting).then_some(self.next_try)
     }
+}
+
+/// The tasks at one end of a range.
+#[derive(Debug, Default)]
+pub struct ScanPage {
+    /// The tasks. If they are expensive to find, they can be fewer than the caller has asked for.
+    pub tasks: Vec<ScannedTask>,
+    /// Whether the range may have more tasks. A full page is never empty.
+    pub is_full: bool,
 }
 
 impl From<&TaskInfo> for ScannedTask {
@@ -219,42 +229,44 @@ impl<'a> Scan<'a> {
         Self { filter: ListFilter { tried_from: from, tried_to: to, ..self.filter }, ..self }
     }
 
-    /// Returns the first `limit` tasks of a range, in order.
+    /// Returns up to `limit` tasks from the start of a range, in order.
     ///
     /// # Errors
     /// If storage fails.
-    pub fn first(&self, range: Range<ScanPosition>, limit: usize) -> Result<Vec<ScannedTask>, Fault> {
+    pub fn first(&self, range: Range<ScanPosition>, limit: usize) -> Result<ScanPage, Fault> {
         if range.is_empty() || limit == 0 {
-            return Ok(Vec::new());
+            return Ok(ScanPage::default());
         }
         let end = range.end.in_queue(self.queue);
         let mut first =
             First { limit, end, kept: Vec::with_capacity(limit), sort_at: limit, malformed: None };
         let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
         let start = range.start.in_queue(self.queue);
-        gather(self.store, self.queue, &self.filter, start, until, self.time, &mut first)?;
+        gather(&Metered::new(self.store), self.queue, &self.filter, start, until, self.time, &mut first)?;
         self.recent.gather(self.store, self.queue, self.filter.states, start, until, &mut first)?;
         first.sort();
-        Ok(first.kept)
+        Ok(ScanPage { is_full: first.kept.len() == first.limit, tasks: first.kept })
     }
 
-    /// Returns the last `limit` tasks of a range, the very last one first.
+    /// Returns up to `limit` tasks from the end of a range, the very last one first.
     ///
     /// # Errors
     /// If storage fails.
-    pub fn last(&self, mut range: Range<ScanPosition>, limit: usize) -> Result<Vec<ScannedTask>, Fault> {
+    pub fn last(&self, mut range: Range<ScanPosition>, mut limit: usize) -> Result<ScanPage, Fault> {
         let (mut last, mut from) = (Vec::new(), range.start);
         loop {
             let missing = limit - last.len();
-            let upper = self.first(from..range.end, missing + 1)?;
-            if upper.len() > missing {
+            let ScanPage { tasks: upper, is_full } = self.first(from..range.end, missing + 1)?;
+            if is_full {
+                // If that page has ended early, so does ours.
+                limit = last.len() + upper.len() - 1;
                 range.start = ScanPosition::before(upper[0].deliver_at, upper[0].id);
             } else {
                 last.extend(upper.into_iter().rev());
                 range.end = from;
             }
             if last.len() == limit || range.is_empty() {
-                return Ok(last);
+                return Ok(ScanPage { is_full: limit > 0 && last.len() == limit, tasks: last });
             }
             // The range has more tasks than are missing, so it has at least two.
             from = ScanPosition::middle(&range);
@@ -354,6 +366,14 @@ impl Collector for First {
     #[inline]
     fn is_full_before(&self, at: (Millis, TaskId)) -> bool {
         at >= self.end
+    }
+
+    fn end_before(&mut self, at: (Millis, TaskId)) {
+        let before = self.kept.iter().filter(|task| (task.deliver_at, task.id) < at).count();
+        if before >= SHORT_PAGE_MIN {
+            self.limit = self.limit.min(before);
+            self.sort();
+        }
     }
 
     fn malformed(&mut self) -> &mut Option<Malformed> {

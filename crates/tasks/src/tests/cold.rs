@@ -18,8 +18,8 @@ const WAITS_MAX: u32 = 15;
 
 /// Rows that are cached only once the current entry has used them.
 #[derive(Default)]
-struct Cold {
-    rows: MemoryStore,
+pub(super) struct Cold {
+    pub(super) rows: MemoryStore,
     cached: RefCell<BTreeSet<Vec<u8>>>,
     /// The first letters of the rows that were waited for alone.
     waits: RefCell<String>,

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
-use z4_tasks::{Details, Fault, Scan, ScanPosition, ScannedTask, TaskInfo};
+use z4_tasks::{Details, Fault, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo};
 use z4_types::{Millis, QueueName, TYPE_LABEL, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
@@ -111,10 +111,11 @@ pub(super) fn between(
         }
     }
     let limit = (request.limit as usize).clamp(1, ROWS_MAX);
-    let tasks = if times.descending { scan.last(range, limit)? } else { scan.first(range, limit)? };
+    let ScanPage { tasks, is_full } =
+        if times.descending { scan.last(range, limit)? } else { scan.first(range, limit)? };
     let mut page = fill(view, request, &scan, queue, &tasks)?;
     let shown = &tasks[..(page.rows + page.skipped) as usize];
-    if tasks.len() == limit || shown.len() < tasks.len() {
+    if is_full || shown.len() < tasks.len() {
         page.next = shown.last().map(position);
     }
     Ok(page)

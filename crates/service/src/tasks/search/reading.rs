@@ -20,7 +20,9 @@ use tokio::time::Instant;
 use z4_access::Names;
 use z4_filter::{Field, Fields, Filter, Required};
 use z4_host::Error;
-use z4_tasks::{Details, ListFilter, QueueInfo, QueueStats, Read, Scan, ScanPosition, ScannedTask, TaskInfo};
+use z4_tasks::{
+    Details, ListFilter, QueueInfo, QueueStats, Read, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo,
+};
 use z4_types::{BucketId, Fault, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
 
 use super::{Found, Part, Place, Room};
@@ -128,8 +130,8 @@ impl Search<'_> {
             if let Some((deliver_at, id)) = after {
                 range.start = range.start.max(ScanPosition::after(deliver_at, id));
             }
-            let mut tasks = scan.first(range.clone(), limit)?;
-            let last = tasks.get(limit - 1).map(place);
+            let ScanPage { mut tasks, is_full } = scan.first(range.clone(), limit)?;
+            let last = tasks.last().filter(|_| is_full).map(place);
 
             // Both kinds must come in one order, because a page token is a single position.
             if !looked_up.is_empty() {

@@ -71,11 +71,12 @@ fn compare_scans(all: &[TaskInfo], store: &StrictStore, queue: &QueueName) {
     let scan = Scan::of(store, queue).expect("reads").expect("the queue has tasks");
     let ids = |found: Vec<ScannedTask>| found.into_iter().map(|task| task.id);
     let (start, end) = (ScanPosition::at(Millis(0)), ScanPosition::at(Millis::NEVER));
-    let later = scan.first(ScanPosition::after(middle.deliver_at, middle.id)..end, 3).expect("reads");
+    let later = scan.first(ScanPosition::after(middle.deliver_at, middle.id)..end, 3).expect("reads").tasks;
     assert!(ids(later).eq(all[all.len() / 2 + 1..].iter().take(3).map(|task| task.id)));
-    let earlier = scan.last(start..ScanPosition::before(middle.deliver_at, middle.id), 3).expect("reads");
+    let earlier =
+        scan.last(start..ScanPosition::before(middle.deliver_at, middle.id), 3).expect("reads").tasks;
     assert!(ids(earlier).eq(all[..all.len() / 2].iter().rev().take(3).map(|task| task.id)));
-    let found = scan.first(start..end, 1_000).expect("reads");
+    let found = scan.first(start..end, 1_000).expect("reads").tasks;
     assert_eq!(found.len(), all.len());
     let read = scan.read(&found, &[], |at, details| {
         let (found, info) = (found[at], &all[at]);
