@@ -10,8 +10,9 @@ use z4_types::{ClusterVersion, Duration, Millis, QueueName, Time};
 use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
+use crate::meter::Metered;
 use crate::outcome::Outcome;
-use crate::{EntryBuilder, Machine, Owner, Policies};
+use crate::{EntryBuilder, Machine, Owner, Policies, Read};
 
 /// Returns a command for a queue in another bucket than those of the model.
 fn elsewhere(number: u8) -> Command {
@@ -42,6 +43,7 @@ proptest! {
         steps in proptest::collection::vec((step(), time_step(), any::<u8>(), 0..4u8), 1..80),
         // Version 2 with room for no recent tasks, for a few, or for all.
         recent_bytes in proptest::option::of(prop_oneof![Just(1), Just(1_000), Just(1_000_000_u64)]),
+        is_newest in any::<bool>(),
     ) {
         let (mut old, mut young) = (StrictStore::default(), StrictStore::default());
         let mut long_open = Machine::open(&old).expect("empty");
@@ -53,7 +55,7 @@ proptest! {
             passed += wall.max(0).unsigned_abs();
             let mut entry = EntryBuilder::new(Time { wall: Millis(now.unsigned_abs()), elapsed: Millis(passed) });
             if let Some(recent_bytes) = recent_bytes {
-                entry = entry.with_version(ClusterVersion::SECOND);
+                entry = entry.with_version(if is_newest { ClusterVersion::NEWEST } else { ClusterVersion::SECOND });
                 entry.push(&Command::SetPolicies(Policies { recent_bytes, ..long_open.policies().clone() }));
             }
             if !matches!(step, Step::OnSchedule(_)) && let Some(command) = command(&step, &ids, &tokens) {
@@ -64,8 +66,11 @@ proptest! {
             if reopens == 0 {
                 reopened = Machine::open(&young).expect("opens");
             }
-            let outcomes = long_open.apply(&mut old, &entry).expect("applies");
-            prop_assert_eq!(&reopened.apply(&mut young, &entry).expect("applies"), &outcomes);
+            let mut old_meter = Metered::new(&mut old);
+            let mut young_meter = Metered::new(&mut young);
+            let outcomes = long_open.apply(&mut old_meter, &entry).expect("applies");
+            prop_assert_eq!(&reopened.apply(&mut young_meter, &entry).expect("applies"), &outcomes);
+            prop_assert_eq!(old_meter.work(), young_meter.work());
             prop_assert_eq!(old.writes(), young.writes());
             if recent_bytes.is_some() {
                 long_open.check(&old).map_err(TestCaseError::fail)?;
