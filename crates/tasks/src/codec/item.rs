@@ -462,7 +462,7 @@ mod tests {
     fn metadata_must_be_utf8_but_need_not_be_ascii() {
         let read = |value: &[u8]| {
             let pair = [&[1, 0, 0, 0, b'k', value.len() as u8, 0, 0, 0], value].concat();
-            read_metadata(&mut Reader::new(&pair), 1).is_ok()
+            read_metadata(&mut Reader::new(&pair), 1).and_then(|metadata| check_metadata(metadata, 1)).is_ok()
         };
         assert!(read(b"plain") && read("zoë".as_bytes()) && read(&[b'x'; 200]));
         assert!(!read(b"zo\xc3"));
