@@ -10,9 +10,13 @@
 //! it does for a repair: it votes and stores entries, but serves nothing.
 //!
 //! # Invariants
-//! - No remedy is proposed for an entry that may have been confirmed. Only its proposer answers its callers, so either
-//!   the proposer has failed too, or all voters have. A later leader that has applied it shows in the log.
+//! - Only its proposer can confirm an entry. So a remedy needs the report of the proposer, or those of all voters, and
+//!   a log that shows no sign that a leader has applied the entry.
 //! - No replica leaves out any work before the remedy is committed.
+//!
+//! # Caveats
+//! - If all hosts are killed and start with a build that has a new bug, an entry of their last seconds can be rejected
+//!   although it was confirmed. Their disks look like those of hosts that have crashed at that entry.
 //!
 //! # Not here
 //! - Finding the remedy: `containment.rs`. Applying it: `remedies.rs`.
@@ -23,10 +27,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_consensus::Membership;
+use z4_consensus::{Node, PeerProgress};
 use z4_machine::bug_log::BugLog;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
-use z4_types::{CaughtFault, Entry, EntryKind, Fault, Index, Millis, PlantedBug, Term};
+use z4_types::{CaughtFault, Duration, Entry, EntryKind, Fault, Index, Millis, PlantedBug, Term};
 
 use super::Replica;
 use super::health::IncidentKind;
@@ -41,6 +45,8 @@ const MINORITY_TICKS: u32 = 3;
 const DECISION_TICKS: u32 = 30;
 /// How long a replica pauses after a failure outside of an entry. It may well fail again.
 const BACKOFF_TICKS: u32 = 10;
+/// A leader that still proposes this long after an entry has almost certainly applied that entry.
+const APPLY_LAG_MAX: Duration = Duration(5_000);
 
 /// What a replica knows about bugs.
 #[derive(Default)]
@@ -75,6 +81,16 @@ struct FailedEntry {
     proposed_in: Term,
     /// The term in which it has last asked for a snapshot.
     asked_in: Term,
+}
+
+/// Who has reported the same failure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tally {
+    Undecided,
+    /// A majority with the proposer, so the entry was not confirmed.
+    WithProposer,
+    /// All voters, but the proposer has restarted, and no longer knows whether it has confirmed the entry.
+    AllVoters,
 }
 
 impl Bugs {
@@ -127,7 +143,7 @@ impl Bugs {
         let failed = self.failed.as_ref().filter(|failed| failed.is_paused())?;
         let state = if failed.is_local {
             "It was applied elsewhere, so this replica waits for a copy of the leader's rows. If all replicas say so, \
-             go back to the release that has applied it"
+             go back to the release that has applied it: a rescue would lose confirmed work"
         } else if failed.remedy.is_some() {
             "The replicas can work around it as soon as all voters run this release. If a host is lost for good, run \
              `z4t rescue plan`"
@@ -146,8 +162,10 @@ impl FailedEntry {
         self.is_local || self.remedy.is_none() || self.ticks >= DECISION_TICKS
     }
 
-    /// Returns whether enough voters have reported the same as this replica, whose id is `own`.
-    fn is_agreed(&self, own: u64, reports: &BTreeMap<u64, FailureReport>, members: &Membership) -> bool {
+    /// Counts the voters that have reported the same as this replica.
+    fn tally(&self, reports: &BTreeMap<u64, FailureReport>, consensus: &Node) -> Tally {
+        let own = consensus.replica();
+        let members = consensus.membership();
         let matching = |voter: &u64| {
             let report = if *voter == own { &self.report } else { reports.get(voter)? };
             (report.fingerprint == self.report.fingerprint).then_some(report)
@@ -160,7 +178,17 @@ impl FailedEntry {
         let is_unanimous = voters().all(|voter| matching(voter).is_some());
         let has_quorum = is_majority(&members.voters) && is_majority(&members.voters_outgoing);
         let is_unconfirmed = voters().filter_map(matching).any(|report| report.is_proposer);
-        is_unanimous || (has_quorum && is_unconfirmed && self.ticks >= MINORITY_TICKS)
+        let is_expected =
+            |peer: &PeerProgress| peer.recent_active && !peer.learner && matching(&peer.replica).is_none();
+        let has_waited = self.ticks >= MINORITY_TICKS || !consensus.progress().iter().any(is_expected);
+
+        if has_quorum && is_unconfirmed && has_waited {
+            Tally::WithProposer
+        } else if is_unanimous {
+            Tally::AllVoters
+        } else {
+            Tally::Undecided
+        }
     }
 }
 
@@ -347,26 +375,36 @@ impl<M: StateMachine> Replica<M> {
 
     /// Looks at the evidence. If this replica is the leader and the failure is a shared one, proposes the remedy.
     fn decide(&mut self) {
-        let Bugs { failed: Some(failed), reports, .. } = &mut self.health.bugs else { return };
+        let failed = self.health.bugs.failed.as_deref();
+        let Some(failed) = failed.filter(|failed| !failed.is_local && !self.is_lent()) else { return };
         let index = failed.report.index;
-        if failed.is_local {
-            return;
-        }
-        if has_leader_applied_first(self.committed.iter()) {
+        let tally = failed.tally(&self.health.bugs.reports, &self.consensus);
+        if has_leader_applied_first(self.committed.iter())
+            || tally == Tally::AllVoters && self.has_proposer_gone_on()
+        {
             return self.hear_applied(index);
         }
 
         // Once an entry of our own term is committed, we have seen all that earlier leaders may have confirmed.
+        let failed = self.health.bugs.failed.as_deref_mut().expect("checked above");
         let term = self.consensus.term();
         let has_seen_log = self.committed.back().is_some_and(|last| last.term == term);
-        let is_agreed = failed.is_agreed(self.consensus.replica(), reports, self.consensus.membership())
-            || PlantedBug::LeaderRejectsAlone.is_on();
+        let is_agreed = tally != Tally::Undecided || PlantedBug::LeaderRejectsAlone.is_on();
         let is_due = has_seen_log && is_agreed && failed.proposed_in != term;
         if let Some(remedy) = failed.remedy.as_ref().filter(|_| is_due && self.consensus.may_propose())
             && self.consensus.propose(remedy.encode()).is_ok()
         {
             failed.proposed_in = term;
         }
+    }
+
+    /// Returns whether commands were proposed long after the failed entry. Then an earlier build has applied it.
+    fn has_proposer_gone_on(&mut self) -> bool {
+        let Some(machine) = self.machine.containable() else { return false };
+        let proposals = self.committed.iter().filter(|entry| has_commands(entry));
+        let mut times =
+            proposals.filter_map(|entry| machine.outline(entry).ok()).map(|(time, _)| time.elapsed);
+        times.next().zip(times.next_back()).is_some_and(|(first, last)| first + APPLY_LAG_MAX < last)
     }
 
     /// Returns the bugs that this replica knows of, if any. `now` is the wall time.
