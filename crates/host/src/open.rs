@@ -89,9 +89,13 @@ impl Opener {
             })
         };
 
-        // With damaged rows, the machine begins without any, and the replica waits for its repair.
+        // With damaged rows, the machine begins without any, and the replica waits for its repair. It waits too
+        // if a task shard fails a check while it opens, so that the other shards can start.
         let (machine, is_blank) = match open(&store) {
             Err(_) if store.is_damaged() => (open(&store.blank())?, true),
+            Err(Fault { kind: Kind::Corrupt, .. }) if self.native.contains_key(&record.kind) => {
+                (open(&store.blank())?, true)
+            }
             machine => (machine?, false),
         };
 

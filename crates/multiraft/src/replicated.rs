@@ -518,7 +518,9 @@ impl StateMachine for Replicated {
 
     fn follow(&mut self) {
         (self.leading, self.led_since, self.ringing, self.proposal_bytes) = (false, None, false, 0);
-        for waiter in self.inflight.drain(..).flat_map(|entry| entry.waiters) {
+        // A bug may have interrupted the building of an entry.
+        let packed = std::mem::take(&mut self.packed);
+        for waiter in self.inflight.drain(..).chain([packed]).flat_map(|entry| entry.waiters) {
             if let Waiter::Caller(reply) | Waiter::Commit(reply) = waiter {
                 let lies = PlantedBug::UnknownCalledRefused.is_on();
                 reply(Err(if lies { Unanswered::Refused(Refused::NotLeader) } else { Unanswered::Unknown }));

@@ -245,7 +245,18 @@ impl<M: StateMachine> Replica<M> {
             "the state machine has failed between two entries"
         );
         self.back_off(failure, BACKOFF_TICKS);
-        Ok(())
+        self.load_machine()
+    }
+
+    /// Pauses the replica, because the machine cannot open rows that are not damaged. Only other rows can help.
+    pub(super) fn load_failed(&mut self, failure: CaughtFault) {
+        tracing::warn!(
+            shard = %self.shard, location = failure.location, cause = failure.fault.what,
+            "the state machine cannot open its rows"
+        );
+        let index = self.store.meta().applied.next();
+        let report = FailureReport { index, digest: self.store.digest(), fingerprint: 0, is_proposer: false };
+        self.stop_before(report, failure, None);
     }
 
     fn back_off(&mut self, failure: CaughtFault, ticks: u32) {

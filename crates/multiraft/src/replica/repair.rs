@@ -25,10 +25,11 @@ use std::sync::Arc;
 
 use z4_consensus::Position;
 use z4_store::{Keys, Patch, Row, View};
-use z4_types::{Fault, Index, Kind, Term};
+use z4_types::{CaughtFault, Fault, Index, Kind, Term};
 
 use super::Replica;
 use super::health::{ADVICE, IncidentKind};
+use crate::containment::is_bug;
 use crate::digests::Digests;
 use crate::machine::StateMachine;
 use crate::part::Healing;
@@ -207,7 +208,13 @@ impl<M: StateMachine> Replica<M> {
     /// If the rows cannot be understood.
     pub fn load_machine(&mut self) -> Result<(), Fault> {
         self.load_bug_log();
-        let Err(fault) = self.machine.reload(&self.store) else { return Ok(()) };
+        let Err(failure) = CaughtFault::catch(|| self.machine.reload(&self.store)) else { return Ok(()) };
+        if is_bug(&failure.fault, &self.store) && self.machine.containable().is_some() {
+            self.load_failed(failure);
+            return Ok(());
+        }
+
+        let fault = failure.fault;
         match self.repair() {
             Some(repair) if fault.kind == Kind::Corrupt => repair.is_unloaded = true,
             _ => return Err(fault),
