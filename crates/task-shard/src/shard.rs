@@ -89,7 +89,7 @@ mod spent;
 mod tests;
 mod watchers;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -196,8 +196,8 @@ pub struct TaskShard {
     advancing: bool,
     /// The elapsed time before which no Advance command is proposed, because the last one was rejected.
     advance_from: Millis,
-    /// The leases whose reports were refused during a quarantine (`containable.rs`).
-    unsettled: BTreeSet<(TaskId, Token)>,
+    /// The leases whose reports were refused during a quarantine, and whether one was final (`containable.rs`).
+    unsettled: BTreeMap<(TaskId, Token), bool>,
     /// How many commands of schedules are proposed and not applied yet. While there are any, schedules propose no
     /// further ones.
     firing: usize,
@@ -261,7 +261,7 @@ impl TaskShard {
             holds: Vec::new(),
             advancing: false,
             advance_from: Millis(0),
-            unsettled: BTreeSet::new(),
+            unsettled: BTreeMap::new(),
             firing: 0,
             clock_moved: z4_types::Duration(0),
             metrics,

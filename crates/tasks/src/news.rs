@@ -14,8 +14,8 @@ use crate::{Fault, Machine, Owner, Store};
 /// Something that has happened in the last log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum News {
-    /// A report about this lease was refused, because its task is quarantined.
-    Unsettled(TaskId, Token),
+    /// A report about this lease was refused, because its task is quarantined. True if it would have ended the lease.
+    Unsettled(TaskId, Token, bool),
     /// A lease of this consumer has ended, and not because it has said so.
     Revoked(Owner, Token, Revocation),
     /// This queue was paused.

@@ -3,8 +3,6 @@
 //! # Invariants
 //! - Leased tasks that no consumer gets are given back with the next entry.
 
-use std::collections::BTreeMap;
-
 use z4_tasks::News;
 use z4_tasks::outcome::Refusal;
 
@@ -45,7 +43,7 @@ impl TaskShard {
             }
             (Waiter::Settlements(settlements), Outcome::Rejected) => {
                 for settlement in settlements {
-                    self.note_unsettled(settlement.id, settlement.token);
+                    self.note_unsettled(settlement.id, settlement.token, true);
                 }
             }
             (Waiter::Settlements(settlements), Outcome::Settled(results)) => {
@@ -90,7 +88,9 @@ impl TaskShard {
                         revoked.entry(stream).or_default().push((token, why));
                     }
                 }
-                News::Unsettled(task, token) if is_leading => self.note_unsettled(task, token),
+                News::Unsettled(task, token, is_final) if is_leading => {
+                    self.note_unsettled(task, token, is_final)
+                }
                 News::Unsettled(..) => {}
                 News::Paused(queue) => self.consumers.paused(&queue),
                 News::Ended(task, end) => self.results.ended(task, &end),

@@ -21,8 +21,8 @@ use crate::rows::{Rows, RowsRef};
 const UNSETTLED_MAX: usize = 100_000;
 
 impl TaskShard {
-    pub(super) fn note_unsettled(&mut self, task: TaskId, token: Token) {
-        self.unsettled.insert((task, token));
+    pub(super) fn note_unsettled(&mut self, task: TaskId, token: Token, is_final: bool) {
+        *self.unsettled.entry((task, token)).or_default() |= is_final;
         if self.unsettled.len() > UNSETTLED_MAX {
             self.unsettled.pop_first();
         }

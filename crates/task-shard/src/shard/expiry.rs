@@ -124,18 +124,27 @@ impl TaskShard {
         if self.next_advance(rows, now)?.is_none_or(|at| at > now.wall) {
             return Ok(());
         }
+
+        // The leases that a quarantine hides must be judged before they expire, so one entry only ends the quarantine.
+        if self.machine.quarantine().next_end().is_some_and(|end| end <= now.elapsed) {
+            entry.push(&Command::Advance { limit: 0 });
+            self.packed.push(Waiter::Advance);
+            self.advancing = true;
+            return Ok(());
+        }
+
         let overdue = self.machine.overdue_leases(rows, now, ADVANCE_LIMIT as usize)?;
         let word = |lease: &Lease, verdict| Settlement::new(lease.id, lease.token, verdict);
         let mut spared = Vec::new();
         for lease in &overdue {
-            // Its holder has reported, and has probably forgotten it. That the report was refused is not its failure.
-            if self.unsettled.remove(&(lease.id, lease.token)) {
-                spared.push(word(lease, Verdict::Release { delay: Duration(0) }));
-                continue;
+            // That a quarantine has refused a report is not the task's failure.
+            let mut verdicts = self.judge_overdue(lease, now);
+            if let Some(is_final) = self.unsettled.remove(&(lease.id, lease.token))
+                && (is_final || !matches!(verdicts[0], Some(Verdict::Renew { .. })))
+            {
+                verdicts = [Some(Verdict::Release { delay: Duration(0) }), None];
             }
-            spared.extend(
-                self.judge_overdue(lease, now).into_iter().flatten().map(|verdict| word(lease, verdict)),
-            );
+            spared.extend(verdicts.into_iter().flatten().map(|verdict| word(lease, verdict)));
         }
         if !spared.is_empty() {
             entry.push(&Command::Settle(spared));

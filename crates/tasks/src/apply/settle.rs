@@ -23,10 +23,18 @@ impl Bucket {
         store: &mut dyn Store,
         settlement: RawSettlement<'_>,
     ) -> Result<Result<Settled, Refusal>, Fault> {
-        let RawSettlement { id, token, .. } = settlement;
+        let RawSettlement { id, token, verdict, .. } = settlement;
         let settled = self.isolated(Scope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
         Ok(settled.unwrap_or_else(|| {
-            self.news.push(News::Unsettled(id, token));
+            let keeps_lease = matches!(
+                verdict,
+                RawVerdict::Extend { .. }
+                    | RawVerdict::Alone { .. }
+                    | RawVerdict::Renew { .. }
+                    | RawVerdict::Spare { .. }
+            );
+            self.news.push(News::Unsettled(id, token, !keeps_lease));
+
             // Hosts of 0.2.0 could not read the precise refusal.
             let is_known = self.version >= ClusterVersion::THIRD;
             Err(if is_known { Refusal::Quarantined(id) } else { Refusal::LeaseLost { id, token } })
