@@ -164,7 +164,9 @@ impl BugLog {
         if let Some(wider) = culprit.scope.wider() {
             let is_sibling = |scope: Scope| scope != culprit.scope && scope.wider() == Some(wider);
             let recent = self.records.iter().filter(|record| is_recent(record));
-            if recent.filter(|record| is_sibling(record.culprit.scope)).count() >= SIBLINGS_MAX {
+            let was_widened = recent.clone().any(|record| record.culprit.scope == wider);
+            if was_widened || recent.filter(|record| is_sibling(record.culprit.scope)).count() >= SIBLINGS_MAX
+            {
                 culprit.scope = wider;
             }
         }

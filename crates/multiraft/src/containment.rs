@@ -142,7 +142,7 @@ pub(crate) fn diagnose(
             Some(_) => Diagnosis::NoRemedy,
             None => runs.find_remedy()?,
         };
-        runs.reset()?;
+        runs.machine.recover(runs.store, &BTreeSet::new())?;
         Ok(diagnosis)
     });
 
@@ -177,7 +177,6 @@ impl DryRuns<'_> {
             let mut culprit = self.machine.culprit(self.entry, command);
             if culprit.is_none() {
                 command = self.bisect(&remedy, commands)?;
-                self.reset()?;
                 culprit = self.machine.culprit(self.entry, command);
             }
             let Some(culprit) = culprit else { break };
@@ -192,20 +191,26 @@ impl DryRuns<'_> {
         Ok(Diagnosis::NoRemedy)
     }
 
-    /// Returns a command with which the entry begins to fail, or `None` if it fails without any.
+    /// Returns a command with which the entry begins to fail, or `None` if it fails without any. The machine is left
+    /// in that failure.
     fn bisect(&mut self, remedy: &Remedy, commands: u32) -> Result<Option<u32>, Fault> {
+        let mut run_first = |kept| {
+            let mut shortened = remedy.clone();
+            shortened.rejected.extend(kept..commands);
+            self.failure_with(&shortened)
+        };
+
         // The entry fails with its first `failing` commands, and passes with the first `low - 1`.
         let mut low = 0;
         let mut failing = commands;
         while low < failing {
             let kept = low.midpoint(failing);
-            let mut shortened = remedy.clone();
-            shortened.rejected.extend(kept..commands);
-            match self.failure_with(&shortened)? {
+            match run_first(kept)? {
                 Some(_) => failing = kept,
                 None => low = kept + 1,
             }
         }
+        run_first(failing)?;
         Ok(failing.checked_sub(1))
     }
 
@@ -221,9 +226,5 @@ impl DryRuns<'_> {
             Ok(Err(caught)) if is_bug(&caught.fault, self.store) => Ok(Some(caught)),
             Ok(Err(caught)) | Err(caught) => Err(caught.fault),
         }
-    }
-
-    fn reset(&mut self) -> Result<(), Fault> {
-        self.machine.recover(self.store, &BTreeSet::new())
     }
 }

@@ -191,6 +191,8 @@ pub(crate) struct Bucket {
     pub(crate) quarantine: Arc<Quarantine>,
     /// The unit of work that is running. It stays set if the work fails.
     pub(crate) running: Option<Scope>,
+    /// The queue whose record is being written. It stays set too.
+    pub(crate) writing: Option<u32>,
 }
 
 impl Bucket {
@@ -253,6 +255,7 @@ impl Bucket {
             opened_at: now.elapsed,
             quarantine: Arc::default(),
             running: None,
+            writing: None,
         };
         bucket.read_queues(store)?;
         bucket.read_settings(store)?;
@@ -585,6 +588,7 @@ impl Bucket {
         let now = self.time().wall;
         for number in std::mem::take(&mut self.dirty) {
             let Some(queue) = &mut self.queues[number] else { continue };
+            self.writing = Some(number);
             queue.dirty = false;
             let counted = Tally::of(queue);
             let new = counted.since(std::mem::replace(&mut queue.told, counted));
@@ -602,6 +606,7 @@ impl Bucket {
             store.put(&key::queue(number), &self.buffer);
             self.failpoint("record", number)?;
         }
+        self.writing = None;
         if self.meta != self.stored {
             self.buffer.clear();
             self.meta.write(&mut self.buffer);

@@ -58,7 +58,13 @@ impl Machine {
         }
         let command = bytes.map(Raw::read);
 
-        let unit = self.buckets.iter().flatten().find_map(|bucket| bucket.running);
+        // Acks and timers of many queues share a command. So if the record of one queue fails, that queue is blamed.
+        let buckets = || self.buckets.iter().flatten();
+        let unit = buckets().find_map(|bucket| bucket.running);
+        let is_shared = unit.is_some() || matches!(command, Some(Ok(Raw::Settle(_) | Raw::Advance { .. })));
+        let record = buckets().find_map(|bucket| bucket.writing).map(Scope::Queue);
+        let unit = record.filter(|scope| is_shared && !self.quarantine.covers(*scope)).or(unit);
+
         let (operation, queue) = match &command {
             Some(Ok(command)) => self.describe_command(command),
             Some(Err(_)) => ("unreadable command", None),
@@ -75,6 +81,7 @@ impl Machine {
 
         let queue = match scope {
             Scope::Task(id) => self.queue_name(id.queue()),
+            Scope::Queue(number) => self.queue_name(number),
             // Most buckets have one queue.
             Scope::Cleanup(id) | Scope::Timers(id) => {
                 self.bucket(id)?.names.keys().next().map(|name| &**name)

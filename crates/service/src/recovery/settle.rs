@@ -119,8 +119,9 @@ impl Recovery<'_> {
             if let LinkAnswer::Handled(handled) =
                 self.0.propose(shard, Repeat::Safe, notify, outcome!(Linked)).await?
             {
-                // All are for the same bucket, which handles them in order.
-                notices.drain(..handled.len());
+                // They are handled in order, but a quarantine can leave gaps.
+                let mut handled = handled.iter().peekable();
+                notices.retain(|notice| handled.next_if(|next| *next == notice).is_none());
             }
             if notices.is_empty() {
                 return Ok(());

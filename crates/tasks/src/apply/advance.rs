@@ -139,7 +139,10 @@ impl Bucket {
 
     /// Expires a task whose TTL is over, unless it is still needed.
     fn end_ttl(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
-        self.isolated(Scope::Task(id), |bucket| {
+        // A retroactive queue cannot deliver past an expired task, so its leader must stop trying.
+        let blocks_queue = self.queue(id.queue())?.effective.retroactive;
+        let scope = if blocks_queue { Scope::Queue(id.queue()) } else { Scope::Task(id) };
+        self.isolated(scope, |bucket| {
             if !bucket.prolong(store, id)? {
                 bucket.expire(store, id, None)?;
             }
