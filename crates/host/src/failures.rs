@@ -82,7 +82,7 @@ impl Error {
     #[must_use]
     pub fn rejected(shard: ShardId) -> Self {
         let text = format!(
-            "this request was rejected because of a bug in z4, and had no effect. Do not repeat it as it is; ask \
+            "this attempt was rejected because of a bug in z4, and had no effect. Do not repeat it as it is; ask \
              your operator to look at `z4t status` for shard {shard}"
         );
         Failure::new(Kind::Internal, reason::INTERNAL, text).into()

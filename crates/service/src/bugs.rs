@@ -99,7 +99,7 @@ impl Service {
                 user: None,
                 location: failure.location,
                 failures: 1,
-                effect: "Nothing was rejected. If only this host is affected, check its memory too".into(),
+                effect: "Nothing was rejected. Unless other hosts report the same, faulty memory may be the cause".into(),
             }));
         }
         all
