@@ -90,6 +90,7 @@ pub const REACHED_BY_CONTAINMENT: &[&str] = &[
     "command rejected",
     "command quarantined",
     "background work quarantined",
+    "task released after its quarantine",
     "remedy replayed by a fixed build",
     "power cut during a remedy",
     "local failure on a leader",

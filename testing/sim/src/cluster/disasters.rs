@@ -310,6 +310,10 @@ impl Run {
     /// Pushes, scrubs, waits until all is well, and checks the rows.
     fn judge(&mut self) -> Checked {
         self.push()?;
+        self.judge_replicas()
+    }
+
+    fn judge_replicas(&mut self) -> Checked {
         for at in self.members() {
             self.driver(at).store().scrub(&mut |_| true);
         }

@@ -13,7 +13,7 @@ use z4_env::Rng as _;
 use z4_host::Error;
 use z4_task_shard::{TaskProposal, TaskShard, Write};
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
-use z4_tasks::outcome::{Outcome as Answer, Pick};
+use z4_tasks::outcome::{Outcome as Answer, Pick, Refusal};
 use z4_tasks::{Owner, QueueStats};
 use z4_types::{BucketId, Duration, QueueName, TaskId};
 
@@ -43,13 +43,15 @@ impl Scenario for Containment {
         let mut run = Run::new(Self::swarm(seed), trace);
         let started = (0..run.world.nodes.len()).try_for_each(|at| run.start(at)).and_then(|()| run.judge());
         run.buggy = run.members();
-        let ended = started.and_then(|()| match seed % 9 {
+        let ended = started.and_then(|()| match seed % 11 {
             0 | 1 => run.bad_commands(),
             2 | 3 => run.bad_background_work(),
             4 => run.power_cuts(),
             5 => run.local_failure(),
             6 => run.failing_followers(),
             7 => run.absent_voter(),
+            8 => run.refused_ack(),
+            9 => run.regression_on_replay(),
             _ => run.lost_proposer(),
         });
         let ended = ended.and_then(|()| run.judge());
@@ -127,22 +129,56 @@ impl Run {
         let after = ids(&self.call(&push(queue, vec![task.clone(); count]))?);
         drop(self.call(&push(queue, vec![NewTask { after, ..task }]))?);
 
-        let lease = Command::Lease {
-            queue: queue.clone(),
-            consumer: String::new(),
-            owner: Owner::NONE,
-            is_managed: false,
-            in_runs: false,
-            max: 100,
-            max_bytes: u64::MAX,
-            ttl: Duration(2_000),
-        };
-        if let Ok(Answer::Leased(leased)) = self.call(&lease)? {
+        if let Ok(Answer::Leased(leased)) = self.call(&lease(queue))? {
             let ack = |pick: &Pick| Settlement::new(pick.id, pick.token, Verdict::Ack);
             let reply = self.call(&Command::Settle(leased.picks.iter().step_by(2).map(ack).collect()))?;
             ensure!(!is_rejected(&reply), "P21", "a failing ack has cost the other acks of its command");
         }
         Ok(())
+    }
+
+    /// The task of a refused ack comes back after its quarantine, and has not failed (P13).
+    fn refused_ack(&mut self) -> Checked {
+        let site = if self.world.rng.chance(1, 2) { "ack" } else { "record" };
+        let bad = queue(&self.trigger(site));
+        let hosts = std::mem::take(&mut self.buggy);
+        drop(self.call(&push(&bad, vec![NewTask::default()]))?);
+        let Ok(Answer::Leased(leased)) = self.call(&lease(&bad))? else { return Ok(()) };
+        let Some(&Pick { id, token, .. }) = leased.picks.first() else { return Ok(()) };
+        self.judge_replicas()?;
+
+        self.buggy = hosts;
+        let term = |run: &mut Self| run.driver(0).members(TASKS).map(|members| members.term);
+        let first_term = term(self);
+        let reply = self.call(&Command::Settle(vec![Settlement::new(id, token, Verdict::Ack)]))?;
+        ensure!(!is_rejected(&reply), "P21", "a failing ack has cost its whole command");
+        self.judge()?;
+        self.buggy.clear();
+        self.until("the task is back", |run| run.stats(&bad).waiting == 1)?;
+
+        // Only the leader that has refused the ack remembers it.
+        if reply == Ok(Answer::Settled(vec![Err(Refusal::Quarantined(id))])) && term(self) == first_term {
+            let stats = self.stats(&bad);
+            ensure!(stats.failed + stats.lease_expired == 0, "P13", "a refused ack was counted as a failure");
+            self.world.reached.reach("task released after its quarantine");
+        }
+        Ok(())
+    }
+
+    /// All hosts lose power, and start with a build that fails on a confirmed push. Going back must lose nothing.
+    fn regression_on_replay(&mut self) -> Checked {
+        let hosts = std::mem::take(&mut self.buggy);
+        self.confirm_bad_push()?;
+        (0..300).try_for_each(|_| self.step())?;
+        self.push()?;
+
+        for at in &hosts {
+            self.stop(*at);
+        }
+        self.buggy.clone_from(&hosts);
+        hosts.into_iter().try_for_each(|at| self.start(at))?;
+        (0..750).try_for_each(|_| self.step())?;
+        self.upgrade_all()
     }
 
     fn power_cuts(&mut self) -> Checked {
@@ -314,6 +350,19 @@ fn queue(name: &str) -> QueueName {
 
 fn push(queue: &QueueName, tasks: Vec<NewTask>) -> Command {
     Command::Create { queue: queue.clone(), request: None, tasks }
+}
+
+fn lease(queue: &QueueName) -> Command {
+    Command::Lease {
+        queue: queue.clone(),
+        consumer: String::new(),
+        owner: Owner::NONE,
+        is_managed: false,
+        in_runs: false,
+        max: 100,
+        max_bytes: u64::MAX,
+        ttl: Duration(2_000),
+    }
 }
 
 fn ids(reply: &Reply) -> Vec<TaskId> {
