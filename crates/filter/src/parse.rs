@@ -13,7 +13,7 @@ use crate::field::Field;
 use crate::filter::Node;
 use crate::lexer::{Lexer, Operator, Start};
 use crate::term::{NumberField, Term, TextField, TimeField};
-use crate::{time, value};
+use crate::value;
 
 /// The longest filter that is accepted, bytes. The longest error text must fit, even if each of its bytes needs an
 /// escape of six.

@@ -256,7 +256,6 @@ impl Queues<'_> {
                 let what = "cannot have a webhook or labels; set them on each queue";
                 return Err(Failure::invalid("policy", z4_types::reason::FIELD_INVALID, what));
             }
-            self.check_version(settings).await?;
             self.check_share_of_policies(pattern, &settings.encode())?;
         }
 

@@ -206,7 +206,7 @@ impl<'a> Cluster<'a> {
         // Until the founders have agreed on a version, 0.2.0 calls steps by names that this build no longer serves.
         for server in &servers[..3] {
             let has_version =
-                async || Ok(server.admin().get_upgrade(Default::default()).await?.version != "1");
+                async || anyhow::Ok(server.admin().get_upgrade(Default::default()).await?.version != "1");
             WAIT.until("the cluster has its version", has_version).await?;
         }
 

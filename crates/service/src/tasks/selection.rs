@@ -128,7 +128,7 @@ pub struct Matched {
 impl Tasks<'_> {
     /// Applies `action` to all tasks that match the selection, as long as there is time. Fails only if nothing could be
     /// done.
-    pub async fn change_all(self, mut selection: Selection, action: Action) -> Result<Matched, Failure> {
+    pub async fn change_all(self, selection: Selection, action: Action) -> Result<Matched, Failure> {
         let Selection { queue, filter, dry_run, page_token } = &selection;
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
         if *dry_run || !filter.trim().is_empty() {

@@ -114,7 +114,7 @@ pub(crate) async fn upgrade_retired_directories(programs: &Path, previous: &Path
     // Until the host has reported its new program, there is nothing to finish.
     let has_finished = async || {
         old.z4t("upgrade finish --yes").await?;
-        Ok(old.client()?.get_upgrade(Default::default()).await?.version != "1")
+        anyhow::Ok(old.client()?.get_upgrade(Default::default()).await?.version != "1")
     };
     WAIT.until("the previous release has finished its upgrade", has_finished).await?;
     old.servers[0].kill()?;
