@@ -23,6 +23,8 @@ mod case;
 mod fuzz;
 mod runner;
 mod shrink;
+mod variants;
 
 pub use case::Case;
 pub use runner::RandomTest;
+pub use variants::Variants;

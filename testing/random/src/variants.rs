@@ -1,0 +1,51 @@
+//! A table with one generator for each variant of an enum.
+//!
+//! `variants!` also expands to an exhaustive `match`, so a new command does not compile until it has
+//! a generator. Generators should use complete struct literals, which does the same for new options.
+
+use crate::Case;
+
+type Generator<T, State> = fn(&mut Case, &State) -> T;
+
+/// The generators of the enum `T`. They can look at the `State` of the test.
+pub struct Variants<T: 'static, State: 'static> {
+    /// The generators with their weights, the simplest first.
+    pub generators: &'static [(u32, Generator<T, State>)],
+    /// The names of all variants, for use as goals.
+    pub names: &'static [&'static str],
+    /// Returns the name of a value's variant.
+    pub name_of: fn(&T) -> &'static str,
+}
+
+impl<T, State> Variants<T, State> {
+    /// Generates a value.
+    #[track_caller]
+    pub fn draw(&self, case: &mut Case, state: &State) -> T {
+        case.weighted(self.generators)(case, state)
+    }
+}
+
+/// Builds [`Variants`]: `variants!(Command, |case, state| { 3 Put => Command::Put(put(case, state)), … })`.
+#[macro_export]
+macro_rules! variants {
+    ($enum:ident, |$case:ident, $state:ident| { $($weight:literal $variant:ident => $value:expr,)* }) => {
+        $crate::Variants {
+            generators: &[$(($weight, |#[allow(unused)] $case, #[allow(unused)] $state| $value)),*],
+            names: &[$(concat!(stringify!($enum), "::", stringify!($variant))),*],
+            name_of: |value| match value {
+                $($enum::$variant { .. } => concat!(stringify!($enum), "::", stringify!($variant)),)*
+            },
+        }
+    };
+}
+
+impl Case {
+    /// Returns up to `length_max` generated items. It shrinks to none.
+    pub fn up_to<T, C: FromIterator<T>>(
+        &mut self,
+        length_max: usize,
+        mut generate: impl FnMut(&mut Self) -> T,
+    ) -> C {
+        (0..self.below(length_max + 1)).map(|_| generate(self)).collect()
+    }
+}
