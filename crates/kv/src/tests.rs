@@ -4,7 +4,7 @@ mod bytes;
 mod etcd;
 mod harness;
 mod limits;
-mod model;
+mod random;
 mod released;
 mod salvage;
 mod script;

@@ -23,6 +23,8 @@ pub(super) struct Harness {
     pub(super) led_since: u64,
     /// Whether the machine is restarted before each command.
     pub(super) restarts: bool,
+    /// The rows of a second replica, which restarts before each command and builds no answers.
+    pub(super) follower: Option<StrictStore>,
     index: u64,
     /// The events that were not taken yet.
     pub(super) events: Vec<Events>,
@@ -38,6 +40,7 @@ impl Harness {
             clock: 1_000_000,
             led_since: 0,
             restarts,
+            follower: None,
             index: 0,
             events: Vec::new(),
             log: RefCell::default(),
@@ -52,9 +55,13 @@ impl Harness {
     pub(super) fn run(&mut self, command: &Command) -> Result<KvAnswer, Error> {
         let bytes = command.encode();
         assert_eq!(Command::decode(&bytes).as_ref(), Ok(command), "a command survives its encoding");
+        self.run_encoded(bytes)
+    }
+
+    /// Like [`Self::run`], for a command that may be marked with [`crate::limited`].
+    pub(super) fn run_encoded(&mut self, bytes: Bytes) -> Result<KvAnswer, Error> {
         if self.restarts {
-            self.machine = Machine::new();
-            self.machine.reload(&self.rows).expect("the rows are good");
+            self.machine = reloaded(&self.rows);
         }
         self.index += 1;
         let at = At {
@@ -67,11 +74,26 @@ impl Harness {
         };
         self.note(COMMAND, &at, &bytes);
         let outcome = self.machine.apply(&mut self.rows, &at, &bytes).expect("the rows are good");
+        if let Some(rows) = &mut self.follower {
+            let at = At { answered: false, ..at };
+            let followed = reloaded(rows).apply(rows, &at, &bytes).expect("the rows are good");
+            assert!(followed.events == outcome.events && rows.rows == self.rows.rows, "the replicas differ");
+        }
+
         for event in &outcome.events {
             self.events.push(Events::decode(event).expect("written by the machine"));
         }
         self.check();
         decode_answer(&outcome.answer).expect("written by the machine")
+    }
+
+    /// Continues at the revision `floor`, as after a rescue or a restore.
+    pub(super) fn renew(&mut self, renewal: z4_types::Renewal) {
+        self.machine.renew(&mut self.rows, renewal).expect("the rows are good");
+        if let Some(rows) = &mut self.follower {
+            reloaded(rows).renew(rows, renewal).expect("the rows are good");
+        }
+        self.check();
     }
 
     pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
@@ -137,6 +159,12 @@ impl Harness {
         );
         assert!(first_end.get().is_some() || read.first_end.get().is_none(), "there is a lease");
     }
+}
+
+fn reloaded(rows: &StrictStore) -> Machine {
+    let mut machine = Machine::new();
+    machine.reload(rows).expect("the rows are good");
+    machine
 }
 
 /// Returns the bytes of a string in which each character is one byte.

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::rows::VALUE_INLINE_MAX;
-use crate::tests::harness::Harness;
 use crate::{
     Body, Command, Compare, Comparison, Delete, Error, Event, Events, Expected, KeyRange, KvAnswer, LeaseId,
-    Operation, Order, Pair, Put, Question, Range, Retention, Revision, Target, Txn,
+    Operation, Order, Pair, Put, Range, Retention, Revision, Status, Target, Txn,
 };
 
 type Pairs = BTreeMap<Bytes, Pair>;
@@ -160,30 +159,48 @@ impl Model {
                 self.retention = *retention;
                 Body::Done
             }
-            Command::EndLeases | Command::Sweep => panic!("these come from the machine"),
+            Command::EndLeases => {
+                self.end_leases(at, at);
+                Body::Done
+            }
+            Command::Sweep => Body::Done,
         };
         self.end(work);
         Ok(KvAnswer { revision: Revision(self.revision() as u64), body })
     }
 
-    /// Lets time pass. The machine decides how much it compacts, but it must keep what the retention says.
-    pub(super) fn pass(&mut self, ms: u64, harness: &mut Harness) {
-        let Ok(KvAnswer { body: Body::Status(status), .. }) = harness.ask(&Question::Status) else {
-            panic!("there is always a status")
-        };
-        let due = |(id, (_, end)): (&i64, &(i64, u64))| (*end <= harness.clock).then_some((*end, *id));
-        let mut ended: Vec<(u64, i64)> = self.leases.iter().filter_map(due).collect();
-        ended.sort_unstable();
-        for (end, id) in ended {
-            self.leases.remove(&id);
-            let mut work = self.begin(end.max(harness.clock - ms));
-            work.delete(|pair| pair.lease == LeaseId::from(id));
+    /// Returns the ends and ids of all leases, in the order in which they end.
+    pub(super) fn leases(&self) -> Vec<(u64, LeaseId)> {
+        let mut leases = Vec::from_iter(self.leases.iter().map(|(id, (_, end))| (*end, LeaseId::from(*id))));
+        leases.sort_unstable();
+        leases
+    }
+
+    /// Ends the leases that are due by `until`, each when it is due, but not before `from`.
+    pub(super) fn end_leases(&mut self, from: u64, until: u64) {
+        for (end, id) in self.leases().into_iter().filter(|(end, _)| *end <= until) {
+            self.leases.remove(&id.0.cast_signed());
+            let mut work = self.begin(end.max(from));
+            work.delete(|pair| pair.lease == id);
             self.end(work);
         }
-        assert!(!status.sweeping, "sweeping has had enough time to end");
+    }
+
+    /// Jumps to a later revision, and forgets the history before it.
+    pub(super) fn skip_to(&mut self, revision: usize, at: u64) {
+        if revision > self.revision() {
+            self.states.resize(revision + 1, self.begin(at).state);
+            self.compacted = revision as u64;
+        }
+    }
+
+    /// Adopts the machine's automatic compaction, which must keep what the retention says.
+    pub(super) fn follow_compaction(&mut self, status: &Status, now: u64) {
+        assert_eq!(status.revision.0, self.revision() as u64);
+        assert!(status.compacted.0 >= self.compacted, "a compaction was undone");
         if status.compacted.0 > self.compacted {
             let Retention { revisions, age_ms } = self.retention;
-            let is_old = |state: &State| age_ms > 0 && state.at + age_ms <= harness.clock;
+            let is_old = |state: &State| age_ms > 0 && state.at.saturating_add(age_ms) <= now;
             let last_old = self.states.iter().rposition(is_old).unwrap_or(0) as u64;
             let last_of_many =
                 if revisions > 0 { (self.revision() as u64).saturating_sub(revisions) } else { 0 };
@@ -239,13 +256,28 @@ impl Model {
     }
 
     pub(super) fn range(&self, range: &Range) -> Result<KvAnswer, Error> {
+        range.range.check()?;
         let pairs = match range.revision {
-            0 => &self.now().pairs,
+            ..=0 => &self.now().pairs,
             revision if revision > self.revision() as i64 => return Err(Error::FutureRevision),
             revision if revision < self.compacted as i64 => return Err(Error::Compacted),
             revision => &self.states[revision as usize].pairs,
         };
         Ok(KvAnswer { revision: Revision(self.revision() as u64), body: find(pairs, range) })
+    }
+
+    pub(super) fn lease(&self, id: i64, with_keys: bool, now: u64) -> Body {
+        let Some(&(seconds, end)) = self.leases.get(&id) else {
+            return Body::LeaseState { id: id.into(), left_seconds: -1, seconds: 0, keys: Vec::new() };
+        };
+        let attached = self.now().pairs.values().filter(|pair| with_keys && pair.lease == LeaseId::from(id));
+        let keys = attached.map(|pair| pair.key.clone()).collect();
+        Body::LeaseState {
+            id: id.into(),
+            left_seconds: (end.saturating_sub(now) / 1_000) as i64,
+            seconds,
+            keys,
+        }
     }
 
     /// Returns whether no key of `range` has changed from `since` up to the oldest revision that can be read.
@@ -255,13 +287,17 @@ impl Model {
     }
 
     /// Returns the events of some keys from a revision on.
-    pub(super) fn history(&self, range: &KeyRange, from: Revision) -> Result<Vec<Events>, Error> {
+    pub(super) fn history(&self, ranges: &[KeyRange], from: Revision) -> Result<Vec<Events>, Error> {
         if from.0 < self.compacted {
             return Err(Error::Compacted);
         }
         let mut found = Vec::new();
         for (revision, state) in self.states.iter().enumerate().skip(from.0 as usize) {
-            let wanted = state.events.iter().filter(|event| range.contains(&event.pair.key)).cloned();
+            let wanted = state
+                .events
+                .iter()
+                .filter(|event| ranges.iter().any(|range| range.contains(&event.pair.key)))
+                .cloned();
             let known = |event: Event| Event {
                 previous: event.previous.filter(|_| revision as u64 > self.compacted),
                 ..event

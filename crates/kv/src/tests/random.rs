@@ -1,0 +1,214 @@
+//! Sends random commands and questions to the machine and to a simple model, which must give the same answers.
+//!
+//! After each command, the harness also checks that the machine's memory matches its rows, and that a follower which
+//! has just restarted writes the same rows and events. `z4-random` shrinks failures, and runs this test as a fuzzer.
+//!
+//! # Not here
+//! - Requests that reach the limits for work and answer size: `work.rs` and `limits.rs`.
+
+mod model;
+mod requests;
+
+use z4_random::{Case, RandomTest};
+use z4_types::Renewal;
+
+use super::harness::Harness;
+use crate::rows::{ANCHOR, PRESENT, VALUE};
+use crate::{Body, Command, Error, Events, KeyRange, Question, Quiet, Range, Revision, Status, limited};
+use model::Model;
+use requests::{COMMANDS, QUESTIONS};
+
+#[test]
+fn random_commands() {
+    let goals = [COMMANDS.names, QUESTIONS.names].concat();
+    RandomTest { run, cases: 500, steps_max: 160, goals: &goals }.check();
+}
+
+fn run(case: &mut Case) {
+    let mut test = Test { harness: Harness::new(case.one_in(4)), model: Model::new() };
+    test.harness.follower = Some(Default::default());
+
+    type Step = fn(&mut Test, &mut Case);
+    let steps: [(u32, Step); 4] =
+        [(40, Test::command), (30, Test::question), (6, Test::pass_time), (1, Test::renew)];
+    while case.next_step() {
+        case.weighted(&steps)(&mut test, case);
+        test.model.follow_compaction(&test.status(), test.harness.clock);
+        assert_eq!(std::mem::take(&mut test.harness.events), test.model.take_events());
+    }
+    test.compact_everything();
+}
+
+struct Test {
+    harness: Harness,
+    model: Model,
+}
+
+impl Test {
+    fn command(&mut self, case: &mut Case) {
+        let mut command = COMMANDS.draw(case, &self.model);
+        let is_limited = case.one_in(2);
+        case.log(|| format!("{command:?}{}", if is_limited { " (limited)" } else { "" }));
+        let answer = if is_limited {
+            self.harness.run_encoded(limited(&command.encode()))
+        } else {
+            self.harness.run(&command)
+        };
+
+        // The store may choose any id. The model refuses one that is in use.
+        if let Command::Grant { id: wanted @ 0, .. } = &mut command
+            && let Ok(Body::Lease { id, .. }) = answer.as_ref().map(|answer| &answer.body)
+        {
+            *wanted = id.0.cast_signed();
+            assert!(*wanted > 0);
+        }
+
+        assert_eq!(answer, self.model.run(&command, self.harness.clock));
+        if answer.is_ok() {
+            case.reach((COMMANDS.name_of)(&command));
+        }
+    }
+
+    fn question(&mut self, case: &mut Case) {
+        let question = QUESTIONS.draw(case, &self.model);
+        case.log(|| format!("ask {question:?}"));
+        let answer = self.harness.ask(&question);
+        if answer.is_ok() {
+            case.reach((QUESTIONS.name_of)(&question));
+        }
+
+        let now = self.harness.clock;
+        let body = answer.clone().map(|answer| answer.body);
+        match question {
+            Question::Range(range) => {
+                assert_eq!(answer, self.model.range(&range));
+
+                // Ranges without sorting and filters have a fast path.
+                let Range { range, limit, keys_only, .. } = range;
+                let plain = Range { range, limit, keys_only, ..Range::default() };
+                assert_eq!(self.harness.ask(&Question::Range(plain.clone())), self.model.range(&plain));
+            }
+            Question::Part { range, .. } => {
+                let range = Range { limit: 0, ..range };
+                if let Ok(Body::Range { pairs, .. }) = self.model.range(&range).map(|all| all.body) {
+                    assert_eq!(in_parts(&self.harness, range), pairs);
+                }
+            }
+            Question::Txn(txn) if txn.only_reads() => {
+                assert_eq!(answer, self.model.run(&Command::Txn(txn), now))
+            }
+            Question::Txn(_) => assert!(answer.is_err(), "a question cannot write"),
+            Question::Lease { id, with_keys } => assert_eq!(body, Ok(self.model.lease(id, with_keys, now))),
+            Question::Leases => {
+                assert_eq!(
+                    body,
+                    Ok(Body::Leases(self.model.leases().into_iter().map(|(_, id)| id).collect()))
+                );
+            }
+            Question::History { from, changes_max, ranges } => {
+                assert_eq!(self.history(from, changes_max, &ranges), self.model.history(&ranges, from));
+            }
+            // The status is checked after each step, and the hash at the end.
+            Question::Status | Question::Hash { .. } => {}
+        }
+    }
+
+    fn pass_time(&mut self, case: &mut Case) {
+        let ms = case.pick(&[0, 1, 1_999, 2_000, 7_000, 10_000, 30_000, 600_000]);
+        if case.one_in(3) {
+            case.log(|| format!("{ms} ms pass without alarms"));
+            self.harness.clock += ms;
+        } else {
+            case.log(|| format!("{ms} ms pass"));
+            self.run_alarms(ms);
+        }
+    }
+
+    fn run_alarms(&mut self, ms: u64) {
+        self.model.end_leases(self.harness.clock, self.harness.clock + ms);
+        self.harness.pass(ms);
+        assert!(!self.status().sweeping, "sweeping has had enough time to end");
+    }
+
+    fn renew(&mut self, case: &mut Case) {
+        let floor = self.model.revision() + case.below(4);
+        let renewal = Renewal { floor: floor as u64, is_restore: case.one_in(2) };
+        case.log(|| format!("{renewal:?}"));
+        self.harness.renew(renewal);
+        self.model.skip_to(floor, self.harness.clock);
+    }
+
+    /// Checks that a complete compaction leaves only the current versions, and does not change them.
+    fn compact_everything(&mut self) {
+        self.run_alarms(0);
+        self.model.follow_compaction(&self.status(), self.harness.clock);
+        let revision = self.model.revision() as i64;
+        let hash =
+            |harness: &Harness| match harness.ask(&Question::Hash { revision }).map(|answer| answer.body) {
+                Ok(Body::Hash { hash, .. }) => hash,
+                answer => panic!("{answer:?} is not a hash"),
+            };
+        let before = hash(&self.harness);
+
+        let compact = Command::Compact { revision };
+        assert_eq!(self.harness.run(&compact), self.model.run(&compact, self.harness.clock));
+        self.run_alarms(0);
+        assert_eq!(hash(&self.harness), before);
+
+        let count = |letter| self.harness.rows.rows.rows().keys().filter(|key| key[0] == letter).count();
+        assert_eq!([PRESENT, ANCHOR, VALUE].map(count), [self.model.keys(), 0, self.model.large_values()]);
+    }
+
+    fn status(&self) -> Status {
+        match self.harness.ask(&Question::Status).map(|answer| answer.body) {
+            Ok(Body::Status(status)) => status,
+            answer => panic!("{answer:?} is not a status"),
+        }
+    }
+
+    /// Reads the history part by part, as a watcher does.
+    fn history(
+        &self,
+        mut from: Revision,
+        changes_max: u64,
+        ranges: &[KeyRange],
+    ) -> Result<Vec<Events>, Error> {
+        let mut found = Vec::new();
+        loop {
+            let part =
+                self.harness.history(&Question::History { from, changes_max, ranges: ranges.to_vec() });
+            if part.oldest > from {
+                assert!(ranges.iter().all(|range| part.quiet.iter().any(|quiet| quiet.range == *range)));
+                for Quiet { range, since, written } in part.quiet {
+                    let since = if written.is_none() { since } else { since.next() };
+                    assert!(self.model.is_quiet(&range, since), "{range:?} has changed since {since:?}");
+                }
+                return Err(Error::Compacted);
+            }
+
+            assert!(part.next > from || part.next > part.revision, "the watcher makes no progress");
+            found.extend(part.events);
+            from = part.next;
+            if from > part.revision {
+                return Ok(found);
+            }
+        }
+    }
+}
+
+/// Returns the pairs of a range without a limit, as the parts bring them.
+fn in_parts(harness: &Harness, range: Range) -> Vec<crate::Pair> {
+    let mut all: Vec<crate::Pair> = Vec::new();
+    loop {
+        let question =
+            Question::Part { range: Range { keys_only: false, ..range.clone() }, after: all.last().cloned() };
+        let Ok(Body::Range { pairs, more, .. }) = harness.ask(&question).map(|part| part.body) else {
+            panic!("no part")
+        };
+        all.extend(pairs);
+        if !more {
+            all.iter_mut().filter(|_| range.keys_only).for_each(|pair| pair.value.clear());
+            return all;
+        }
+    }
+}

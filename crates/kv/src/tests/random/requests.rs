@@ -1,0 +1,180 @@
+//! Generates every command and question, with all options.
+//!
+//! Keys are short and contain the bytes 0 and 255, some values are at the limit for separate rows, and numbers include
+//! the extremes, because mistakes are likely there.
+
+use bytes::Bytes;
+use z4_random::{Case, Variants, variants};
+
+use super::model::Model;
+use crate::request::LEASE_SECONDS_MAX;
+use crate::rows::VALUE_INLINE_MAX;
+use crate::{
+    Command, Compare, Comparison, Delete, Expected, KeyRange, Operation, Order, Put, Question, Range,
+    Retention, Revision, Target, Txn,
+};
+
+/// The model ends all due leases in one command, which the machine does only for a few dozen.
+const LEASES_MAX: usize = 16;
+
+pub(super) const COMMANDS: Variants<Command, Model> = variants!(Command, |case, model| {
+    8 Put => Command::Put(put(case, model)),
+    3 Delete => Command::Delete(delete(case)),
+    6 Txn => Command::Txn(txn(case, model, 2)),
+    1 Compact => Command::Compact { revision: revision(case, model) },
+    2 Grant => grant(case, model),
+    1 Renew => Command::Renew { id: lease(case, model) },
+    1 Revoke => Command::Revoke { id: lease(case, model) },
+    1 EndLeases => Command::EndLeases,
+    2 Sweep => Command::Sweep,
+    1 Retain => Command::Retain(Retention {
+        revisions: case.pick(&[0, 1, 3, 10, 40, u64::MAX]),
+        age_ms: case.pick(&[0, 1, 5_000, 15_000, 60_000, u64::MAX]),
+    }),
+});
+
+pub(super) const QUESTIONS: Variants<Question, Model> = variants!(Question, |case, model| {
+    6 Range => Question::Range(range(case, model)),
+    2 Part => Question::Part { range: range(case, model), after: None },
+    2 Txn => Question::Txn(txn(case, model, 1)),
+    1 Lease => Question::Lease { id: lease(case, model), with_keys: case.one_in(2) },
+    1 Leases => Question::Leases,
+    1 Status => Question::Status,
+    4 History => Question::History {
+        from: Revision(revision(case, model).max(0).cast_unsigned()),
+        changes_max: case.pick(&[1, 2, 5, 20, u64::MAX]),
+        ranges: case.up_to(3, key_range),
+    },
+    1 Hash => Question::Hash { revision: revision(case, model) },
+});
+
+const EXPECTED: Variants<Expected, Model> = variants!(Expected, |case, model| {
+    1 Version => Expected::Version(case.pick(&[0, 1, 2, 3, -1])),
+    1 Created => Expected::Created(revision(case, model)),
+    1 Modified => Expected::Modified(revision(case, model)),
+    1 Value => Expected::Value(value(case)),
+    1 Lease => Expected::Lease(lease(case, model)),
+});
+
+const COMPARISONS: Variants<Comparison, ()> = variants!(Comparison, |case, none| {
+    1 Equal => Comparison::Equal,
+    1 Greater => Comparison::Greater,
+    1 Less => Comparison::Less,
+    1 NotEqual => Comparison::NotEqual,
+});
+
+const TARGETS: Variants<Target, ()> = variants!(Target, |case, none| {
+    2 Key => Target::Key,
+    1 Version => Target::Version,
+    1 Created => Target::Created,
+    1 Modified => Target::Modified,
+    1 Value => Target::Value,
+});
+
+/// A nested transaction is filled by [`txn`], which knows its depth.
+const OPERATIONS: Variants<Operation, Model> = variants!(Operation, |case, model| {
+    4 Put => Operation::Put(put(case, model)),
+    2 Delete => Operation::Delete(delete(case)),
+    3 Range => Operation::Range(range(case, model)),
+    2 Txn => Operation::Txn(Txn::default()),
+});
+
+fn key(case: &mut Case) -> Bytes {
+    // One key is busy, so that it gets many versions. An empty key is invalid.
+    match case.weighted(&[(25, None), (25, Some(1)), (25, Some(2)), (25, Some(3)), (1, Some(0))]) {
+        None => Bytes::from_static(b"a"),
+        Some(length) => (0..length).map(|_| case.pick(&[b'a', 0, 255])).collect(),
+    }
+}
+
+fn key_range(case: &mut Case) -> KeyRange {
+    let end = match case.below(4) {
+        0 => Bytes::new(),
+        1 => Bytes::from_static(&[0]),
+        _ => key(case),
+    };
+    KeyRange { key: key(case), end }
+}
+
+fn value(case: &mut Case) -> Bytes {
+    if case.one_in(10) {
+        return vec![case.pick(b"lm"); VALUE_INLINE_MAX - 1 + case.below(3)].into();
+    }
+    case.pick(&["", "x", "y"]).into()
+}
+
+/// Returns a revision that may be compacted, or may not exist yet.
+fn revision(case: &mut Case, model: &Model) -> i64 {
+    let current = model.revision() as i64;
+    if case.one_in(8) {
+        return case.pick(&[0, current + 1, -1, -2, i64::MAX, i64::MIN]);
+    }
+    let age_max = case.pick(&[4, model.revision()]);
+    current - case.below(age_max) as i64
+}
+
+fn lease(case: &mut Case, model: &Model) -> i64 {
+    let leases = model.leases();
+    if leases.is_empty() || case.one_in(10) {
+        case.pick(&[0, 1, -1])
+    } else {
+        case.pick(&leases).1.0.cast_signed()
+    }
+}
+
+fn grant(case: &mut Case, model: &Model) -> Command {
+    let is_chosen_by_store = model.leases().len() < LEASES_MAX && case.one_in(4);
+    Command::Grant {
+        id: if is_chosen_by_store { 0 } else { case.pick(&[1, 2, 255, -1, i64::MAX, i64::MIN]) },
+        seconds: case.pick(&[2, 5, 10, 40, 0, i64::MIN, LEASE_SECONDS_MAX, i64::MAX]),
+    }
+}
+
+fn put(case: &mut Case, model: &Model) -> Put {
+    Put {
+        key: key(case),
+        value: value(case),
+        lease: case.maybe(4, |case| lease(case, model)).unwrap_or(0),
+        previous: case.one_in(2),
+        keep_value: case.one_in(12),
+        keep_lease: case.one_in(12),
+    }
+}
+
+fn delete(case: &mut Case) -> Delete {
+    Delete { range: key_range(case), previous: case.one_in(2) }
+}
+
+fn range(case: &mut Case, model: &Model) -> Range {
+    let bound = |case: &mut Case| case.maybe(7, |case| revision(case, model)).unwrap_or(0);
+    Range {
+        range: key_range(case),
+        limit: case.pick(&[0, 0, 1, 2, 3, 8, -1, i64::MAX]),
+        revision: case.maybe(2, |case| revision(case, model)).unwrap_or(0),
+        order: case.pick(&[Order::Ascending, Order::Descending]),
+        target: TARGETS.draw(case, &()),
+        keys_only: case.one_in(3),
+        count_only: case.one_in(6),
+        modified_min: bound(case),
+        modified_max: bound(case),
+        created_min: bound(case),
+        created_max: bound(case),
+    }
+}
+
+fn txn(case: &mut Case, model: &Model, depth_max: u32) -> Txn {
+    let compare = |case: &mut Case| Compare {
+        range: key_range(case),
+        result: COMPARISONS.draw(case, &()),
+        expected: EXPECTED.draw(case, model),
+    };
+    let operation = |case: &mut Case| match OPERATIONS.draw(case, model) {
+        Operation::Txn(_) if depth_max > 0 => Operation::Txn(txn(case, model, depth_max - 1)),
+        operation => operation,
+    };
+    Txn {
+        compares: case.up_to(2, compare),
+        then: case.up_to(3, operation),
+        otherwise: case.up_to(3, operation),
+    }
+}
