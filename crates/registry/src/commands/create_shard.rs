@@ -6,7 +6,7 @@
 //! The command can be repeated: a caller whose answer was lost sends it again and nothing changes. If the name
 //! belongs to a shard with another kind or placement, the command is refused.
 
-use z4_types::{ShardId, ShardKind};
+use z4_types::{ClusterVersion, ShardId, ShardKind};
 
 use crate::command::check;
 use crate::limits::SHARDS_MAX;
@@ -27,6 +27,17 @@ impl Registry {
         self.create_empty_shard(kind, name, placement)?;
         if self.has_task_shard(new) {
             self.buckets.level_onto(new);
+        }
+        self.require_buckets()
+    }
+
+    /// Refuses a task shard in a cluster that was formed without any, and therefore has no buckets to give it.
+    pub(crate) fn require_buckets(&self) -> Result<(), Refusal> {
+        let lacks_buckets = self.buckets.places.is_empty() && self.task_shards().next().is_some();
+        if lacks_buckets && self.has_version(ClusterVersion::THIRD) {
+            return Err(Refusal::Invalid(
+                "this cluster was formed without task shards, and cannot get one; form a new cluster for tasks".into(),
+            ));
         }
         Ok(())
     }

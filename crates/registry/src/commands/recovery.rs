@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use z4_types::{BucketSet, HostId, Life, Millis, ShardId, ShardKind, Term};
+use z4_types::{BucketSet, ClusterVersion, HostId, Life, Millis, ShardId, ShardKind, Term};
 
 use crate::buckets::Assignment;
 use crate::command::check;
@@ -17,6 +17,8 @@ use crate::{Buckets, HostStatus, Placement, Refusal, Registry, Replica, Role, Sh
 
 /// The lost hosts may have given out ids of replicas and numbers of moves that this registry does not know.
 const SKIPPED: u64 = 100_000;
+/// Counters continue above the floor, so it must leave them room. Revisions of keys are signed numbers.
+const FLOOR_MAX: u64 = i64::MAX as u64;
 
 /// What the registry knows about rescues, restores and backups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,7 +89,7 @@ impl Registry {
             RecoveryCommand::Rescue { floor, .. } | RecoveryCommand::Restore { floor, .. }
                 if *floor == self.policies.floor => {}
             RecoveryCommand::Rescue { floor, lost, shards } if *floor > self.policies.floor => {
-                self.begin_recovery(*floor);
+                self.begin_recovery(*floor)?;
                 self.rescue(lost, shards)?;
             }
             RecoveryCommand::Restore { floor, shards, registry } if *floor > self.policies.floor => {
@@ -98,7 +100,8 @@ impl Registry {
                             .map_err(|why| Refusal::Invalid(format!("the registry of the backup: {why}")))?,
                     )?;
                 }
-                self.begin_recovery(*floor);
+                self.require_buckets()?;
+                self.begin_recovery(*floor)?;
             }
 
             // The later steps count only for the newest one.
@@ -145,13 +148,20 @@ impl Registry {
         self.buckets.finished
     }
 
-    fn begin_recovery(&mut self, floor: u64) {
+    fn begin_recovery(&mut self, floor: u64) -> Result<(), Refusal> {
+        if floor > FLOOR_MAX && self.has_version(ClusterVersion::THIRD) {
+            return Err(Refusal::Invalid(format!(
+                "the floor {floor} is too high; check the clock of this host"
+            )));
+        }
+
         // Shards may have seen later versions of the policies than this registry.
         (self.policies.floor, self.policies.version) = (floor, floor.max(self.policies.version + 1));
         self.recovery.is_settling = true;
         if !self.buckets.places.is_empty() {
             (self.buckets.finished, self.buckets.current) = (self.buckets.finished + SKIPPED, None);
         }
+        Ok(())
     }
 
     fn rescue(&mut self, lost: &[HostId], survivors: &[Survivors]) -> Result<(), Refusal> {
@@ -263,7 +273,7 @@ impl Registry {
         (self.policies.list, self.policies.is_held, self.recovery.is_restoring) =
             (backup.policies.list.clone(), true, true);
         // Version 1 refuses policies if this cluster has never had one, and must do so again when its log is replayed.
-        if self.has_version(z4_types::ClusterVersion::SECOND) {
+        if self.has_version(ClusterVersion::SECOND) {
             self.policies.version = self.policies.version.max(1);
         }
 
@@ -273,7 +283,13 @@ impl Registry {
         access.roles.extend(self.access.roles.clone());
         access.wrapped_keys.extend(self.access.wrapped_keys.clone());
         access.note_uses(&self.access.last_used);
-        access.version += self.access.version;
+
+        // Hosts store the table only if its version changes. The sum does not if the backup has never had a user.
+        access.version = if self.has_version(ClusterVersion::THIRD) {
+            access.version.max(self.access.version) + 1
+        } else {
+            access.version + self.access.version
+        };
         self.access = Arc::new(access);
         self.succeed(backup);
         self.check().map_err(wrong)

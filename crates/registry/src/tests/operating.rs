@@ -91,7 +91,7 @@ proptest! {
         commands in proptest::collection::vec((any_command(), any::<bool>()), 0..50),
     ) {
         let mut registry = cluster(&zones, 3);
-        registry.upgrade.current.number = 2;
+        registry.upgrade.current.number = z4_types::ClusterVersion::NEWEST.number().into();
         for (command, rest) in &commands {
             let before = registry.clone();
             let outcome = registry.apply(command);

@@ -1,0 +1,205 @@
+//! Generates every command of the registry, with all options. Those about users are in `access.rs`.
+
+use z4_random::{Case, Variants, variants};
+use z4_types::{Index, Millis, Term};
+
+use super::Test;
+use super::access::ACCESS;
+use super::values::*;
+use crate::{
+    BucketCommand, Command, Liveness, Move, POLICY_BYTES_MAX, RecoveryCommand, Refill, Stop, Survivors,
+    UpgradeCommand, VoterMove,
+};
+
+const PATTERNS: &[&str] = &["*", "mail/*", "mail"];
+
+pub(super) const COMMANDS: Variants<Command, Test> = variants!(Command, |case, test| {
+    4 AddHost => Command::AddHost { host: any_host(case), address: address(case), instance: case.maybe(2, number) },
+    2 AddStandby => Command::AddStandby { host: any_host(case), address: address(case), instance: number(case) },
+    4 Announce => announce(case, test),
+    1 SetAddress => Command::SetAddress { host: host(case, test), address: address(case), doors: doors(case) },
+    2 RemoveHost => Command::RemoveHost { host: host(case, test) },
+    2 ReplaceHost => Command::ReplaceHost { host: host(case, test), instance: number(case), address: address(case) },
+    2 DrainHost => Command::DrainHost { host: host(case, test) },
+    2 UndrainHost => Command::UndrainHost { host: host(case, test) },
+    2 TagHost => Command::TagHost { host: host(case, test), set: tags(case), remove: case.up_to(2, tag_key) },
+    2 Invite => Command::Invite { address: address(case), learner: case.one_in(2) },
+    1 Withdraw => Command::Withdraw { address: address(case) },
+
+    1 SetReplication => Command::SetReplication { replication: voters(case) },
+    1 AutomateReplication => Command::AutomateReplication { founded_with: case.maybe(3, voters) },
+    1 SetGrace => Command::SetGrace { grace_ms: number(case) },
+    1 SetPolicy => Command::SetPolicy {
+        pattern: text(case, PATTERNS),
+        settings: vec![1; case.pick(&[0, 1, 2, POLICY_BYTES_MAX + 1])],
+    },
+    1 DeletePolicy => Command::DeletePolicy { pattern: text(case, PATTERNS) },
+
+    3 CreateShard => {
+        Command::CreateShard { kind: kind(case), name: shard_name(case), placement: placement(case, test) }
+    },
+    4 UpdateShard => Command::UpdateShard { shard: shard(case, test), placement: placement(case, test) },
+    2 DeleteShard => Command::DeleteShard { shard: shard(case, test) },
+    2 MoveReplica => Command::MoveReplica { shard: shard(case, test), from: host(case, test), to: host(case, test) },
+    2 CreateReplica => {
+        Command::CreateReplica { shard: shard(case, test), host: host(case, test), learner: case.one_in(2) }
+    },
+    2 DeleteReplica => Command::DeleteReplica { shard: shard(case, test), host: host(case, test) },
+    2 PromoteReplica => Command::PromoteReplica { shard: shard(case, test), host: host(case, test) },
+    2 DemoteReplica => Command::DemoteReplica { shard: shard(case, test), host: host(case, test) },
+    1 PreferLeader => {
+        let shard = shard(case, test);
+        Command::PreferLeader { shard, replica: replica(case, test, shard) }
+    },
+
+    4 SetLiveness => {
+        let all = [Liveness::Up, Liveness::Missing, Liveness::Lost];
+        Command::SetLiveness { hosts: case.up_to(3, |case| (host(case, test), case.pick(&all))) }
+    },
+    1 Claim => Command::Claim { shard: shard(case, test), term: Term(number(case)) },
+    2 Left => {
+        let shard = shard(case, test);
+        Command::Left { shard, term: Term(number(case)), replicas: case.up_to(2, |case| replica(case, test, shard)) }
+    },
+    2 Observed => {
+        let shard = shard(case, test);
+        Command::Observed { shard, members: case.up_to(5, |case| (replica(case, test, shard), role(case))) }
+    },
+    2 SetStopped => {
+        let shard = shard(case, test);
+        let stop = case.maybe(2, |case| Stop { index: Index(number(case)), text: text(case, &["panic"]) });
+        Command::SetStopped { shard, replica: replica(case, test, shard), stop }
+    },
+    2 SetLoads => Command::SetLoads {
+        loads: case.up_to(4, |case| (shard(case, test), case.pick(&[0, 100, 3_000, u32::MAX]))),
+    },
+    2 Level => {
+        let any = VoterMove { shard: shard(case, test), from: host(case, test), to: host(case, test) };
+        Command::Level { step: test.registry.next_levelling().filter(|_| !case.one_in(3)).unwrap_or(any) }
+    },
+
+    2 Buckets => Command::Buckets(BUCKETS.draw(case, test)),
+    2 Recovery => Command::Recovery(RECOVERY.draw(case, test)),
+    4 Upgrade => Command::Upgrade(UPGRADE.draw(case, test)),
+    2 Access => Command::Access(ACCESS.draw(case, &())),
+    1 Note => Command::Note { kind: text(case, &["queue-paused"]), text: text(case, &["pause queue mail"]) },
+    2 By => signed(case, test),
+});
+
+pub(super) const BUCKETS: Variants<BucketCommand, Test> = variants!(BucketCommand, |case, test| {
+    1 Split => BucketCommand::Split { shard: shard(case, test), name: shard_name(case) },
+    2 Begin => BucketCommand::Begin(Box::new(bucket_move(case, test))),
+    2 Switch => BucketCommand::Switch(move_number(case, test)),
+    2 Finish => BucketCommand::Finish(move_number(case, test)),
+});
+
+pub(super) const RECOVERY: Variants<RecoveryCommand, Test> = variants!(RecoveryCommand, |case, test| {
+    2 Finish => RecoveryCommand::Finish { floor: floor(case, test, 0) },
+    3 Rescue => RecoveryCommand::Rescue {
+        floor: floor(case, test, 1_000),
+        lost: case.up_to(3, |case| host(case, test)),
+        shards: case.up_to(3, |case| survivors(case, test)),
+    },
+    3 Restore => restore(case, test),
+    2 Settle => RecoveryCommand::Settle {
+        floor: floor(case, test, 0),
+        holders: case.up_to(2, |case| (shard(case, test), buckets(case))),
+    },
+    1 Release => RecoveryCommand::Release,
+    1 BackedUp => RecoveryCommand::BackedUp { at: Millis(number(case)) },
+    1 Prepare => RecoveryCommand::Prepare { closes: case.one_in(2), carried: text(case, &["", "saved"]) },
+    1 BeginEmpty => RecoveryCommand::BeginEmpty,
+});
+
+pub(super) const UPGRADE: Variants<UpgradeCommand, Test> = variants!(UpgradeCommand, |case, test| {
+    4 Report => UpgradeCommand::Report { host: host(case, test), program: program(case) },
+    1 Hold => UpgradeCommand::Hold,
+    1 Finish => UpgradeCommand::Finish,
+    2 Tick => UpgradeCommand::Tick { now: Millis(case.pick(&[0, 1 << 41, u64::MAX])) },
+});
+
+/// Generates a command. Some seeds concentrate on one family, whose commands succeed only after each other.
+pub(super) fn draw(case: &mut Case, test: &Test) -> Command {
+    if case.one_in(5) {
+        Command::Access(ACCESS.draw(case, &()))
+    } else if case.one_in(8) {
+        Command::Buckets(BUCKETS.draw(case, test))
+    } else if case.one_in(8) {
+        Command::Recovery(RECOVERY.draw(case, test))
+    } else {
+        COMMANDS.draw(case, test)
+    }
+}
+
+/// Returns a line of the script, without the bytes of a backup.
+pub(super) fn describe(command: &Command) -> String {
+    match command.parts().1 {
+        Command::Recovery(RecoveryCommand::Restore { floor, shards, registry }) => {
+            format!("Restore {{ floor: {floor}, shards: {shards:?}, registry: {} bytes }}", registry.len())
+        }
+        _ => format!("{command:?}"),
+    }
+}
+
+fn signed(case: &mut Case, test: &Test) -> Command {
+    // The decoder refuses a command that is signed twice.
+    let command = Box::new(COMMANDS.draw(case, test).parts().1.clone());
+    Command::By { user: text(case, &["ann"]), command }
+}
+
+fn announce(case: &mut Case, test: &Test) -> Command {
+    let host = host(case, test);
+    let known = test.registry.host(&host).filter(|known| known.instance != 0 && !case.one_in(8));
+    Command::Announce {
+        instance: known.map_or_else(|| number(case), |known| known.instance),
+        host,
+        address: address(case),
+        doors: doors(case),
+        tags: tags(case),
+        kinds: case.up_to(4, kind),
+        secured: case.one_in(4),
+    }
+}
+
+fn bucket_move(case: &mut Case, test: &Test) -> Move {
+    let buckets = buckets(case);
+    match test.registry.next_move().filter(|_| !case.one_in(8)) {
+        Some(next) => Move { buckets: next.buckets.intersection(&buckets), ..next },
+        None => {
+            Move { number: move_number(case, test), from: shard(case, test), to: shard(case, test), buckets }
+        }
+    }
+}
+
+fn move_number(case: &mut Case, test: &Test) -> u64 {
+    case.maybe(8, number).unwrap_or(test.registry.buckets.finished + 1)
+}
+
+/// Returns a floor that is usually `raise` above the current one.
+fn floor(case: &mut Case, test: &Test, raise: u64) -> u64 {
+    case.maybe(8, number).unwrap_or(test.registry.policies.floor.saturating_add(raise))
+}
+
+fn survivors(case: &mut Case, test: &Test) -> Survivors {
+    let shard = shard(case, test);
+    Survivors { shard, replicas: case.up_to(3, |case| replica(case, test, shard)) }
+}
+
+/// Usually restores all shards of the backup, with or without its registry.
+fn restore(case: &mut Case, test: &Test) -> RecoveryCommand {
+    let mut shards = Vec::new();
+    for saved in test.backup.shards.iter().filter(|shard| !shard.is_registry() && !case.one_in(8)) {
+        shards.push(Refill {
+            kind: saved.kind,
+            name: saved.name.clone(),
+            placement: saved.placement.clone(),
+        });
+    }
+    if case.one_in(6) {
+        shards.push(Refill { kind: kind(case), name: shard_name(case), placement: placement(case, test) });
+    }
+
+    let mut registry = test.backup.encode();
+    registry.truncate(case.weighted(&[(6, usize::MAX), (3, 0), (1, 20)]));
+    RecoveryCommand::Restore { floor: floor(case, test, 1_000), shards, registry }
+}

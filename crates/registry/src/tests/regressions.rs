@@ -1,0 +1,65 @@
+//! Bugs that were fixed in cluster version 3. Version 2 must keep them, because it runs beside release 0.2.0.
+
+use z4_access::{Command as Access, Token, User};
+use z4_types::{Millis, ShardKind};
+
+use super::registry;
+use crate::{Command, Placement, RecoveryCommand, Refill, Registry};
+
+fn with_version(mut registry: Registry, number: u32) -> Registry {
+    registry.upgrade.wanted.number = number;
+    registry.upgrade.current.number = number;
+    registry
+}
+
+#[test]
+fn a_cluster_without_buckets_gets_no_task_shard() {
+    let create =
+        Command::CreateShard { kind: ShardKind::TASKS, name: "one".into(), placement: Placement::new() };
+    let shards = vec![Refill { kind: ShardKind::TASKS, name: "one".into(), placement: Placement::new() }];
+    let restore = Command::Recovery(RecoveryCommand::Restore { floor: 1, shards, registry: Vec::new() });
+
+    for command in [create, restore] {
+        assert_eq!(with_version(registry(0), 2).apply(&command), Ok(true));
+        assert!(with_version(registry(0), 3).apply(&command).is_err());
+    }
+}
+
+#[test]
+fn a_floor_leaves_room_for_later_policy_versions() {
+    let rescue =
+        Command::Recovery(RecoveryCommand::Rescue { floor: u64::MAX, lost: Vec::new(), shards: Vec::new() });
+    assert_eq!(with_version(registry(1), 2).apply(&rescue), Ok(true));
+    assert!(with_version(registry(1), 3).apply(&rescue).is_err());
+}
+
+#[test]
+fn a_restore_that_changes_the_user_table_changes_its_version() {
+    for (version, is_stored) in [(2, false), (3, true)] {
+        let mut registry = with_version(registry(1), version);
+        let backup = registry.encode();
+
+        // The last use of a removed token stays in the table until the restore drops it.
+        let token = Token {
+            sha256: vec![1; 32],
+            sha1: vec![1; 20],
+            created_at: Millis(1),
+            expires_at: None,
+            sealed: None,
+        };
+        let uses = [(token.number(), Millis(2))].into();
+        for command in [
+            Access::CreateUser { name: "ann".into(), user: User { tokens: vec![token], ..User::default() } },
+            Access::NoteUses { uses },
+            Access::RemoveUser { name: "ann".into() },
+        ] {
+            assert_eq!(registry.apply(&Command::Access(command)), Ok(true));
+        }
+
+        let before = registry.access.clone();
+        let restore = RecoveryCommand::Restore { floor: 1, shards: Vec::new(), registry: backup };
+        assert_eq!(registry.apply(&Command::Recovery(restore)), Ok(true));
+        assert_ne!(registry.access.last_used, before.last_used);
+        assert_eq!(registry.access.version != before.version, is_stored);
+    }
+}
