@@ -6,8 +6,8 @@
 //!
 //! # Changing a step
 //! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
-//! each cluster version: `tasks.get@2`, `tasks.get@3`, and so on. A host serves all that it supports, and calls the one of
-//! its cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
+//! each cluster version: `tasks.get@2`, `tasks.get@3`, and so on. A host serves all that it supports, and calls the one
+//! of its cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
 
 use std::sync::Arc;
 
