@@ -85,8 +85,15 @@ impl Test {
 
         let peers = (0..hosts).map(|n| (host(n), address(n))).collect();
         let mut registry = Registry::form_many("z4", peers, &layout).expect("forms");
-        registry.upgrade.wanted = Versions::new(ClusterVersion::NEWEST, BTreeMap::new());
-        registry.upgrade.current = registry.upgrade.wanted.clone();
+
+        // All hosts can run the next version of a machine, so there is an upgrade to finish.
+        let versions = |locks| Versions::new(ClusterVersion::NEWEST, [(LOCKS, locks)].into());
+        registry.upgrade.wanted = versions(1);
+        registry.upgrade.current = versions(1);
+        for host in &mut registry.hosts {
+            host.program.newest = versions(2);
+        }
+
         for n in (0..hosts).filter(|_| have_announced) {
             registry.apply(&announce(&registry, &host(n), &format!("zone={}", n % 3))).expect("is a member");
         }
