@@ -65,8 +65,13 @@ impl VersionPlan {
 
     /// Proposes the share of recent tasks to each shard that the host leads, unless the shard has it already.
     pub(crate) fn share_recent_bytes(self, shell: &mut Shell) {
-        let recent_bytes = policies::recent_bytes(&shell.registry()).min(self.recent_bytes_max);
-        for status in shell.driver.status().into_iter().filter(|status| status.leading) {
+        let registry = shell.registry();
+        let recent_bytes = policies::recent_bytes(&registry).min(self.recent_bytes_max);
+        for status in shell.driver.status() {
+            // Looking at the machine of another shard would keep it from hibernating.
+            if !status.leading || !registry.has_task_shard(status.shard) {
+                continue;
+            }
             let Ok((_, shown)) = applied(&mut shell.driver, status.shard, Index(0)) else { continue };
             let Some(tasks) = shown.machine.native::<TaskShard>() else { continue };
 
