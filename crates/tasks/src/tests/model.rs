@@ -15,7 +15,10 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX, REQUEST_WINDOW_MS};
-use z4_types::{BucketId, Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskState, Time, Token};
+use z4_types::{
+    BucketId, ClusterVersion, Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskState, Time,
+    Token,
+};
 
 use super::moving;
 use super::strict::StrictStore;
@@ -260,7 +263,10 @@ impl Model {
 
     fn update(&mut self, update: &UpdateTask) -> Result<Updated, Refusal> {
         let now = self.now;
-        let task = self.waiting(&update.target)?;
+        let position = self.target(&update.target)?;
+        // The content of a dead task can be corrected.
+        let is_correction = self.tasks[position].state == State::Dead && update.due.is_none();
+        let task = if is_correction { &mut self.tasks[position] } else { self.waiting(&update.target)? };
         let due = match update.due {
             None => None,
             Some(Due::Now) => Some(now),
@@ -788,7 +794,8 @@ proptest! {
                 continue;
             };
             let wall = Millis(now as u64);
-            let mut entry = EntryBuilder::new(Time { wall, elapsed: wall + Duration(behind) });
+            let mut entry = EntryBuilder::new(Time { wall, elapsed: wall + Duration(behind) })
+                .with_version(ClusterVersion::NEWEST);
             entry.push(&command);
             let outcomes = machine.apply(&mut store, &entry.finish()).expect("a built entry applies");
             let expected = model.apply(now as u64, &command, &outcomes[0], &store)?;

@@ -159,7 +159,8 @@ impl Reader {
         let (stand, mut deliveries, mut failures) = before.unwrap_or((Stand::Waiting, Some(0), 0));
         let fits = match event.kind {
             EventKind::Created => before.is_none(),
-            EventKind::Leased | EventKind::Updated => before.is_some() && stand == Stand::Waiting,
+            EventKind::Leased => before.is_some() && stand == Stand::Waiting,
+            EventKind::Updated => before.is_some() && matches!(stand, Stand::Waiting | Stand::Dead),
             // An ack can come late.
             EventKind::Acked => held || before.is_some() && matches!(stand, Stand::Waiting | Stand::Dead),
             EventKind::Failed | EventKind::Released => held,
@@ -179,11 +180,10 @@ impl Reader {
             EventKind::Cancelled => Stand::Ended(TaskState::Cancelled),
             EventKind::Expired => Stand::Ended(TaskState::Expired),
             EventKind::Dead => Stand::Dead,
-            EventKind::Created
-            | EventKind::Updated
-            | EventKind::Failed
-            | EventKind::Released
-            | EventKind::Redriven => Stand::Waiting,
+            EventKind::Updated => stand,
+            EventKind::Created | EventKind::Failed | EventKind::Released | EventKind::Redriven => {
+                Stand::Waiting
+            }
         };
         match event.kind {
             EventKind::Leased => deliveries = deliveries.map(|before| before + 1).or(event.deliveries),

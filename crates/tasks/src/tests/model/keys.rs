@@ -82,11 +82,12 @@ impl Model {
         let next = self.other_holder(id);
         let state = self.tasks[position].state;
         let asked = key.on_conflict;
+        let waits_behind = matches!(asked, OnConflict::Coalesce | OnConflict::Debounce);
         let changed = match (state, next) {
             (State::Dead, _) => return Ok(Claimed::From(id)),
             (_, next) if asked == OnConflict::Keep => return Ok(Claimed::By(next.unwrap_or(id))),
-            (_, Some(next)) if asked == OnConflict::Coalesce => next,
-            (State::Leased { .. }, None) if asked == OnConflict::Coalesce && new.after.is_empty() => {
+            (_, Some(next)) if waits_behind => next,
+            (State::Leased { .. }, None) if waits_behind && new.after.is_empty() => {
                 return Ok(Claimed::Behind(id));
             }
             _ => id,
@@ -116,7 +117,7 @@ impl Model {
                 (task.new.payload, task.new.metadata) = (new.payload.clone(), new.metadata.clone());
                 task.late_token = None;
                 task.revision += 1;
-                Ok(Claimed::By(id))
+                Ok(Claimed::By(changed))
             }
             _ => Ok(Claimed::From(id)),
         }
