@@ -20,6 +20,8 @@ impl Machine {
         store: &mut dyn Store,
         Renewal { floor, is_restore }: Renewal,
     ) -> Result<(), Fault> {
+        // A running copy would miss these writes, so it has to start again.
+        self.stop_copying();
         self.start(store, self.time)?;
         let is_held = is_restore || self.policies.is_held;
         self.replace_policies(store, Policies { floor, is_held, ..(*self.policies).clone() })?;

@@ -184,3 +184,12 @@ fn the_newer_policies_apply_whichever_shard_has_them() {
         assert!(target.machine.config(&mail()).expect("has moved").effective.group_serial);
     }
 }
+
+#[test]
+fn a_renewal_restarts_the_copy() {
+    let (mut source, mut target) = started();
+    send(&mut source, &mut target);
+    let renewal = z4_types::Renewal { floor: 1_000, is_restore: false };
+    source.machine.renew(&mut source.store, renewal).expect("renews");
+    assert_eq!(source.machine.next_chunk(&source.store, FIRST, 1, 5), Ok(None));
+}
