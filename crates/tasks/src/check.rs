@@ -168,11 +168,16 @@ impl Bucket {
         for (key, value) in &bodies {
             let id = key::read_id(key).map_err(text)?;
             let (queue, item) = (id.queue(), read_body(value).map_err(text)?);
-            ensure!(counters.insert(id.counter()), "counter {} is used twice", id.counter());
             ensure!(id.counter() < self.meta.next_counter, "the counter of task {id} was not used yet");
             ensure!(id.created_at() <= self.meta.latest, "task {id} was created in the future");
             let row = state_rows.remove(&id);
             let state = row.unwrap_or_else(|| State::pristine(id, &item));
+            // An imported task keeps its counter, which another task of this bucket may have too.
+            ensure!(
+                state.may_be_imported() || counters.insert(id.counter()),
+                "counter {} is used twice",
+                id.counter()
+            );
             let record = self.queue(queue).map_err(|fault| fault.what)?;
             ensure!(
                 state.priority == item.priority.unwrap_or_default().0,

@@ -21,6 +21,16 @@ use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::{EventKind, Fault, Standings, Store};
 
+/// An import sets the revision of a task to the seconds since the start of 2025. Other tasks count from 0.
+const IMPORTED_REVISION_MIN: u32 = 365 * 24 * 3_600;
+
+impl State {
+    /// Returns whether an import may have created this task, so that its id or its counter may have been used before.
+    pub(crate) fn may_be_imported(&self) -> bool {
+        self.revision >= IMPORTED_REVISION_MIN
+    }
+}
+
 impl Bucket {
     pub(super) fn import(&mut self, store: &mut dyn Store, import: &Import) -> Result<Outcome, Fault> {
         if self.has_old_links(store, &import.standings)? {

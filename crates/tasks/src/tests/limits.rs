@@ -146,3 +146,11 @@ fn commands_on_many_tasks_that_wait_for_many_do_not_read_each_pair() {
     }
     run(Command::RunNow(ids.into_iter().map(|id| Target::id(id, None)).collect()));
 }
+
+#[test]
+fn an_imported_task_has_a_delivery_for_each_failure() {
+    let id = z4_types::TaskId(1).to_string();
+    let line = crate::TaskLine { id, state: "waiting".into(), failures: 2, ..Default::default() };
+    let (_, past) = line.into_task(z4_types::Millis(0)).expect("is valid");
+    assert_eq!((past.deliveries, past.failures), (2, 2));
+}
