@@ -173,6 +173,10 @@ impl Bucket {
             if id.counter() >= self.meta.next_counter {
                 return Ok(Err(Refusal::AfterFuture(task)));
             }
+            // A caller can forge the id of a final end. It would name a task without being equal to `replaced`.
+            if task != task_of(task) && self.version >= ClusterVersion::THIRD {
+                return Ok(Err(Refusal::AfterUnknown(task)));
+            }
             if known_open.contains(&id) && replaced != Some(task) {
                 open.push(Blocker { id, link: None });
                 continue;

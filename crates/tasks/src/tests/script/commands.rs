@@ -17,8 +17,11 @@ impl Runner {
     }
 
     /// Returns the id of a task in the script by its number. If there is none, returns an id in this queue that was
-    /// never used.
+    /// never used. `!` before the number forges the id of the final end of that task.
     fn id_in(&self, word: &str, queue: &QueueName) -> TaskId {
+        if let Some(number) = word.strip_prefix('!') {
+            return crate::after::final_end(self.id_in(number, queue));
+        }
         numbers::task(word.parse().expect("a task's number"), queue)
     }
 
