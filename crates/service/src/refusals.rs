@@ -135,7 +135,9 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::FollowUpsRefused(_) => {
             Failure::new(Kind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
         }
-        Refusal::TaskMoving { .. } => Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string()),
+        Refusal::TaskMoving { .. } | Refusal::TaskNotMovable(_) => {
+            Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string())
+        }
         Refusal::QueueHasJobs(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
         Refusal::BatchNotFound(_) => Failure::new(Kind::NotFound, reason::BATCH_NOT_FOUND, why.to_string()),
         Refusal::BatchFinished(_) => Failure::new(Kind::Conflict, reason::BATCH_FINISHED, why.to_string()),

@@ -10,11 +10,12 @@
 //! Sources: ADR-0057.
 
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{QueueName, Reader, TaskId, TaskState, cut, labels};
+use z4_types::{ClusterVersion, QueueName, Reader, TaskId, TaskState, cut, labels};
 
+use crate::after::is_awaited;
 use crate::bucket::Bucket;
 use crate::codec::Item;
-use crate::command::{Due, Key, NewTask, Target};
+use crate::command::{Due, Key, NewTask, OnFailure, Target};
 use crate::hand_over::Content;
 use crate::index::state_row;
 use crate::keys::holder;
@@ -63,9 +64,21 @@ impl Bucket {
             Some(to) => return Ok(Err(Refusal::TaskMoving { id, to })),
             None => {}
         }
+        if self.version >= ClusterVersion::THIRD && self.has_ties(store, id, &found.state)? {
+            return Ok(Err(Refusal::TaskNotMovable(id)));
+        }
 
         self.add_outgoing(store, id.queue(), to, Content::SentBack(id))?;
         self.kill(store, id, &found, StoredText::SentBack).map(Ok)
+    }
+
+    /// Returns whether a task has a key, dependencies, dependents or a batch. A real dead letter arrives with none of
+    /// these, but any task can be requeued, or be given the labels of a dead letter.
+    fn has_ties(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<bool, Fault> {
+        if state.has_key || state.phase == TaskState::Blocked {
+            return Ok(true);
+        }
+        Ok(is_awaited(store, id)? || self.is_needed(store, id)?)
     }
 
     /// Returns a refusal if a dead task is on its way to another queue.
@@ -96,9 +109,11 @@ impl Bucket {
         )?;
         self.queue_mut(id.queue())?.stats.cancelled += 1;
 
-        // A window would refuse the task itself when it comes back.
+        // A window would refuse the task itself when it comes back. Cluster version 2 could also move a task that
+        // shared its key, which then belongs to the other task.
         if let Some(key) = key
-            && holder(store, id.queue(), &key.name)?.is_some()
+            && let Some(holder) = holder(store, id.queue(), &key.name)?
+            && (holder.id == id || self.version < ClusterVersion::THIRD)
         {
             self.forget_key(store, id.queue(), &key.name)?;
         }
@@ -144,7 +159,14 @@ fn content(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
     let body = store.get(&key::body(id))?.ok_or_else(|| lost(id))?;
     let mut task = Item::read(&mut Reader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
     task.metadata.retain(|(name, _)| name != labels::BATCH);
-    Ok(NewTask { due: Due::Now, ttl: None, request: None, after: Vec::new(), ..task })
+    Ok(NewTask {
+        due: Due::Now,
+        ttl: None,
+        request: None,
+        after: Vec::new(),
+        on_failure: OnFailure::default(),
+        ..task
+    })
 }
 
 fn number(task: &NewTask, label: &str) -> u32 {

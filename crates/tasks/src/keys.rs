@@ -27,6 +27,8 @@
 //!   Whether the key is free depends only on the time, not on whether the rows were deleted already.
 //! # Caveats
 //! - A task whose TTL or lease has ended keeps its key until an Advance or a lease command notices that.
+//! - Cluster version 2 could break the invariants by sending back a task that waited behind another. Its rows may
+//!   therefore name a dead next task, omit an open task, or have a stale window. Version 3 tolerates these (ADR-0070).
 
 use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
@@ -126,7 +128,7 @@ impl Bucket {
     /// Returns what would happen to a new task with this key. Does not change anything.
     pub(crate) fn claim(&self, store: &dyn Store, queue: u32, asked: &RawKey<'_>) -> Result<Claim, Fault> {
         let Some(holder) = holder(store, queue, asked.name)? else { return Ok(Claim::Unused) };
-        let Holder { id, until, next } = holder;
+        let Holder { id, until, .. } = holder;
         let key = || Box::from(asked.name);
         if !holder.is_open() {
             return Ok(match asked.on_conflict {
@@ -146,6 +148,7 @@ impl Bucket {
             state_row(store, id)?.map(|row| State::read(id, &row).map(|(state, _)| state)).transpose()?;
         let phase = state.map_or(TaskState::Waiting, |state| state.phase);
         let leased_until = self.time().wall_at(state.map_or(Millis(0), |state| state.at));
+        let next = self.waiting_behind(store, holder)?;
         let debounce_waits = self.version >= ClusterVersion::SECOND;
         Ok(match (phase, asked.on_conflict, next) {
             (TaskState::Dead, ..) => Claim::From(id),
@@ -164,6 +167,18 @@ impl Bucket {
         })
     }
 
+    /// Returns the next task in the row of a key, unless cluster version 2 has sent that task back.
+    fn waiting_behind(&self, store: &dyn Store, holder: Holder) -> Result<Option<TaskId>, Fault> {
+        match holder.next {
+            Some(next) if self.version >= ClusterVersion::THIRD => {
+                let is_dead =
+                    self.find(store, next)?.is_some_and(|found| found.state.phase == TaskState::Dead);
+                Ok((!is_dead).then_some(next))
+            }
+            next => Ok(next),
+        }
+    }
+
     /// Gives a key that is free to a new task.
     pub(crate) fn take_key(
         &mut self,
@@ -172,7 +187,9 @@ impl Bucket {
         name: &str,
         id: TaskId,
     ) -> Result<(), Fault> {
-        if let Some(before) = holder(store, queue, name)? {
+        if let Some(before) = holder(store, queue, name)?
+            && (!before.is_open() || self.version < ClusterVersion::THIRD)
+        {
             // The window of the last task is over, but its rows were not deleted yet. Or the last task is being
             // replaced, and has no such row.
             self.forget_key_end(store, before);
@@ -208,7 +225,11 @@ impl Bucket {
             store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
         let item = read_unlabelled_body(&value)?;
         let holder = item.key.map(|key| holder(store, id.queue(), key.name)).transpose()?.flatten();
-        Ok(holder.and_then(|holder| holder.next))
+        let Some(holder) = holder.filter(|holder| holder.id == id || self.version < ClusterVersion::THIRD)
+        else {
+            return Ok(None);
+        };
+        self.waiting_behind(store, holder)
     }
 
     /// Returns whether a batch or a follower waits until this task succeeds, also if that takes a redrive.
@@ -343,7 +364,12 @@ impl Bucket {
 
         // Of two tasks with one key, the second waits for the first. Without any such task, we save a random read.
         let may_be_shared = self.version < ClusterVersion::SECOND || self.queue(queue)?.stats.awaited > 0;
-        let found = if may_be_shared { holder(store, queue, asked.name)? } else { None };
+        let tolerates_old_rows = self.version >= ClusterVersion::THIRD;
+        let may_be_sent_back = tolerates_old_rows && state.phase == TaskState::Dead;
+        let found = if may_be_shared || may_be_sent_back { holder(store, queue, asked.name)? } else { None };
+        if tolerates_old_rows && found.is_some_and(|holder| holder.id != id && holder.next != Some(id)) {
+            return Ok(());
+        }
         if let Some(Holder { id: holder, next: Some(next), .. }) = found {
             // Two tasks share this key, and the other one still needs it. So there is no window.
             let other = if next == id { holder } else { next };
@@ -359,7 +385,16 @@ impl Bucket {
         let until = (self.time().elapsed + asked.window).min(Millis::MAX_NAMEABLE);
         let name = asked.name.to_owned();
         drop(value);
-        store.put(&row, &Holder { id, until, next: None }.write());
+        let ended = Holder { id, until, next: None };
+
+        // An earlier task with this id can have a window that ends at the same time. The index has room for only one.
+        if self.version >= ClusterVersion::THIRD
+            && state.may_be_imported()
+            && let Some(earlier) = store.get(&key::key_end(until, id))?.map(Vec::from)
+        {
+            self.end_key_window(store, read_end(&earlier)?, ended)?;
+        }
+        store.put(&row, &ended.write());
         store.insert(&key::key_end(until, id), name.as_bytes());
         self.key_ends.get_mut().inserted((until.0, id.0));
         Ok(())
@@ -382,6 +417,22 @@ impl Bucket {
         store.delete(&key::task_key(queue, name));
         self.forget_key_end(store, holder);
         Ok(())
+    }
+
+    /// Deletes the rows of a key whose window is over. `ended` is what the index of windows says about it.
+    pub(crate) fn end_key_window(
+        &mut self,
+        store: &mut dyn Store,
+        name: &str,
+        ended: Holder,
+    ) -> Result<(), Fault> {
+        let queue = ended.id.queue();
+        if self.version >= ClusterVersion::THIRD && holder(store, queue, name)? != Some(ended) {
+            // Two tasks had this key at once, and the other one has replaced its row.
+            self.forget_key_end(store, ended);
+            return Ok(());
+        }
+        self.forget_key(store, queue, name)
     }
 
     /// Frees a key before its window is over.

@@ -586,4 +586,10 @@ pub enum Refusal {
          with a smaller batch if it happens often"
     )]
     OverBudget,
+    /// The task cannot move to another queue, because its copy would be a new task without these ties.
+    #[error(
+        "task {0} cannot move to another queue, because it would lose its key, its batch, its dependencies or its \
+         dependents; let it run here, or cancel it and push a new task"
+    )]
+    TaskNotMovable(TaskId),
 }

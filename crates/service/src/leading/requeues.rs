@@ -111,6 +111,11 @@ async fn is_deleted(
 
 /// Returns where a task goes, or why it must stay.
 fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<QueueName, String> {
+    // The shard would skip such a task without telling anybody.
+    if task.key.is_some() || labels::get(&task.metadata, labels::BATCH).is_some() {
+        return Err("it would lose its key or its batch".into());
+    }
+
     let origin = || labels::origin(&task.metadata);
     let to =
         order.to.clone().or_else(origin).ok_or("it has not come from another queue; name a destination")?;

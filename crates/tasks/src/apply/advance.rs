@@ -22,7 +22,7 @@ use z4_types::{Millis, TaskId, Time, Token};
 use crate::bucket::Bucket;
 use crate::codec::Malformed;
 use crate::head::{First, Head, Point};
-use crate::keys::read_end;
+use crate::keys::{Holder, read_end};
 use crate::outcome::Settled;
 use crate::prefetch::{load, load_tasks};
 use crate::rows::{LeaseRow, State, key};
@@ -126,13 +126,13 @@ impl Bucket {
         let ends =
             collect(store, &self.key_ends, from, &key::span(b'Z', self.id)[1], now, limit, |key, value| {
                 let (until, id) = key::read_key_end(key)?;
-                Ok(((until.0, id.0), (id.queue(), read_end(value)?.to_owned())))
+                Ok(((until.0, id.0), (Holder { id, until, next: None }, read_end(value)?.to_owned())))
             })?;
         if store.is_cold() {
-            load(store, ends.iter().map(|(queue, name)| key::task_key(*queue, name)), |_, _| None);
+            load(store, ends.iter().map(|(ended, name)| key::task_key(ended.id.queue(), name)), |_, _| None);
         }
-        for (queue, name) in &ends {
-            self.forget_key(store, *queue, name)?;
+        for (ended, name) in &ends {
+            self.end_key_window(store, name, *ended)?;
         }
         Ok(ends.len() as u32)
     }

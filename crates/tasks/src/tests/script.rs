@@ -33,6 +33,7 @@
 //! cancelif ID… [etag=]
 //! group QUEUE NAME [weight= serial= conc= rate= clear=weight,serial,conc,rate raw=1]
 //! restart      entry HEX              applies these bytes as an entry
+//! version N                           sets the cluster version. After an older one, only `check` checks the rows
 //! A & B                               both commands in the same entry
 //! ```
 //! Tasks are numbered in the order of their creation. `get`, `update`, `run`, `redrive` and `cancelif` also accept
@@ -81,10 +82,11 @@ fn golden_scripts_print_what_they_claim() {
     });
 }
 
-/// Returns the entries that each script builds.
+/// Returns the entries that each script builds, unless it leaves inconsistent rows on purpose.
 pub(super) fn logs() -> Vec<Log> {
     let log = |script: Script| Log { entries: Runner::run(&script, false, 0).entries, name: script.name };
-    z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().map(log).collect()
+    let is_newest = |script: &Script| !script.lines().any(|line| line.starts_with("version "));
+    z4_golden::scripts(env!("CARGO_MANIFEST_DIR")).into_iter().filter(is_newest).map(log).collect()
 }
 
 struct Runner {
@@ -105,6 +107,9 @@ struct Runner {
     entries: Vec<Vec<u8>>,
     /// The last export.
     exported: Vec<crate::TaskLine>,
+    version: ClusterVersion,
+    /// Whether an older cluster version was used, whose bugs may have left inconsistent rows.
+    has_old_rows: bool,
     out: String,
 }
 
@@ -138,14 +143,17 @@ impl Runner {
             news: Vec::new(),
             entries: Vec::new(),
             exported: Vec::new(),
+            version: ClusterVersion::NEWEST,
+            has_old_rows: false,
             out,
         };
         for line in script.lines() {
             runner.line(line);
-            runner
-                .machine
-                .check(&runner.store)
-                .unwrap_or_else(|broken| panic!("{}: after {line:?}: {broken}", script.name));
+            if let Err(broken) = runner.machine.check(&runner.store)
+                && !runner.has_old_rows
+            {
+                panic!("{}: after {line:?}: {broken}", script.name);
+            }
             if restarts {
                 runner.reopen();
             }
@@ -181,7 +189,7 @@ impl Runner {
             let Some(command) = self.command(part) else { return };
             commands.push(command);
         }
-        let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
+        let mut entry = EntryBuilder::new(self.time()).with_version(self.version);
         commands.iter().for_each(|command| entry.push(command));
         self.watched.iter().for_each(|id| self.machine.watch(*id, true));
         let outcomes = self.apply(entry);
@@ -198,7 +206,7 @@ impl Runner {
             for _ in 0..100 {
                 let Some(after) = next else { return };
                 purge.after = Some(after);
-                let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
+                let mut entry = EntryBuilder::new(self.time()).with_version(self.version);
                 entry.push(&Command::Purge(purge.clone()));
                 let outcomes = self.apply(entry);
                 let [Outcome::Purged(Ok(purged))] = &outcomes[..] else { panic!("an answer to a purge") };
@@ -220,6 +228,14 @@ impl Runner {
                 self.clock = to;
             }
             "restart" => self.reopen(),
+            "version" => {
+                let number: u8 = line.about[0].parse().expect("a number");
+                self.version = ClusterVersion::new(number).expect("a cluster version");
+                self.has_old_rows |= self.version < ClusterVersion::NEWEST;
+            }
+            "check" => {
+                self.say(if self.machine.check(&self.store).is_ok() { "consistent" } else { "inconsistent" })
+            }
             "watch" => self.watched.push(self.id(line.about[0])),
             "ending" => self.say(format_args!(
                 "{:?}",

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use z4_types::{BucketId, ClusterVersion, Millis, QueueName, RequestId, TaskId};
+use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
@@ -171,7 +171,7 @@ impl Runner {
     }
 
     fn propose(&mut self, command: Command) -> Outcome {
-        let mut entry = EntryBuilder::new(self.time()).with_version(ClusterVersion::NEWEST);
+        let mut entry = EntryBuilder::new(self.time()).with_version(self.version);
         entry.push(&command);
         let outcome = self.apply(entry).remove(0);
         assert_eq!(decode_entry(self.entries.last().expect("was applied")).expect("decodes").1, [command]);
