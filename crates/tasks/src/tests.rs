@@ -7,6 +7,7 @@ mod limits;
 mod links;
 mod model;
 mod moving;
+mod random;
 mod recent;
 mod released;
 mod salvage;

@@ -14,6 +14,11 @@ pub(super) struct StrictStore {
     used: BTreeSet<Vec<u8>>,
     /// An import uses the ids of ended tasks again. From then on, an inserted key only has to be absent.
     pub(super) has_imports: bool,
+    /// Allows deleting a row that came and went before it was written here: between two chunks of a bucket move, or
+    /// with a queue that one entry creates and deletes.
+    pub(super) may_delete_unwritten: bool,
+    /// Makes this store cold exactly when another one with the same writes is warm.
+    pub(super) inverts_coldness: bool,
     /// A hash of all writes in their order.
     writes: u64,
 }
@@ -52,7 +57,7 @@ impl Read for StrictStore {
 
     /// So all scripts and models also read ahead, at some of their steps.
     fn is_cold(&self) -> bool {
-        self.writes.is_multiple_of(2)
+        self.writes.is_multiple_of(2) != self.inverts_coldness
     }
 }
 
@@ -71,7 +76,10 @@ impl Store for StrictStore {
     }
 
     fn delete(&mut self, key: &[u8]) {
-        assert!(self.used.contains(key), "deleted a key that never was: {key:?}");
+        assert!(
+            self.used.contains(key) || self.may_delete_unwritten,
+            "deleted a key that never was: {key:?}"
+        );
         self.wrote(key, None);
         self.rows.delete(key);
     }

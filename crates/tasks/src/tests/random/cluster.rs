@@ -1,0 +1,349 @@
+//! The cluster under test: one or two shards with two replicas each, their clocks, and what clients have seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use z4_random::Case;
+use z4_types::limits::{RECENT_BYTES_MAX, TASK_SHARDS_DEFAULT};
+use z4_types::{
+    BucketId, ClusterVersion, Duration, Millis, QueueName, Renewal, TaskId, TaskStates, Time, Token,
+};
+
+use super::super::strict::StrictStore;
+use super::leader::BucketMove;
+use super::promises::StoredTask;
+use super::values::QUEUES;
+use super::{kinds, print};
+use crate::command::{Command, PurgeCursor};
+use crate::outcome::{Outcome, Settled};
+use crate::{
+    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, TaskInfo,
+    TaskLine,
+};
+
+/// The room for recent tasks that a new server gives to each shard.
+pub(super) const RECENT_BYTES_DEFAULT: u64 = RECENT_BYTES_MAX / TASK_SHARDS_DEFAULT as u64;
+
+/// A date in 2027.
+const START: Millis = Millis(1_800_000_000_000);
+
+/// Returns the buckets of all queues.
+pub(super) fn buckets() -> impl Iterator<Item = BucketId> {
+    QUEUES[..2].iter().map(BucketId::of)
+}
+
+pub(super) struct Cluster<'c> {
+    pub(super) case: &'c mut Case,
+    pub(super) shards: Vec<Shard>,
+    pub(super) bucket_move: Option<BucketMove>,
+    pub(super) seen: Seen,
+    version: ClusterVersion,
+    /// The shard that has served each bucket last.
+    owners: BTreeMap<BucketId, usize>,
+    last_number: u64,
+    /// Proposals that are still on their way.
+    delayed: Vec<Proposal>,
+    /// Proposals that may be repeated.
+    applied: Vec<Proposal>,
+    /// Whether the previous cluster version has broken an invariant.
+    has_old_damage: bool,
+}
+
+/// What clients and the leader have learned from answers and reads.
+#[derive(Default)]
+pub(super) struct Seen {
+    pub(super) tasks: BTreeMap<TaskId, StoredTask>,
+    /// All tasks and batches so far, the oldest first.
+    pub(super) ids: Vec<TaskId>,
+    pub(super) batches: Vec<TaskId>,
+    /// The latest lease token of each task.
+    pub(super) tokens: BTreeMap<TaskId, Token>,
+    pub(super) acked: BTreeSet<TaskId>,
+    pub(super) configured_groups: BTreeSet<String>,
+    pub(super) handled_notices: Vec<Notice>,
+    pub(super) purge_cursor: Option<PurgeCursor>,
+    pub(super) exported: Vec<TaskLine>,
+}
+
+/// The commands of one entry.
+#[derive(Clone)]
+pub(super) struct Proposal {
+    /// `None`: every shard gets the entry, and refuses the commands for buckets that it does not serve.
+    pub(super) shard: Option<usize>,
+    pub(super) commands: Vec<Command>,
+}
+
+pub(super) struct Shard {
+    /// Serves the reads, which also fill its caches.
+    pub(super) leader: Replica,
+    /// Restarts often, and has a cold disk whenever the leader has a warm one.
+    follower: Replica,
+    time: Time,
+}
+
+pub(super) struct Replica {
+    pub(super) machine: Machine,
+    pub(super) store: StrictStore,
+}
+
+impl Replica {
+    fn open(store: StrictStore) -> Self {
+        Self { machine: Machine::open(&store).expect("opens"), store }
+    }
+}
+
+impl Shard {
+    pub(super) fn new(wall: Millis, elapsed: Millis) -> Self {
+        let mut follower = Replica::open(StrictStore::default());
+        follower.store.inverts_coldness = true;
+        Self { leader: Replica::open(StrictStore::default()), follower, time: Time { wall, elapsed } }
+    }
+
+    fn apply(&mut self, entry: &[u8], commands: &[Command]) -> Vec<Outcome> {
+        let [outcomes, of_follower] =
+            [&mut self.leader, &mut self.follower].map(|Replica { machine, store }| {
+                store.has_imports |=
+                    commands.iter().any(|one| matches!(one, Command::Import(_) | Command::Move(_)));
+                store.may_delete_unwritten =
+                    commands.iter().any(|one| matches!(one, Command::Move(_) | Command::DeleteQueue { .. }));
+                machine.apply(store, entry).expect("the entry applies")
+            });
+        assert_eq!(outcomes, of_follower, "replicas answer differently");
+        assert_eq!(self.leader.store.writes(), self.follower.store.writes(), "replicas write differently");
+        outcomes
+    }
+
+    /// Drops the entry if it fails on both replicas, as the bugs of an older cluster version make it do.
+    fn apply_or_drop(&mut self, entry: &[u8], commands: &[Command]) -> Vec<Outcome> {
+        let before = [self.leader.store.clone(), self.follower.store.clone()];
+        let writes = self.follower.store.writes();
+        catch_unwind(AssertUnwindSafe(|| self.apply(entry, commands))).unwrap_or_else(|panic| {
+            if self.follower.store.writes() != writes {
+                std::panic::resume_unwind(panic);
+            }
+            [self.leader, self.follower] = before.map(Replica::open);
+            Vec::new()
+        })
+    }
+}
+
+impl<'c> Cluster<'c> {
+    pub(super) fn new(case: &'c mut Case, version: ClusterVersion) -> Self {
+        case.log(|| format!("start with cluster version {}", version.number()));
+        let mut cluster = Self {
+            case,
+            shards: vec![Shard::new(START, START)],
+            bucket_move: None,
+            seen: Seen::default(),
+            version,
+            owners: BTreeMap::new(),
+            last_number: 0,
+            delayed: Vec::new(),
+            applied: Vec::new(),
+            has_old_damage: false,
+        };
+        cluster.set_default_policies();
+        cluster
+    }
+
+    pub(super) fn now(&self) -> Millis {
+        self.shards[0].time.wall
+    }
+
+    pub(super) fn owner(&self, bucket: BucketId) -> usize {
+        self.owners.get(&bucket).copied().unwrap_or(0)
+    }
+
+    pub(super) fn replica(&self, bucket: BucketId) -> &Replica {
+        &self.shards[self.owner(bucket)].leader
+    }
+
+    pub(super) fn replica_of(&self, queue: &QueueName) -> &Replica {
+        self.replica(BucketId::of(queue))
+    }
+
+    pub(super) fn task(&self, id: TaskId) -> Option<&TaskInfo> {
+        self.seen.tasks.get(&id).map(|task| &task.info)
+    }
+
+    pub(super) fn tasks(&self) -> impl Iterator<Item = &TaskInfo> {
+        self.seen.tasks.values().map(|task| &task.info)
+    }
+
+    /// Returns a new, higher number for a version of the policies, a move or an outbox row.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub(super) fn set_default_policies(&mut self) {
+        let version = self.next_number();
+        let policies = Policies { version, recent_bytes: RECENT_BYTES_DEFAULT, ..Policies::default() };
+        self.propose(vec![Command::SetPolicies(policies)]);
+    }
+
+    /// The commands of an entry are all drawn from the state before it, so they race with each other.
+    pub(super) fn propose_new_commands(&mut self) {
+        let commands = self.list(Self::command).into_iter().flatten().collect();
+        if self.case.one_in(25) {
+            self.delayed.push(Proposal { shard: None, commands });
+        } else {
+            self.propose(commands);
+        }
+    }
+
+    pub(super) fn propose_late_command(&mut self) {
+        let repeated = self.any_of(Vec::from_iter(0..self.applied.len())).expect("the policies were set");
+        let proposal = self.delayed.pop().unwrap_or_else(|| self.applied[repeated].clone());
+        self.submit(proposal);
+    }
+
+    pub(super) fn pass_time(&mut self) {
+        let durations = [(6, 1_000), (4, 1), (4, 100), (4, 30_000), (2, 700_000), (1, 90_000_000)];
+        let duration = Duration(self.case.weighted(&durations));
+        self.wait(duration);
+        if self.case.one_in(3) {
+            self.propose(vec![Command::Advance { limit: 1_000 }]);
+        }
+    }
+
+    pub(super) fn wait(&mut self, duration: Duration) {
+        self.case.log(|| format!("wait {duration}"));
+        for Shard { time, .. } in &mut self.shards {
+            *time = Time { wall: time.wall + duration, elapsed: time.elapsed + duration };
+        }
+    }
+
+    pub(super) fn set_clock(&mut self) {
+        let shard = self.case.below(self.shards.len());
+        let change = self.case.pick(&[-1_000, 1_000, -1, -60_000, 60_000, -100_000_000, 100_000_000]);
+        self.case.log(|| format!("change the wall clock of shard {shard} by {change} ms"));
+        let wall = &mut self.shards[shard].time.wall;
+        *wall = Millis(wall.0.saturating_add_signed(change));
+    }
+
+    pub(super) fn restart_replica(&mut self) {
+        let is_leader = self.case.one_in(6);
+        self.case.log(|| format!("restart the {}", if is_leader { "leaders" } else { "followers" }));
+        for shard in &mut self.shards {
+            let replica = if is_leader { &mut shard.leader } else { &mut shard.follower };
+            *replica = Replica::open(std::mem::take(&mut replica.store));
+        }
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        if self.version < ClusterVersion::NEWEST {
+            self.case.log(|| "upgrade".into());
+            self.version = ClusterVersion::NEWEST;
+        }
+    }
+
+    /// Applies the entry with which a rescue or a restore begins.
+    pub(super) fn renew(&mut self) {
+        let floor = Renewal::floor_at(self.now(), self.shards[0].leader.machine.policies().floor);
+        let renewal = Renewal { floor, is_restore: self.case.one_in(8) };
+        self.case.log(|| format!("{renewal:?}"));
+        for replica in self.shards.iter_mut().flat_map(|shard| [&mut shard.leader, &mut shard.follower]) {
+            replica.machine.renew(&mut replica.store, renewal).expect("renews");
+        }
+        self.propose(vec![Command::Advance { limit: 0 }]);
+    }
+
+    pub(super) fn export(&mut self) {
+        let queue = self.queue();
+        self.seen.exported = crate::export(&self.replica_of(&queue).store, &queue, None).expect("reads");
+    }
+
+    /// Reads must not fail, and what they cache on the leader must not change its writes.
+    pub(super) fn read(&mut self) {
+        let queue = self.queue();
+        let id = self.id();
+        self.case.log(|| print::shorten(&format!("read {queue} and {id:?}"), &self.seen.ids));
+        let owner = self.owner(BucketId::of(&queue));
+        let Shard { leader: Replica { machine, store }, time, .. } = &mut self.shards[owner];
+
+        machine.watch(id, true);
+        machine.take_touched().for_each(drop);
+        machine.take_eventful().for_each(drop);
+        machine.next_deadline(store).expect("reads");
+        machine.next_due(store, &queue).expect("reads");
+        machine.due(store, &queue, time.wall).expect("reads");
+        crate::explain(store, machine, id, *time).expect("reads");
+        crate::explain_queue(store, machine, &queue, *time).expect("reads");
+
+        let filter = ListFilter { states: TaskStates::ALL, ..ListFilter::OPEN };
+        for task in crate::list(store, &queue, filter, None, 50).expect("reads").tasks {
+            crate::attempts(store, task.id).expect("reads");
+        }
+    }
+
+    pub(super) fn propose(&mut self, commands: Vec<Command>) -> Vec<Outcome> {
+        self.submit(Proposal { shard: None, commands })
+    }
+
+    /// Applies and checks an entry. Returns the answers of all shards.
+    pub(super) fn submit(&mut self, proposal: Proposal) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        if !proposal.commands.is_empty() {
+            self.case.log(|| print::entry(&proposal, &self.seen.ids));
+            for shard in proposal.shard.map_or(0..self.shards.len(), |shard| shard..shard + 1) {
+                outcomes.extend(self.apply(shard, &proposal.commands));
+            }
+            self.applied.push(proposal);
+        }
+        outcomes
+    }
+
+    fn apply(&mut self, number: usize, commands: &[Command]) -> Vec<Outcome> {
+        let is_newest = self.version == ClusterVersion::NEWEST;
+        let shard = &mut self.shards[number];
+        let mut entry = EntryBuilder::new(shard.time).with_version(self.version);
+        for command in commands {
+            entry.push(command);
+        }
+        let entry = EntryCompressor::default().compress(entry.finish());
+        let outcomes =
+            if is_newest { shard.apply(&entry, commands) } else { shard.apply_or_drop(&entry, commands) };
+
+        let Replica { machine, store } = &shard.leader;
+        let consistency = machine.check(store);
+        self.owners.extend(buckets().filter(|bucket| machine.serves(*bucket)).map(|bucket| (bucket, number)));
+        let before = self.read_tasks();
+        for (command, outcome) in commands.iter().zip(&outcomes) {
+            self.learn(command, outcome);
+            self.case.log(|| print::shorten(&format!("    -> {outcome:?}"), &self.seen.ids));
+        }
+
+        self.has_old_damage |= !is_newest && consistency.is_err();
+        if is_newest && !self.has_old_damage {
+            consistency.expect("the rows are consistent");
+            self.check_promises(&before, commands);
+        }
+        outcomes
+    }
+
+    fn learn(&mut self, command: &Command, outcome: &Outcome) {
+        kinds::count_success(self.case, command, outcome);
+        let seen = &mut self.seen;
+        match (command, outcome) {
+            (_, Outcome::Leased(leased)) => {
+                seen.tokens.extend(leased.picks.iter().map(|pick| (pick.id, pick.token)))
+            }
+            (_, Outcome::Purged(Ok(purged))) => seen.purge_cursor.clone_from(&purged.next),
+            (Command::SetGroup(set), _) => _ = seen.configured_groups.insert(set.group.clone()),
+            (_, Outcome::BatchOpened(Ok(id))) if !seen.batches.contains(id) => {
+                seen.batches.push(*id);
+                seen.ids.push(*id);
+            }
+            (Command::Link(LinkStep::Notify(_)), Outcome::Linked(LinkAnswer::Handled(notices))) => {
+                seen.handled_notices.extend(notices);
+            }
+            (Command::Settle(settlements), Outcome::Settled(results)) => {
+                let acks =
+                    settlements.iter().zip(results).filter(|(_, result)| **result == Ok(Settled::Acked));
+                seen.acked.extend(acks.map(|(settlement, _)| settlement.id));
+            }
+            _ => {}
+        }
+    }
+}

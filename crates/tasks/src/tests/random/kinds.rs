@@ -1,0 +1,130 @@
+//! The variants of every enum in a command, how often each is drawn, and which of them have succeeded.
+
+use z4_random::Case;
+
+use crate::command::{Command, Due, Firing, OnConflict, OnFailure, SetMode, Verdict, Which};
+use crate::outcome::{Fired, Outcome};
+use crate::{BatchStep, LinkAnswer, LinkStep, Overlap, RequeueState, RequeueStep, Source, Step};
+
+/// Defines an enum with the variants of another one, but without their fields. It does not compile if one is missing.
+macro_rules! kinds {
+    ($Kind:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
+        #[derive(Clone, Copy)]
+        pub(super) enum $Kind { $($Variant),* }
+
+        #[allow(dead_code, reason = "the match in `name` must be exhaustive even if nothing calls it")]
+        impl $Kind {
+            const NAMES: &[&str] = &[$(concat!(stringify!($Type), "::", stringify!($Variant))),*];
+
+            pub(super) fn draw(case: &mut Case) -> Self {
+                case.weighted(&[$(($weight, Self::$Variant)),*])
+            }
+
+            pub(super) fn name(value: &$Type) -> &'static str {
+                match value { $($Type::$Variant { .. } => Self::NAMES[Self::$Variant as usize]),* }
+            }
+        }
+    };
+}
+
+/// Defines a function that draws a variant without fields. It does not compile if one is missing.
+macro_rules! variants {
+    ($draw:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
+        pub(super) fn $draw(case: &mut Case) -> $Type {
+            let variant @ ($($Type::$Variant)|*) = case.weighted(&[$(($weight, $Type::$Variant)),*]);
+            variant
+        }
+    };
+}
+
+kinds!(CommandKind of Command:
+    4 Create, 4 Lease, 4 Settle, 3 Cancel, 4 Advance, 10 SetQueue, 2 DeleteQueue, 2 SetPolicies, 2 Pause, 3 Purge,
+    2 CancelIf, 2 PurgeIf, 4 Redrive, 4 UpdateTask, 3 RunNow, 2 FreeKey, 3 SetGroup, 4 SetSchedule, 1 DeleteSchedule,
+    2 PauseSchedule, 3 RunSchedule, 5 Fire, 2 Move, 3 Link, 5 Import, 4 CreateLinked, 4 Offer, 3 ForgetOutgoing,
+    4 SendBack, 3 OpenBatch, 6 Batch, 2 CreateIf, 4 Requeue);
+kinds!(VerdictKind of Verdict:
+    2 Ack, 2 AckWith, 3 AckThen, 6 Nack, 4 NackDead, 2 Release, 1 Unsent, 2 Lost, 1 Silent, 1 Overdue, 1 Renew, 1 Spare,
+    1 Alone, 1 Extend, 1 ExtendWith, 1 AckIfLeased, 2 Withhold);
+kinds!(BatchStepKind of BatchStep:
+    2 Close, 1 Cancel, 2 Retry, 1 Join, 1 OpenPart, 1 Ended, 1 Archive, 1 Sweep, 1 DropPart);
+kinds!(MoveStepKind of Step:
+    30 Rows, 1 Prepare, 1 Freeze, 1 Release, 1 Adopt, 1 Delete, 1 Start, 6 Thaw, 1 Halt, 1 Settle);
+kinds!(LinkStepKind of LinkStep: 2 Notify, 2 Forget, 1 Link);
+kinds!(RequeueStepKind of RequeueStep: 2 Start, 4 Send, 1 End);
+kinds!(RequeueStateKind of RequeueState: 1 Done, 1 Cancelled, 1 Failed, 1 Running);
+kinds!(FiringKind of Firing: 4 Slot, 1 Late, 1 Buffered);
+kinds!(SourceKind of Source: 2 Bucket, 1 Outbox);
+kinds!(DueKind of Due: 8 Now, 1 At, 1 After);
+kinds!(WhichKind of Which: 4 Id, 1 Key);
+
+variants!(on_conflict of OnConflict: 1 Fail, 1 Keep, 1 Replace, 2 Debounce, 2 Coalesce);
+variants!(on_failure of OnFailure: 1 Cancel, 1 Run, 1 Wait);
+variants!(overlap of Overlap: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
+variants!(set_mode of SetMode: 8 Upsert, 1 Create, 1 Update);
+
+/// Returns the commands, verdicts and steps that must each succeed in a long run.
+pub(super) fn goals() -> Vec<&'static str> {
+    [
+        CommandKind::NAMES,
+        VerdictKind::NAMES,
+        BatchStepKind::NAMES,
+        MoveStepKind::NAMES,
+        LinkStepKind::NAMES,
+        RequeueStepKind::NAMES,
+        FiringKind::NAMES,
+        SourceKind::NAMES,
+    ]
+    .concat()
+}
+
+/// Records the goals that a command has reached.
+pub(super) fn count_success(case: &mut Case, command: &Command, outcome: &Outcome) {
+    if !has_succeeded(outcome) {
+        return;
+    }
+    case.reach(CommandKind::name(command));
+    match (command, outcome) {
+        (Command::Settle(settlements), Outcome::Settled(results)) => {
+            for (settlement, _) in settlements.iter().zip(results).filter(|(_, result)| result.is_ok()) {
+                case.reach(VerdictKind::name(&settlement.verdict));
+            }
+        }
+        (Command::Batch(_, step), _) => case.reach(BatchStepKind::name(step)),
+        (Command::Link(step), _) => case.reach(LinkStepKind::name(step)),
+        (Command::Requeue(_, step), _) => case.reach(RequeueStepKind::name(step)),
+        (Command::Fire(fire), _) => case.reach(FiringKind::name(&fire.firing)),
+        (Command::Offer(offer), _) => case.reach(SourceKind::name(&offer.source)),
+        _ => {}
+    }
+}
+
+fn has_succeeded(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Created(results) => results.iter().flatten().any(|made| !made.existed),
+        Outcome::Leased(leased) => !leased.picks.is_empty(),
+        Outcome::Settled(results) => results.iter().any(Result::is_ok),
+        Outcome::Cancelled(results) => results.iter().any(Result::is_ok),
+        Outcome::Redriven(results) => results.iter().any(Result::is_ok),
+        Outcome::MadeDue(results) => results.iter().any(Result::is_ok),
+        Outcome::QueueDeleted(result)
+        | Outcome::QueuePaused(result)
+        | Outcome::KeyFreed(result)
+        | Outcome::ScheduleDeleted(result)
+        | Outcome::Changed(result) => result.is_ok(),
+        Outcome::QueueSet(result) => result.is_ok(),
+        Outcome::Purged(result) => result.as_ref().is_ok_and(|purged| purged.count > 0),
+        Outcome::Updated(result) => result.is_ok(),
+        Outcome::ScheduleSet(result) => result.is_ok(),
+        Outcome::SchedulePaused(result) => result.is_ok(),
+        Outcome::ScheduleRun(result) => result.is_ok(),
+        Outcome::GroupSet(result) => result.is_ok(),
+        Outcome::BatchOpened(result) => result.is_ok(),
+        Outcome::Requeued(result) => result.is_ok(),
+        Outcome::SlotFired(fired) => *fired != Fired::Stale,
+        Outcome::Linked(LinkAnswer::Standings(standings)) => !standings.is_empty(),
+        Outcome::Linked(LinkAnswer::Handled(notices)) => !notices.is_empty(),
+        Outcome::Taken(taken) => !taken.receipt.rows.is_empty(),
+        Outcome::Advanced { .. } | Outcome::PoliciesSet(_) | Outcome::MoveState(_) => true,
+        Outcome::LinksTooOld | Outcome::BucketMoved(_) => false,
+    }
+}

@@ -1,0 +1,334 @@
+//! The leader's background jobs: schedules, links, hand-overs, batches, requeues and bucket moves.
+//!
+//! These commands are valid only within their protocols, so they are derived from the rows, as in `z4-service`. What is
+//! random is when each step is taken, and whether it arrives late or twice.
+
+use std::collections::BTreeSet;
+
+use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState, labels};
+
+use super::cluster::{Cluster, Proposal, Shard, buckets};
+use super::kinds::{
+    BatchStepKind, FiringKind, LinkStepKind, MoveStepKind, RequeueStateKind, RequeueStepKind, SourceKind,
+};
+use super::values::QUEUES;
+use crate::codec::Stored as _;
+use crate::command::{Command, Fire, Firing, NewTask};
+use crate::outcome::Outcome;
+use crate::rows::key;
+use crate::{
+    Attempt, Batch, BatchStep, LinkAnswer, LinkStep, MoveStep, Offer, Phase, Receipt, RequeueOrder,
+    RequeueState, RequeueStep, RowId, Source, SourceRow, Standings, Step,
+};
+
+/// A bucket move that the registry has begun.
+#[derive(Clone, Copy)]
+pub(super) struct BucketMove {
+    number: u64,
+    bucket: BucketId,
+    source: usize,
+}
+
+impl Cluster<'_> {
+    /// Takes the next step of all links, hand-overs and batches.
+    pub(super) fn run_background_jobs(&mut self) {
+        let jobs: [fn(&mut Self, &QueueName) -> Option<Command>; 4] =
+            [Self::notify, |this, _| this.forget_notices(), Self::offer_outgoing, Self::forget_outgoing];
+        for queue in &*QUEUES {
+            for job in jobs {
+                if let Some(command) = job(self, queue) {
+                    self.propose(vec![command]);
+                }
+            }
+        }
+        for id in self.seen.batches.clone() {
+            self.propose(self.next_batch_steps(id));
+        }
+    }
+
+    pub(super) fn slot_after(&mut self, time: Millis) -> Option<Millis> {
+        Some(time + self.duration()).filter(|slot| time < *slot && *slot <= Millis::MAX_NAMEABLE)
+    }
+
+    pub(super) fn fire(&mut self, queue: &QueueName) -> Option<Command> {
+        self.pass_time();
+        let replica = self.replica_of(queue);
+        let due = self.any_of(replica.machine.due_slots(&replica.store, self.now(), 10).expect("reads"))?;
+        let firing = match FiringKind::draw(self.case) {
+            _ if due.buffered => Firing::Buffered { due: self.now() },
+            FiringKind::Slot => Firing::Slot { due: due.slot + due.jitter, next: self.slot_after(due.slot) },
+            FiringKind::Late => Firing::Late {
+                slots: self.count().into(),
+                last: self.now(),
+                next: self.slot_after(self.now()),
+            },
+            FiringKind::Buffered => return None,
+        };
+        Some(Command::Fire(Fire { queue: due.queue, name: due.name, etag: due.etag, slot: due.slot, firing }))
+    }
+
+    /// Links the dependencies that new tasks have in other buckets.
+    pub(super) fn link<'t>(
+        &mut self,
+        queue: &QueueName,
+        tasks: impl Iterator<Item = &'t NewTask>,
+    ) -> Standings {
+        let bucket = BucketId::of(queue);
+        let awaited =
+            BTreeSet::from_iter(tasks.flat_map(NewTask::awaited).filter(|id| id.bucket() != bucket));
+        let mut standings = Standings::new();
+        if !awaited.is_empty() {
+            for outcome in self.propose(vec![Command::Link(LinkStep::Link(bucket, Vec::from_iter(awaited)))])
+            {
+                if let Outcome::Linked(LinkAnswer::Standings(some)) = outcome {
+                    standings.extend(some);
+                }
+            }
+        }
+        standings
+    }
+
+    pub(super) fn link_step(&mut self, queue: &QueueName) -> Option<Command> {
+        match LinkStepKind::draw(self.case) {
+            LinkStepKind::Link => {
+                Some(Command::Link(LinkStep::Link(BucketId::of(queue), self.list(Self::id))))
+            }
+            LinkStepKind::Notify => self.notify(queue),
+            LinkStepKind::Forget => self.forget_notices(),
+        }
+    }
+
+    fn notify(&mut self, queue: &QueueName) -> Option<Command> {
+        let replica = self.replica_of(queue);
+        let notices = replica.machine.notices(&replica.store, &BucketSet::NONE, 100).expect("reads");
+        (!notices.is_empty()).then_some(Command::Link(LinkStep::Notify(notices)))
+    }
+
+    fn forget_notices(&mut self) -> Option<Command> {
+        let handled = std::mem::take(&mut self.seen.handled_notices);
+        (!handled.is_empty()).then_some(Command::Link(LinkStep::Forget(handled)))
+    }
+
+    pub(super) fn any_offer(&mut self, queue: QueueName) -> Option<Command> {
+        match SourceKind::draw(self.case) {
+            SourceKind::Bucket => self.offer_outgoing(&queue),
+            SourceKind::Outbox => {
+                let mut rows =
+                    self.list(|this| (RowId { number: this.next_number(), tag: 0 }, this.follow_up().task));
+                rows.retain(|(_, task)| task.check_for_hand_over().is_ok());
+                self.offer(Source::Outbox(1), queue, rows)
+            }
+        }
+    }
+
+    fn offer_outgoing(&mut self, from: &QueueName) -> Option<Command> {
+        // The rows of a receipt must be deleted before the next ones are selected.
+        if let Some(forget) = self.forget_outgoing(from) {
+            return Some(forget);
+        }
+
+        let rows = self.outgoing(from);
+        let to = self.any_of(rows.iter().collect())?.queue.clone();
+        let rows = rows.into_iter().filter(|row| row.queue == to).map(|row| (row.id, row.task)).collect();
+        self.offer(Source::Bucket(BucketId::of(from)), to, rows)
+    }
+
+    fn offer(&mut self, source: Source, queue: QueueName, rows: Vec<(RowId, NewTask)>) -> Option<Command> {
+        for id in rows.iter().filter_map(|(_, task)| task.batch()) {
+            if self.batch(id).is_some_and(|batch| batch.finished.is_none()) {
+                self.join_batch(id, &queue)?;
+            }
+        }
+        let version = self.receipt(source, BucketId::of(&queue)).version;
+        Some(Command::Offer(Box::new(Offer { source, version, queue, rows })))
+    }
+
+    pub(super) fn forget_outgoing(&mut self, from: &QueueName) -> Option<Command> {
+        let bucket = BucketId::of(from);
+        let mut taken =
+            Vec::from_iter(buckets().flat_map(|to| self.receipt(Source::Bucket(bucket), to).rows));
+        let waiting = self.outgoing(from);
+        taken.retain(|id| waiting.iter().any(|row| row.id == *id));
+        (!taken.is_empty()).then_some(Command::ForgetOutgoing(bucket, taken))
+    }
+
+    fn outgoing(&self, from: &QueueName) -> Vec<SourceRow> {
+        let store = &self.replica_of(from).store;
+        crate::outgoing(store, BucketId::of(from), &BTreeSet::new(), None, self.now()).expect("reads")
+    }
+
+    fn receipt(&self, source: Source, to: BucketId) -> Receipt {
+        Receipt::load(&self.replica(to).store, &key::receipt(to, source)).expect("reads").unwrap_or_default()
+    }
+
+    pub(super) fn batch(&self, id: TaskId) -> Option<Batch> {
+        crate::batch(&self.replica(id.bucket()).store, id).expect("reads")
+    }
+
+    /// Lets a queue join a batch. Returns `None` if that fails.
+    pub(super) fn join_batch(&mut self, id: TaskId, queue: &QueueName) -> Option<()> {
+        if !self.batch(id)?.queues.contains(queue) {
+            for step in [BatchStep::OpenPart(BucketId::of(queue)), BatchStep::Join(queue.clone())] {
+                self.propose(vec![Command::Batch(id, step)])
+                    .contains(&Outcome::Changed(Ok(())))
+                    .then_some(())?;
+            }
+        }
+        Some(())
+    }
+
+    pub(super) fn batch_step(&mut self, queue: &QueueName) -> Option<Command> {
+        let id = self.batch_id();
+        match BatchStepKind::draw(self.case) {
+            BatchStepKind::Close => Some(Command::Batch(id, BatchStep::Close)),
+            BatchStepKind::Cancel => Some(Command::Batch(id, BatchStep::Cancel)),
+            BatchStepKind::Retry => Some(Command::Batch(id, BatchStep::Retry)),
+            BatchStepKind::OpenPart | BatchStepKind::Join => self.join_batch(id, queue).and(None),
+            BatchStepKind::Sweep
+            | BatchStepKind::Ended
+            | BatchStepKind::DropPart
+            | BatchStepKind::Archive => self.any_of(self.next_batch_steps(id)),
+        }
+    }
+
+    fn next_batch_steps(&self, id: TaskId) -> Vec<Command> {
+        let unarchived = Batch::load(&self.replica(id.bucket()).store, &key::batch(id)).expect("reads");
+        let Some(batch) = unarchived else { return Vec::new() };
+        let part =
+            |bucket| (bucket, crate::batch_part(&self.replica(bucket).store, bucket, id).expect("reads"));
+        let steps = batch.next_steps(&batch.buckets().into_iter().map(part).collect());
+        steps.into_iter().map(|step| Command::Batch(id, step)).collect()
+    }
+
+    pub(super) fn requeue_step(&mut self, queue: QueueName) -> Option<Command> {
+        let last =
+            self.replica_of(&queue).machine.config(&queue).and_then(|mut config| config.requeues.pop());
+        let step = match (RequeueStepKind::draw(self.case), last) {
+            (RequeueStepKind::Start, _) | (_, None) => RequeueStep::Start(RequeueOrder {
+                to: Some(self.case.pick(&*QUEUES)).filter(|to| *to != queue),
+                per_second: self.maybe(4, Self::count).map(u64::from),
+                user: self.maybe(4, Self::name),
+            }),
+            (RequeueStepKind::Send, Some(requeue)) => {
+                let limit = self.count() as usize;
+                let waiting =
+                    self.tasks().filter(|task| task.queue == queue && task.state == TaskState::Waiting);
+                let tasks = waiting.filter_map(|task| {
+                    Some((task.id, requeue.order.to.clone().or_else(|| labels::origin(&task.metadata))?))
+                });
+                RequeueStep::Send {
+                    id: requeue.id,
+                    tasks: tasks.filter(|(_, to)| QUEUES.contains(to)).take(limit).collect(),
+                }
+            }
+            (RequeueStepKind::End, Some(requeue)) => {
+                let state = match RequeueStateKind::draw(self.case) {
+                    RequeueStateKind::Done => RequeueState::Done,
+                    RequeueStateKind::Cancelled => RequeueState::Cancelled,
+                    RequeueStateKind::Failed => RequeueState::Failed(self.text()),
+                    RequeueStateKind::Running => return None,
+                };
+                RequeueStep::End { id: requeue.id, state }
+            }
+        };
+        Some(Command::Requeue(queue, step))
+    }
+
+    /// Continues the running move, or begins to move the bucket of this queue.
+    pub(super) fn take_move_steps(&mut self, queue: &QueueName) {
+        if self.shards.len() == 1 {
+            self.add_shard();
+        }
+        if self.bucket_move.is_none() {
+            let bucket = BucketId::of(queue);
+            let number = self.next_number();
+            self.bucket_move = Some(BucketMove { number, bucket, source: self.owner(bucket) });
+        }
+        for _ in 0..self.case.pick(&[12, 1, 3, 5]) {
+            self.take_move_step();
+        }
+    }
+
+    /// Adds a shard that refuses all buckets. So we need no router, and can send each command to both shards.
+    fn add_shard(&mut self) {
+        self.shards.push(Shard::new(self.now(), Millis(5_000)));
+        let attempt = Attempt { number: self.next_number(), count: 1 };
+        self.propose_step(1, attempt, Step::Prepare(buckets().collect(), 1));
+        self.propose_step(1, attempt, Step::Settle(BucketSet::NONE));
+    }
+
+    pub(super) fn take_move_step(&mut self) {
+        let Some(BucketMove { number, bucket, source }) = self.bucket_move else { return };
+        let target = 1 - source;
+        let [sending, receiving] =
+            [source, target].map(|shard| self.shards[shard].leader.machine.move_state().clone());
+        let attempt = Attempt { number, count: sending.attempt.count };
+        let limit = self.case.pick(&[1_000, 20, 3]);
+        let start = Step::Start(bucket.into());
+
+        // A move is disturbed by a new leader, a slow target, or a rescue.
+        match (MoveStepKind::draw(self.case), &sending.phase) {
+            (MoveStepKind::Start, _) => return self.propose_step(source, attempt, start),
+            (MoveStepKind::Thaw, &Phase::Frozen(round, _)) => {
+                return self.propose_step(source, attempt, Step::Thaw(round));
+            }
+            (MoveStepKind::Halt | MoveStepKind::Settle, _) => return self.halt_move(bucket),
+            (MoveStepKind::Prepare | MoveStepKind::Rows | MoveStepKind::Freeze | MoveStepKind::Thaw, _)
+            | (MoveStepKind::Release | MoveStepKind::Adopt | MoveStepKind::Delete, _) => {}
+        }
+
+        match (sending.phase, receiving.phase) {
+            _ if sending.attempt != attempt => self.propose_step(source, attempt, start),
+            (Phase::Done, _) => self.bucket_move = None,
+            (Phase::Released(frozen), Phase::Receiving(..)) => {
+                self.propose_step(target, attempt, Step::Adopt(frozen))
+            }
+            (Phase::Released(_) | Phase::Deleting(_), _) => {
+                self.propose_step(source, attempt, Step::Delete(limit))
+            }
+            (phase, Phase::Receiving(chunks, _)) if receiving.attempt == attempt => {
+                let replica = &mut self.shards[source].leader;
+                let chunk =
+                    replica.machine.next_chunk(&replica.store, attempt, chunks, limit).expect("reads");
+                let Some(chunk) = chunk else { return self.propose_step(source, attempt, start) };
+                self.propose_step(target, attempt, Step::Rows(chunks, chunk.rows));
+                match phase {
+                    Phase::Sending(round) if chunk.is_complete => {
+                        self.propose_step(source, attempt, Step::Freeze(round))
+                    }
+                    Phase::Frozen(round, _) if chunk.is_complete => {
+                        self.propose_step(source, attempt, Step::Release(round))
+                    }
+                    _ => {}
+                }
+            }
+            _ => self.propose_step(target, attempt, Step::Prepare(bucket.into(), limit)),
+        }
+    }
+
+    /// Ends the move as a rescue does: each bucket stays in the shard that has served it last.
+    fn halt_move(&mut self, moving: BucketId) {
+        self.bucket_move = None;
+
+        // A rescue leaves the other copy on disk until the bucket returns, and `Machine::check` rejects such rows.
+        let attempt = Attempt { number: self.next_number(), count: 1 };
+        self.propose_step(1 - self.owner(moving), attempt, Step::Prepare(moving.into(), u32::MAX));
+
+        let attempt = Attempt { number: self.next_number(), count: 0 };
+        for shard in 0..self.shards.len() {
+            let own = buckets().filter(|bucket| self.owner(*bucket) == shard).collect();
+            self.propose_step(shard, attempt, Step::Halt);
+            self.propose_step(shard, attempt, Step::Settle(own));
+        }
+    }
+
+    fn propose_step(&mut self, shard: usize, attempt: Attempt, step: Step) {
+        let name = MoveStepKind::name(&step);
+        let before = self.shards[shard].leader.machine.move_state().clone();
+        let commands = vec![Command::Move(Box::new(MoveStep { attempt, step }))];
+        self.submit(Proposal { shard: Some(shard), commands });
+        if *self.shards[shard].leader.machine.move_state() != before {
+            self.case.reach(name);
+        }
+    }
+}
