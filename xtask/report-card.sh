@@ -48,7 +48,7 @@ bugs() {
 
 fuzz() {
   logged fuzz cargo xtask fuzz --seconds "${FUZZ_SECONDS:-60}"
-  printf '| fuzzed parser | inputs without a crash |\n|---|--:|\n'
+  printf '| fuzz target | inputs without a crash |\n|---|--:|\n'
   awk '/^fuzzing / { name = $2 } /number_of_executed_units/ { print "| `" name "` | " $2 " |" }' "$logs/fuzz"
 }
 

@@ -1,4 +1,5 @@
-//! `cargo xtask fuzz`: runs libFuzzer on the parsers that come before a login. The targets are in `testing/fuzz`.
+//! `cargo xtask fuzz`: runs libFuzzer on the parsers that come before a login (`testing/fuzz`), and on the command
+//! sequences of the state machines (`testing/random`).
 //!
 //! It needs a C++ compiler, but no nightly Rust. The inputs that it finds are kept in `target/fuzz`, so each run goes
 //! on where the last one has ended.
@@ -19,6 +20,12 @@ const COVERAGE: [&str; 6] = [
     "-Cllvm-args=-sanitizer-coverage-trace-compares",
 ];
 
+/// The crates whose randomized test is also a fuzz target, without their prefix `z4-`.
+const STATE_MACHINES: [&str; 3] = ["tasks", "kv", "registry"];
+
+/// The name of that test in each of them.
+const RANDOM_TEST: &str = "tests::random::random_commands";
+
 /// Options of `fuzz`.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -29,40 +36,82 @@ pub(crate) struct Arguments {
     names: Vec<String>,
 }
 
-/// Builds the fuzzer and runs it.
+/// Builds the fuzzers and runs them.
 ///
 /// # Errors
-/// If it cannot be built, or has found a bug.
+/// If one cannot be built, or has found a bug.
 pub(crate) fn run(Arguments { seconds, names }: &Arguments) -> Result<()> {
-    let mut build = cargo();
-    build
-        .args(["rustc", "--package", "z4-fuzz", "--features", "libfuzzer", "--bin", "z4-fuzz", "--"])
-        .args(COVERAGE);
-    ensure!(
-        build.status().context("cannot run cargo")?.success(),
-        "cannot build the fuzzer; it needs a C++ compiler"
-    );
-    let target = workspace::root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()));
-    let program = target.join("debug/z4-fuzz");
-    let known = workspace::output(&mut Command::new(&program))?;
-    let known: Vec<&str> = known.lines().collect();
-    ensure!(names.iter().all(|name| known.contains(&&**name)), "the targets are: {}", known.join(", "));
-    for name in known.iter().filter(|name| names.is_empty() || names.iter().any(|wanted| wanted == *name)) {
-        println!("fuzzing {name}");
-        let folder = target.join("fuzz").join(name);
-        std::fs::create_dir_all(&folder)?;
-        let mut fuzzer = Command::new(&program);
-        fuzzer
-            .env("Z4_FUZZ_TARGET", name)
-            .arg(&folder)
-            .arg(format!("-artifact_prefix={}-", folder.display()));
-        fuzzer.arg(format!("-max_total_time={seconds}"));
-        fuzzer.args(["-timeout=10", "-verbosity=0", "-print_final_stats=1"]);
-        ensure!(
-            fuzzer.status()?.success(),
-            "target {name} has found a bug (see above); to repeat it: Z4_FUZZ_TARGET={name} {} FILE",
-            program.display()
-        );
+    let is_wanted = |name: &&str| names.is_empty() || names.iter().any(|wanted| wanted == name);
+    let is_machine = |name: &String| STATE_MACHINES.contains(&name.as_str());
+
+    // The parsers need the doors, which take long to compile.
+    if names.is_empty() || !names.iter().all(is_machine) {
+        let program = build(&["--package", "z4-fuzz", "--features", "libfuzzer", "--bin", "z4-fuzz"])?;
+        let parsers = workspace::output(&mut Command::new(&program))?;
+        let known: Vec<&str> = parsers.lines().chain(STATE_MACHINES).collect();
+        ensure!(names.iter().all(|name| known.contains(&&**name)), "the targets are: {}", known.join(", "));
+        for name in parsers.lines().filter(is_wanted) {
+            fuzz_parser(&program, name, *seconds)?;
+        }
+    }
+
+    for name in STATE_MACHINES.into_iter().filter(is_wanted) {
+        fuzz_state_machine(name, *seconds)?;
     }
     Ok(())
+}
+
+fn fuzz_parser(program: &str, name: &str, seconds: u32) -> Result<()> {
+    let mut fuzzer = Command::new(program);
+    fuzzer.env("Z4_FUZZ_TARGET", name).args(prepare(name, seconds)?).arg("-timeout=10");
+    ensure!(
+        fuzzer.status()?.success(),
+        "target {name} has found a bug (see above); to repeat it: Z4_FUZZ_TARGET={name} {program} FILE"
+    );
+    Ok(())
+}
+
+fn fuzz_state_machine(name: &str, seconds: u32) -> Result<()> {
+    let package = format!("--package=z4-{name}");
+    let program = build(&[&package, "--lib", "--profile=test", "--features=z4-random/libfuzzer"])?;
+    let mut fuzzer = Command::new(program);
+    fuzzer.args(["--exact", RANDOM_TEST, "--nocapture"]);
+    fuzzer.env("Z4_FUZZ_ARGUMENTS", prepare(name, seconds)?.join("\n"));
+    ensure!(
+        fuzzer.status()?.success(),
+        "target {name} has found a bug (see above); to shrink it: Z4_RANDOM_INPUT=FILE cargo test {package} {RANDOM_TEST}"
+    );
+    Ok(())
+}
+
+/// Builds a program with coverage counters in its own crate only, and returns its path.
+fn build(selection: &[&str]) -> Result<String> {
+    let mut build = cargo();
+    build
+        .args(["rustc", "--message-format=json-render-diagnostics"])
+        .args(selection)
+        .arg("--")
+        .args(COVERAGE);
+    let messages =
+        workspace::output(&mut build).context("cannot build the fuzzer; it needs a C++ compiler")?;
+    let executable = |line: &str| {
+        let message: serde_json::Value = serde_json::from_str(line).ok()?;
+        message["executable"].as_str().map(str::to_owned)
+    };
+    messages.lines().rev().find_map(executable).context("cargo has built no program")
+}
+
+/// Announces a target, creates its corpus directory, and returns the arguments for libFuzzer.
+fn prepare(name: &str, seconds: u32) -> Result<Vec<String>> {
+    println!("fuzzing {name}");
+    let target = workspace::root().join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into()));
+    let corpus = target.join("fuzz").join(name);
+    std::fs::create_dir_all(&corpus)?;
+    Ok(vec![
+        corpus.display().to_string(),
+        format!("-artifact_prefix={}-", corpus.display()),
+        format!("-max_total_time={seconds}"),
+        "-verbosity=0".into(),
+        "-print_final_stats=1".into(),
+    ])
 }

@@ -46,7 +46,7 @@ enum Task {
     Wrap,
     /// Run the examples in docs/guide against a real server and compare their output.
     Guide(guide::Arguments),
-    /// Run libFuzzer on the parsers that come before a login. Needs a C++ compiler.
+    /// Run libFuzzer on the parsers that come before a login, and on the state machines. Needs a C++ compiler.
     ///
     /// Example: cargo xtask fuzz --seconds 600 mysql
     Fuzz(fuzz::Arguments),
