@@ -21,8 +21,8 @@ use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::{EventKind, Fault, Standings, Store};
 
-/// An import sets the revision of a task to the seconds since the start of 2025. Other tasks count from 0.
-const IMPORTED_REVISION_MIN: u32 = 365 * 24 * 3_600;
+/// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
+const IMPORTED_REVISION_MIN: u32 = 1_000;
 
 impl State {
     /// Returns whether an import may have created this task, so that its id or its counter may have been used before.
