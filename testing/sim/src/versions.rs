@@ -8,15 +8,13 @@
 //! - All hosts run this build. Only the end-to-end tests run the previous release.
 //! - Hosts report a version without first writing it to their directories.
 
-use z4_host::applied;
-use z4_registry::{Command, Program, UpgradeCommand, Versions};
+use z4_host::{HostMachine, applied};
+use z4_multiraft::{Driver, Input};
+use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
 use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
 use z4_tasks::Policies;
 use z4_tasks::command::Command as TaskCommand;
 use z4_types::{ClusterVersion, HostId, Index};
-
-use crate::report::Reached;
-use crate::shell::Shell;
 
 /// Room for a few dozen recent tasks. No simulation fills the server's real share.
 const SMALL_RECENT_BYTES: u64 = 10_000;
@@ -44,10 +42,15 @@ impl VersionPlan {
     }
 
     /// Returns the next step of an upgrade that `host` should send to the registry, if any.
-    pub(crate) fn next_step(self, host: &HostId, shell: &Shell, reached: &mut Reached) -> Option<Command> {
-        let registry = shell.registry();
+    pub(crate) fn next_step(
+        self,
+        host: &HostId,
+        registry: &Registry,
+        driver: &Driver<HostMachine>,
+        reach: impl FnOnce(&'static str),
+    ) -> Option<Command> {
         let reported = registry.host(host)?.program.newest.number;
-        let is_time = |at| shell.driver.status().iter().any(|status| status.applied >= at);
+        let is_time = |at| driver.status().iter().any(|status| status.applied >= at);
         let is_upgraded = registry.upgrade.wanted.cluster() == ClusterVersion::NEWEST
             || self.upgrade_at.is_some_and(is_time);
         let version = if is_upgraded { ClusterVersion::NEWEST } else { ClusterVersion::OLDEST };
@@ -59,20 +62,19 @@ impl VersionPlan {
         }
 
         registry.upgrade_due()?;
-        reached.reach("upgrade under load");
+        reach("upgrade under load");
         Some(Command::Upgrade(UpgradeCommand::Finish))
     }
 
     /// Proposes the share of recent tasks to each shard that the host leads, unless the shard has it already.
-    pub(crate) fn share_recent_bytes(self, shell: &mut Shell) {
-        let registry = shell.registry();
-        let recent_bytes = policies::recent_bytes(&registry).min(self.recent_bytes_max);
-        for status in shell.driver.status() {
+    pub(crate) fn share_recent_bytes(self, registry: &Registry, driver: &mut Driver<HostMachine>) {
+        let recent_bytes = policies::recent_bytes(registry).min(self.recent_bytes_max);
+        for status in driver.status() {
             // Looking at the machine of another shard would keep it from hibernating.
             if !status.leading || !registry.has_task_shard(status.shard) {
                 continue;
             }
-            let Ok((_, shown)) = applied(&mut shell.driver, status.shard, Index(0)) else { continue };
+            let Ok((_, shown)) = applied(driver, status.shard, Index(0)) else { continue };
             let Some(tasks) = shown.machine.native::<TaskShard>() else { continue };
 
             // Simulated clients set policies directly on the shard, so we keep those.
@@ -80,7 +82,8 @@ impl VersionPlan {
             let wanted = Policies { recent_bytes, ..known.clone() };
             if wanted.replace(known) {
                 let proposal = TaskProposal::new(&TaskCommand::SetPolicies(wanted), Box::new(drop), None);
-                shell.write(status.shard, Write::Propose(TaskProposal { grows: false, ..proposal }));
+                let write = Write::Propose(TaskProposal { grows: false, ..proposal });
+                driver.input(Input::Write(status.shard, write.into()));
             }
         }
     }

@@ -229,10 +229,12 @@ impl World {
     fn follow_version_plan(&mut self) {
         let plan = VersionPlan::of(self.swarm.seed);
         let shell = self.shell.as_mut().expect("a host that died was started again");
-        if let Some(command) = plan.next_step(&self.config.host, shell, &mut self.reached) {
+        if let Some(command) = plan
+            .next_step(&self.config.host, &shell.registry(), &shell.driver, |state| self.reached.reach(state))
+        {
             shell.driver.input(Input::Write(ShardId(0), change_registry(&command, Box::new(drop))));
         }
-        plan.share_recent_bytes(shell);
+        plan.share_recent_bytes(&shell.registry(), &mut shell.driver);
     }
 
     fn draw_event(&mut self) -> Event {

@@ -321,8 +321,13 @@ impl Node {
         let errands = controller.pass(&mut shell.driver, &registry, &shell.records);
         self.commands.clear();
 
-        self.commands.extend(self.versions.next_step(&self.name, shell, reached));
-        self.versions.share_recent_bytes(shell);
+        self.commands.extend(self.versions.next_step(
+            &self.name,
+            &shell.registry(),
+            &shell.driver,
+            |state| reached.reach(state),
+        ));
+        self.versions.share_recent_bytes(&shell.registry(), &mut shell.driver);
 
         let unless_full = |done: Result<(), Fault>| match done {
             Err(fault) if fault.kind == Kind::Overloaded => Ok(()),
