@@ -53,6 +53,7 @@ fn run(case: &mut Case) {
             (2, Cluster::set_clock),
             (2, Cluster::upgrade),
             (1, Cluster::renew),
+            (1, Cluster::quarantine),
         ]);
         step(&mut cluster);
     }

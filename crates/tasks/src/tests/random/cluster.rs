@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use z4_machine::bug_log::{self, BugLog, Culprit, Scope};
 use z4_random::Case;
 use z4_types::limits::{RECENT_BYTES_MAX, TASK_SHARDS_DEFAULT};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Millis, QueueName, Renewal, TaskId, TaskStates, Time, Token,
+    BucketId, CaughtFault, ClusterVersion, Duration, Fault, Millis, QueueName, Renewal, TaskId, TaskStates,
+    Time, Token,
 };
 
 use super::super::strict::StrictStore;
@@ -15,10 +17,11 @@ use super::promises::StoredTask;
 use super::values::QUEUES;
 use super::{kinds, print};
 use crate::command::{Command, PurgeCursor};
+use crate::meter::Metered;
 use crate::outcome::{Outcome, Settled};
 use crate::{
-    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, TaskInfo,
-    TaskLine,
+    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, Read as _,
+    Store as _, TaskInfo, TaskLine,
 };
 
 /// The room for recent tasks that a new server gives to each shard.
@@ -100,15 +103,17 @@ impl Shard {
     }
 
     fn apply(&mut self, entry: &[u8], commands: &[Command]) -> Vec<Outcome> {
-        let [outcomes, of_follower] =
+        let [(outcomes, work), (of_follower, follower_work)] =
             [&mut self.leader, &mut self.follower].map(|Replica { machine, store }| {
                 store.has_imports |=
                     commands.iter().any(|one| matches!(one, Command::Import(_) | Command::Move(_)));
                 store.may_delete_unwritten =
                     commands.iter().any(|one| matches!(one, Command::Move(_) | Command::DeleteQueue { .. }));
-                machine.apply(store, entry).expect("the entry applies")
+                let mut metered = Metered::new(store);
+                (machine.apply(&mut metered, entry).expect("the entry applies"), metered.work())
             });
         assert_eq!(outcomes, of_follower, "replicas answer differently");
+        assert_eq!(work, follower_work, "replicas meter different work");
         assert_eq!(self.leader.store.writes(), self.follower.store.writes(), "replicas write differently");
         outcomes
     }
@@ -247,6 +252,41 @@ impl<'c> Cluster<'c> {
             replica.machine.renew(&mut replica.store, renewal).expect("renews");
         }
         self.propose(vec![Command::Advance { limit: 0 }]);
+    }
+
+    /// Quarantines some background work, as a remedy would.
+    pub(super) fn quarantine(&mut self) {
+        let id = self.id();
+        let scope = self.case.pick(&[
+            Scope::Task(id),
+            Scope::Queue(id.queue()),
+            Scope::Schedules(id.queue()),
+            Scope::Cleanup(id.bucket()),
+            Scope::Timers(id.bucket()),
+        ]);
+        self.case.log(|| print::shorten(&format!("quarantine {scope:?}"), &self.seen.ids));
+
+        let owner = self.owner(id.bucket());
+        let shard = &mut self.shards[owner];
+        let culprit = Culprit { scope, operation: String::new(), queue: String::new(), user: 0 };
+        let mut log = BugLog::default();
+        log.record(
+            culprit,
+            &CaughtFault { fault: Fault::corrupt("a bug"), location: String::new() },
+            shard.time,
+        );
+        for Replica { machine, store } in [&mut shard.leader, &mut shard.follower] {
+            store.put(bug_log::KEY, &log.encode());
+            machine.recover(store, &BTreeSet::new()).expect("opens");
+        }
+    }
+
+    pub(super) fn wait_out_quarantines(&mut self) {
+        let left =
+            |shard: &Shard| Some(shard.leader.machine.quarantine().next_end()?.since(shard.time.elapsed));
+        if let Some(longest) = self.shards.iter().filter_map(left).max() {
+            self.wait(longest);
+        }
     }
 
     pub(super) fn export(&mut self) {

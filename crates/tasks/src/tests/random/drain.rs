@@ -14,6 +14,7 @@ const IDLE_ROUNDS_MAX: u32 = 8;
 impl Cluster<'_> {
     pub(super) fn drain(&mut self) {
         self.case.log(|| "drain".into());
+        self.wait_out_quarantines();
         for _ in 0..100 {
             self.take_move_step();
         }

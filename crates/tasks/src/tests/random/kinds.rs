@@ -125,6 +125,6 @@ fn has_succeeded(outcome: &Outcome) -> bool {
         Outcome::Linked(LinkAnswer::Handled(notices)) => !notices.is_empty(),
         Outcome::Taken(taken) => !taken.receipt.rows.is_empty(),
         Outcome::Advanced { .. } | Outcome::PoliciesSet(_) | Outcome::MoveState(_) => true,
-        Outcome::LinksTooOld | Outcome::BucketMoved(_) => false,
+        Outcome::LinksTooOld | Outcome::BucketMoved(_) | Outcome::Rejected | Outcome::OverBudget => false,
     }
 }
