@@ -25,6 +25,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         "storage": diagnostic["storage"],
     });
 
-    output::talk("this report names hosts, queues and users, but has no payloads, keys or secrets");
+    output::talk(format_args!(
+        "this report names hosts, queues and users, but has no payloads, keys or secrets"
+    ));
     if z4.is_json() { output::json(&report) } else { output::pretty(&report) }
 }

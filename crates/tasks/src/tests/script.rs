@@ -243,6 +243,7 @@ impl Runner {
             )),
             "news" => std::mem::take(&mut self.news).into_iter().for_each(|news| match news {
                 News::Revoked(_, token, why) => self.say(format_args!("revoked token {token}: {why:?}")),
+                News::Unsettled(..) => unreachable!("scripts have no quarantines"),
                 News::Paused(queue) => self.say(format_args!("{queue} is paused")),
                 News::Ended(id, end) => self.say(format_args!("task {} has ended: {end:?}", number(id))),
             }),

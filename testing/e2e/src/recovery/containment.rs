@@ -250,6 +250,13 @@ async fn crash_loop(programs: &Path) -> Result<()> {
     cluster.says("task export orders", "\"payload\":\"debounced\"").await?;
     cluster.says("bug-report", "hand-over cleanup").await?;
     cluster.z4t("task push jobs new").await?;
+
+    // With the fix of cluster version 3, the move ends once its quarantine does.
+    WAIT.until("the upgrade is finished", async || cluster.z4t("upgrade finish --yes").await.map(Some))
+        .await?;
+    let client = cluster.client()?;
+    WAIT.until("the task has moved", async || client.get_queue("jobs").await.map(|queue| queue.dead == 0))
+        .await?;
     cluster.z4t("shard verify --deep").await?;
     say!("a host that 0.2.0 has left in a crash loop starts with all its tasks");
     cluster.servers.check()

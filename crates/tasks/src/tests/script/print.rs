@@ -193,6 +193,7 @@ impl Runner {
             Outcome::Requeued(Err(refusal))
             | Outcome::BatchOpened(Err(refusal))
             | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
+            Outcome::Rejected => unreachable!("scripts have no remedies"),
             Outcome::OverBudget => unreachable!("scripts have only small tasks"),
             Outcome::Taken(_) => unreachable!("`send` prints this"),
             Outcome::MoveState(_) | Outcome::BucketMoved(_) | Outcome::Linked(_) | Outcome::LinksTooOld => {
