@@ -70,10 +70,19 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
         return Ok(());
     };
     required.raise(&cluster.identity().required);
-    if !required.covers(&registry.upgrade.wanted) && newest.can_run(&registry.upgrade.wanted).is_ok() {
+
+    // Release 0.2.0 would ignore a quarantine, and so come to differ from the other replicas (ADR-0067).
+    let mut wanted = registry.upgrade.wanted.clone();
+    let has_remedy =
+        cluster.router.local.runner.metrics().bugs.lock().iter().any(|bugs| !bugs.log.records.is_empty());
+    if has_remedy {
+        wanted.raise(&Versions::new(ClusterVersion::THIRD, Default::default()));
+    }
+
+    if !required.covers(&wanted) && newest.can_run(&wanted).is_ok() {
         let (mut identity, this) =
             (Identity { required: required.clone(), ..cluster.identity().clone() }, Arc::clone(&cluster));
-        identity.required.raise(&registry.upgrade.wanted);
+        identity.required.raise(&wanted);
         *required = blocking(move || match write_identity(&this.config, &*this.disk, &identity) {
             Ok(()) => Ok(identity.required),
             Err(error) => Err(Error::Storage(Kind::Internal, error.to_string())),

@@ -90,7 +90,11 @@ impl Registry {
             (None, Some(due)) => format!("it finishes at {}, or with `z4t upgrade finish`", due.rfc3339()),
             (None, None) => "it is held until `z4t upgrade finish`".into(),
         };
-        Some(format!("an upgrade to version {newest} has begun, and you can still go back; {state}"))
+
+        // A host that has contained a bug closes its directories to the previous release early.
+        let is_closed = self.hosts_with_data().any(|host| host.program.required.number > wanted.number);
+        let rollback = if is_closed { "can no longer" } else { "can still" };
+        Some(format!("an upgrade to version {newest} has begun, and you {rollback} go back; {state}"))
     }
 
     fn upgrade_obstacle(&self) -> Option<String> {

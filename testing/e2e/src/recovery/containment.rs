@@ -249,6 +249,7 @@ async fn crash_loop(programs: &Path) -> Result<()> {
     }
     cluster.says("task export orders", "\"payload\":\"debounced\"").await?;
     cluster.says("bug-report", "hand-over cleanup").await?;
+    cluster.says("upgrade status", "you can no longer go back").await?;
     cluster.z4t("task push jobs new").await?;
 
     // With the fix of cluster version 3, the move ends once its quarantine does.
