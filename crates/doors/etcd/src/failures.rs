@@ -52,6 +52,10 @@ pub(crate) fn no_leader() -> Failure {
 
 /// Returns what a client of etcd gets for a failure.
 pub(crate) fn status(failure: Failure) -> Status {
+    // Without our reason, our clients would take the code for a proxy's, and repeat a request that has hit a bug.
+    if failure.kind == Kind::Internal && failure.reason == reason::INTERNAL {
+        return failure.to_status();
+    }
     if let Some((code, text)) = of_access(&failure) {
         // etcd's texts do not say what is missing, so ours goes along. `grpcurl` shows it.
         return Status::with_error_details(

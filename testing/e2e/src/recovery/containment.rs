@@ -156,6 +156,9 @@ async fn bad_transaction(cluster: &Cluster, how: &str) -> Result<()> {
         );
     }
 
+    let error = cluster.refuses(&format!("kv set failpoint.put.{how} x"), BUG).await?;
+    ensure!(!error.contains("OUTCOME_UNKNOWN"), "a rejection is a known outcome: {error}");
+
     cluster.z4t("kv set whole done").await?;
     ensure!(!cluster.z4t("kv scan").await?.contains("half"), "half of a transaction was applied");
     Ok(())
