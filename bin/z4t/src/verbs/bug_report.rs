@@ -12,6 +12,11 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
     super::json_only(z4)?;
     let (diagnostic, hosts) = tokio::try_join!(z4.client.diagnostic(), z4.client.host_reports())?;
     let diagnostic: Value = serde_json::from_str(&diagnostic).unwrap_or_default();
+    if diagnostic["bugs"].is_null() {
+        return Err(Failure::Failed(
+            "this host's release keeps no list of bugs; choose an upgraded host with -t".into(),
+        ));
+    }
 
     let list = |name: &str| diagnostic[name].as_array().into_iter().flatten();
     let is_affected = |field: &str, value: &Value| list("bugs").any(|bug| bug[field] == *value);
