@@ -7,7 +7,7 @@ use z4_access::{Resource, Verb};
 use z4_host::{Error, Fault, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
 use z4_tasks::TaskLine;
 use z4_tasks::command::{Command, Import};
-use z4_tasks::outcome::{Made, Outcome};
+use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
 
@@ -169,17 +169,8 @@ impl Recovery<'_> {
             let text = || format!("import tasks into queue {queue}");
             call.audit_series("tasks-imported", queue.as_str(), tasks.len() as u64, text).await;
 
-            let command = Command::Import(Box::new(Import {
-                queue,
-                standings: link(call, bucket, &after).await?,
-                tasks,
-            }));
-            let Outcome::Created(all) =
-                call.propose(bucket, Repeat::Safe, call.prepare(&command, 0, false)?, Some).await?
-            else {
-                return Err(Error::Overloaded(RETRY_AFTER).into());
-            };
-            made = all.into_iter();
+            let standings = link(call, bucket, &after).await?;
+            made = self.import_in_portions(Import { queue, standings, tasks }).await?.into_iter();
         }
 
         // The shard has seen only the good lines. Its results go back to their places among the bad ones.
@@ -191,5 +182,27 @@ impl Recovery<'_> {
                 format_args!("is not an exported task: {why:.200}"),
             )),
         })))
+    }
+
+    /// Proposes an import until the work budget has let all its tasks through, or fails as a whole. If the caller went
+    /// on with its next lines instead, their missing dependencies would count as done.
+    async fn import_in_portions(self, mut rest: Import) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        let bucket = BucketId::of(&rest.queue);
+        let mut results = Vec::with_capacity(rest.tasks.len());
+        while !rest.tasks.is_empty() {
+            let proposal = self.0.prepare(&Command::Import(Box::new(rest.clone())), 0, false)?;
+            let portion = match self.0.propose(bucket, Repeat::Safe, proposal, Some).await? {
+                Outcome::Created(portion) => portion,
+                _ => Vec::new(),
+            };
+
+            let done = portion.iter().take_while(|result| **result != Err(Refusal::OverBudget)).count();
+            if done == 0 {
+                return Err(Error::Overloaded(RETRY_AFTER).into());
+            }
+            results.extend(portion.into_iter().take(done));
+            rest.tasks.drain(..done);
+        }
+        Ok(results)
     }
 }
