@@ -27,11 +27,11 @@ use z4_types::{
 pub const KEY: &[u8] = b"\xFDbugs";
 const ROW_VERSION: u8 = 1;
 
-/// A client's command is quarantined when it fails for this time.
+/// A client's command is quarantined after this many failures.
 const COMMAND_FAILURES_MAX: u32 = 3;
-/// So many scopes within a wider one may fail before the wider one is quarantined.
+/// Once this many sibling scopes have failed, the next failure quarantines the scope that contains them.
 const SIBLINGS_MAX: usize = 8;
-/// The first quarantine is short, because the failure may depend on a passing state.
+/// The first quarantine is short, because the failure may depend on a transient state.
 const QUARANTINE_MIN: Duration = Duration::from_secs(30);
 /// The longest is eight minutes, which is how long work can stay suspended after an upgrade has fixed the bug.
 const DOUBLINGS_MAX: u32 = 4;

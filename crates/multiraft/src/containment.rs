@@ -34,8 +34,8 @@ use z4_types::{CaughtFault, Entry, Fault, Kind, Millis, ShardId, Time};
 pub(crate) use remedy::Remedy;
 pub use remedy::is_remedy;
 
-/// After so many failures in one entry, the failing command is rejected together with all that follow it. Each failure
-/// takes a dry run of the whole entry, while the shard waits.
+/// After this many failures in one entry, the failing command is rejected together with all that follow it. Each
+/// failure takes a dry run of the whole entry, while the shard waits.
 const FAILURES_MAX: usize = 256;
 
 /// A state machine that can leave out the work in which it has failed. Commands are named by their position in the

@@ -34,7 +34,7 @@ pub struct BugSummary {
     pub operation: String,
     /// The queue, if there is one.
     pub queue: Option<String>,
-    /// Who has sent the command. `None` for z4's own work, and on a cluster without users.
+    /// The user who sent the command. `None` for z4's own work, and on a cluster without users.
     pub user: Option<String>,
     /// The `file:line` of the failed check or the panic. Empty if it is not known.
     pub location: String,

@@ -176,7 +176,7 @@ pub(crate) struct Bucket {
     pub(crate) chunks: Chunks,
     /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
     pub(crate) remembered: u32,
-    /// The work that the current log entry has done here.
+    /// How much of this bucket's work budget the current log entry has used.
     pub(crate) budget: WorkBudget,
     /// Whether the current log entry uses this bucket.
     pub(crate) is_active: bool,

@@ -190,7 +190,7 @@ impl Machine {
     }
 }
 
-/// A client that repeats a failed push gives it new request ids.
+/// Strips the request ids, so that a retry with new ids has the same hash as the original push.
 fn without_request_ids(mut command: Command) -> Command {
     if let Command::Create { request, .. } | Command::CreateLinked { request, .. } = &mut command {
         *request = None;

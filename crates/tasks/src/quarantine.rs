@@ -94,7 +94,7 @@ impl Machine {
         }
     }
 
-    /// Returns the size of the recent tasks that cannot be deleted at the moment.
+    /// Returns the size in bytes of the recent tasks in buckets whose cleanup is quarantined.
     pub(crate) fn quarantined_recent_bytes(&self) -> u64 {
         let bytes = |scope| match scope {
             Scope::Cleanup(id) => self.bucket(id).map_or(0, |bucket| bucket.recent_bytes),

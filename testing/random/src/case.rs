@@ -122,7 +122,7 @@ impl Case {
 /// A seeded generator that favours some options and omits others.
 struct Swarm {
     state: u64,
-    /// The factor of each option, by call site. They are drawn on first use, so line numbers do not affect a seed.
+    /// Weight multipliers by call site. Each is drawn on first use, so moving code does not change what a seed does.
     factors: BTreeMap<(u32, u32, &'static str), Vec<u32>>,
 }
 

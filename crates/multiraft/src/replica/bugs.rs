@@ -45,7 +45,7 @@ const MINORITY_TICKS: u32 = 3;
 const DECISION_TICKS: u32 = 30;
 /// How long a replica pauses after a failure outside of an entry. It may well fail again.
 const BACKOFF_TICKS: u32 = 10;
-/// A leader that still proposes this long after an entry has almost certainly applied that entry.
+/// If a leader was still proposing commands this long after an entry, we assume that it applied the entry.
 const APPLY_LAG_MAX: Duration = Duration(5_000);
 
 /// What a replica knows about bugs.
@@ -110,7 +110,7 @@ impl Bugs {
         self.barrier().is_none_or(|barrier| entry.index < barrier)
     }
 
-    /// Forgets the failed entry, because the rows have gone back or were salvaged. It is tried again in its turn.
+    /// Clears the failure after a rewind or a salvage. The entry is retried when replay reaches it.
     pub(super) fn rewind(&mut self) {
         self.failed = None;
     }

@@ -22,7 +22,7 @@ const BUG: &str = "a bug in z4";
 const PRIVATE: &str = "private-data";
 /// How long a queue on the affected shard may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The pace of the load on each queue.
+/// The interval between pushes to each queue. It only limits the load; no check depends on it.
 const PUSH_EVERY: Duration = Duration::from_millis(10);
 
 pub(crate) async fn containment(programs: &Path, is_long: bool) -> Result<()> {
@@ -239,7 +239,7 @@ async fn local_failure(programs: &Path) -> Result<()> {
     cluster.servers.check()
 }
 
-/// Starts from directories with which release 0.2.0 exits at every start. `README` in the archive has their history.
+/// Starts a host on data that puts 0.2.0 in a crash loop. The archive's `README` lists the commands that created it.
 async fn crash_loop(programs: &Path) -> Result<()> {
     let mut cluster = Cluster::start(programs, 1, &[]).await?;
     cluster.servers[0].kill()?;

@@ -27,7 +27,7 @@ macro_rules! kinds {
     };
 }
 
-/// Defines a function that draws a variant without fields. It does not compile if one is missing.
+/// Defines a function that picks a random variant of a fieldless enum. Omitting a variant is a compile error.
 macro_rules! variants {
     ($draw:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
         pub(super) fn $draw(case: &mut Case) -> $Type {

@@ -1,6 +1,6 @@
 //! Failed checks and panics in `apply`, on all replicas or only on some (P21; ADR-0067).
 //!
-//! A host has the bug while its failpoints are armed, and disarming them stands for an upgrade. As for other disasters,
+//! A host has the bug while its failpoints are armed, and disarming them simulates an upgrade. As in other disasters,
 //! no host may end, digests are compared after each entry, and every confirmed task must be on all replicas. The log
 //! must also come to rest, which shows that no leader keeps proposing quarantined work.
 //!
