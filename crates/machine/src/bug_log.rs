@@ -1,6 +1,6 @@
 //! The bug log: the replicated row that lists a shard's recent bugs, and the work that is quarantined because of them.
 //!
-//! A failure is blamed on a [`Scope`]. If that is a client's command, the command is rejected, and quarantined only if
+//! A failure is blamed on a [`WorkScope`]. If that is a client's command, the command is rejected, and quarantined only if
 //! it keeps coming. Work that z4 starts by itself is quarantined at once. If many scopes of one queue fail, a single
 //! wider scope takes their place, because each failure pauses the shard for a moment.
 //!
@@ -48,7 +48,7 @@ const REMEDIES_MAX: usize = 2 * z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 
 /// Work that can be left out without stopping the rest of the shard. Queues are named by their numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Scope {
+pub enum WorkScope {
     /// The acks and other reports of a task, its timers, and telling its dependents.
     Task(TaskId),
     /// The same for all tasks of a queue, and its deliveries.
@@ -72,9 +72,9 @@ pub enum Scope {
 
 /// The work that a failure is blamed on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Culprit {
+pub struct FailedWork {
     /// What must be left out.
-    pub scope: Scope,
+    pub scope: WorkScope,
     /// The name of the operation, such as `push`.
     pub operation: String,
     /// The name of the queue. Empty if there is none.
@@ -87,7 +87,7 @@ pub struct Culprit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BugRecord {
     /// What has failed last.
-    pub culprit: Culprit,
+    pub culprit: FailedWork,
     /// Its message, which may quote users' data.
     pub message: String,
     /// Its `file:line`. Empty if that is not known.
@@ -111,9 +111,9 @@ pub struct BugLog {
 
 /// The scopes that are quarantined at some time, each with the elapsed time at which that ends.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Quarantine(BTreeMap<Scope, Millis>);
+pub struct Quarantine(BTreeMap<WorkScope, Millis>);
 
-impl Scope {
+impl WorkScope {
     /// Returns the scope that takes the place of many like this one.
     #[must_use]
     pub fn wider(self) -> Option<Self> {
@@ -158,11 +158,11 @@ impl Scope {
 
 impl BugLog {
     /// Records a failure, and quarantines its scope or a wider one if that is called for.
-    pub fn record(&mut self, mut culprit: Culprit, failure: &CaughtFault, now: Time) {
+    pub fn record(&mut self, mut culprit: FailedWork, failure: &CaughtFault, now: Time) {
         let is_recent = |record: &BugRecord| now.elapsed < record.at.elapsed + REPEAT_WINDOW;
 
         if let Some(wider) = culprit.scope.wider() {
-            let is_sibling = |scope: Scope| scope != culprit.scope && scope.wider() == Some(wider);
+            let is_sibling = |scope: WorkScope| scope != culprit.scope && scope.wider() == Some(wider);
             let recent = self.records.iter().filter(|record| is_recent(record));
             let was_widened = recent.clone().any(|record| record.culprit.scope == wider);
             if was_widened || recent.filter(|record| is_sibling(record.culprit.scope)).count() >= SIBLINGS_MAX
@@ -173,7 +173,8 @@ impl BugLog {
 
         let earlier = self.records.extract_if(.., |record| record.culprit.scope == culprit.scope).next();
         let failures = earlier.filter(is_recent).map_or(1, |record| record.failures.saturating_add(1));
-        let threshold = if matches!(culprit.scope, Scope::Command { .. }) { COMMAND_FAILURES_MAX } else { 1 };
+        let threshold =
+            if matches!(culprit.scope, WorkScope::Command { .. }) { COMMAND_FAILURES_MAX } else { 1 };
         let until = match failures.checked_sub(threshold) {
             Some(repeats) => now.elapsed + Duration(QUARANTINE_MIN.0 << repeats.min(DOUBLINGS_MAX)),
             None => Millis(0),
@@ -255,8 +256,8 @@ impl BugLog {
         }
         for _ in 0..reader.u32("records")? {
             log.records.push(BugRecord {
-                culprit: Culprit {
-                    scope: Scope::read(&mut reader)?,
+                culprit: FailedWork {
+                    scope: WorkScope::read(&mut reader)?,
                     user: reader.u64("user")?,
                     operation: reader.long_text("operation")?.to_owned(),
                     queue: reader.long_text("queue")?.to_owned(),
@@ -287,7 +288,7 @@ impl Quarantine {
     /// Returns whether `scope`, or the wider scope that contains it, is quarantined.
     #[inline]
     #[must_use]
-    pub fn covers(&self, scope: Scope) -> bool {
+    pub fn covers(&self, scope: WorkScope) -> bool {
         let contains = |scope| self.0.contains_key(&scope);
         !self.is_empty() && (contains(scope) || scope.wider().is_some_and(contains))
     }
@@ -295,8 +296,9 @@ impl Quarantine {
     /// Returns whether any command of this class is quarantined. If not, commands need not be hashed.
     #[must_use]
     pub fn affects_class(&self, class: u64) -> bool {
-        let commands = Scope::Command { class, content: 0 }..=Scope::Command { class, content: u64::MAX };
-        self.covers(Scope::CommandClass(class)) || self.0.range(commands).next().is_some()
+        let commands =
+            WorkScope::Command { class, content: 0 }..=WorkScope::Command { class, content: u64::MAX };
+        self.covers(WorkScope::CommandClass(class)) || self.0.range(commands).next().is_some()
     }
 
     /// Returns what is still quarantined at the elapsed time `now`.
@@ -308,7 +310,7 @@ impl Quarantine {
     }
 
     /// Returns the scopes.
-    pub fn scopes(&self) -> impl Iterator<Item = Scope> {
+    pub fn scopes(&self) -> impl Iterator<Item = WorkScope> {
         self.0.keys().copied()
     }
 

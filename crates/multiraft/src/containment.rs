@@ -27,7 +27,7 @@ mod remedy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_machine::bug_log::{self, BugLog, Culprit, Scope};
+use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
 use z4_store::ShardStore;
 use z4_types::{CaughtFault, Entry, Fault, Kind, Millis, ShardId, Time};
 
@@ -64,7 +64,7 @@ pub trait Containable {
     fn running_command(&self) -> Option<u32>;
 
     /// Returns the smallest work to leave out: what a failed dry run was doing, or else the given command.
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<Culprit>;
+    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork>;
 }
 
 /// The bugs that a replica knows of.
@@ -84,12 +84,12 @@ pub(crate) enum ApplyError {
     /// Storage has failed, or a machine that is not containable.
     Fault(Fault),
     /// A check has failed or the code has panicked, although the rows could be read.
-    Bug(Box<(CaughtFault, Diagnosis)>),
+    Bug(Box<(CaughtFault, EntryDiagnosis)>),
 }
 
 /// What the dry runs of a failed entry have shown.
 #[derive(Debug)]
-pub(crate) enum Diagnosis {
+pub(crate) enum EntryDiagnosis {
     /// The entry passes as it is. The cause was in memory, or in what only a leader does.
     NotReproduced,
     /// The entry passes with this remedy.
@@ -134,12 +134,12 @@ pub(crate) fn diagnose(
     store: &mut ShardStore,
     entry: &Entry,
     agreed: Option<&Remedy>,
-) -> Result<Diagnosis, Fault> {
+) -> Result<EntryDiagnosis, Fault> {
     let mut runs = DryRuns { machine, store, entry };
     let diagnosis = CaughtFault::catch(|| {
         let diagnosis = match agreed {
-            Some(remedy) if runs.failure_with(remedy)?.is_none() => Diagnosis::NotReproduced,
-            Some(_) => Diagnosis::NoRemedy,
+            Some(remedy) if runs.failure_with(remedy)?.is_none() => EntryDiagnosis::NotReproduced,
+            Some(_) => EntryDiagnosis::NoRemedy,
             None => runs.find_remedy()?,
         };
         runs.machine.recover(runs.store, &BTreeSet::new())?;
@@ -147,7 +147,7 @@ pub(crate) fn diagnose(
     });
 
     match diagnosis {
-        Err(caught) if is_bug(&caught.fault, runs.store) => Ok(Diagnosis::NoRemedy),
+        Err(caught) if is_bug(&caught.fault, runs.store) => Ok(EntryDiagnosis::NoRemedy),
         diagnosis => diagnosis.map_err(|caught| caught.fault),
     }
 }
@@ -159,7 +159,7 @@ struct DryRuns<'a> {
 }
 
 impl DryRuns<'_> {
-    fn find_remedy(&mut self) -> Result<Diagnosis, Fault> {
+    fn find_remedy(&mut self) -> Result<EntryDiagnosis, Fault> {
         let (now, commands) = self.machine.outline(self.entry)?;
         let mut remedy = Remedy::new(self.entry.index, self.store.digest(), read_bug_log(self.store)?);
 
@@ -167,9 +167,9 @@ impl DryRuns<'_> {
         for failures in 0..2 * FAILURES_MAX {
             let Some(failure) = self.failure_with(&remedy)? else {
                 return Ok(if failures == 0 {
-                    Diagnosis::NotReproduced
+                    EntryDiagnosis::NotReproduced
                 } else {
-                    Diagnosis::Remedied(remedy)
+                    EntryDiagnosis::Remedied(remedy)
                 });
             };
 
@@ -183,12 +183,12 @@ impl DryRuns<'_> {
 
             match (command, culprit.scope) {
                 (Some(position), _) if failures >= FAILURES_MAX => remedy.rejected.extend(position..commands),
-                (Some(position), Scope::Command { .. }) => _ = remedy.rejected.insert(position),
+                (Some(position), WorkScope::Command { .. }) => _ = remedy.rejected.insert(position),
                 _ => {}
             }
             remedy.log.record(culprit, &failure, now);
         }
-        Ok(Diagnosis::NoRemedy)
+        Ok(EntryDiagnosis::NoRemedy)
     }
 
     /// Returns a command with which the entry begins to fail, or `None` if it fails without any. The machine is left

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use z4_host::bug_log::{BugRecord, Culprit, Scope};
+use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
 use z4_types::{Duration, Millis, ShardId};
 
 use crate::service::Service;
@@ -106,7 +106,7 @@ impl Service {
     }
 
     fn summarize(&self, shard: ShardId, record: &BugRecord) -> BugSummary {
-        let Culprit { operation, queue, user, .. } = &record.culprit;
+        let FailedWork { operation, queue, user, .. } = &record.culprit;
         let name = || self.0.accounts.name_of(*user).map_or(format!("#{user:016x}"), |name| name.to_string());
         BugSummary {
             at: record.at.wall,
@@ -124,13 +124,13 @@ impl Service {
 fn effect(record: &BugRecord) -> String {
     let work = match record.culprit.scope {
         _ if record.until == Millis(0) => return "The command was rejected, and had no effect".into(),
-        Scope::Command { .. } => "this command".into(),
-        Scope::CommandClass(_) => "all such commands for this queue".into(),
-        Scope::Task(id) => format!("the acks and timers of task {id}"),
-        Scope::Queue(_) => "the deliveries, acks and timers of this queue".into(),
-        Scope::Schedules(_) => "the schedules of this queue".into(),
-        Scope::Cleanup(bucket) => format!("the deletion of old data in bucket {}", bucket.number()),
-        Scope::Timers(bucket) => format!("the timers of all queues in bucket {}", bucket.number()),
+        WorkScope::Command { .. } => "this command".into(),
+        WorkScope::CommandClass(_) => "all such commands for this queue".into(),
+        WorkScope::Task(id) => format!("the acks and timers of task {id}"),
+        WorkScope::Queue(_) => "the deliveries, acks and timers of this queue".into(),
+        WorkScope::Schedules(_) => "the schedules of this queue".into(),
+        WorkScope::Cleanup(bucket) => format!("the deletion of old data in bucket {}", bucket.number()),
+        WorkScope::Timers(bucket) => format!("the timers of all queues in bucket {}", bucket.number()),
     };
     format!("Quarantined until {}: {work}", record.at.wall_at(record.until).rfc3339())
 }

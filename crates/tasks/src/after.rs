@@ -35,7 +35,7 @@
 
 use std::collections::BTreeSet;
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
@@ -333,7 +333,7 @@ impl Bucket {
 
     /// Tells a limited number of waiting tasks that others have ended. This is done at the end of each entry.
     pub(crate) fn process_some_endings(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
-        self.isolated(Scope::Timers(self.id), |bucket| bucket.process_endings(store, EDGES_PER_ENTRY))
+        self.isolated(WorkScope::Timers(self.id), |bucket| bucket.process_endings(store, EDGES_PER_ENTRY))
             .map(|_| ())
     }
 
@@ -371,7 +371,7 @@ impl Bucket {
                 return Err(error.into());
             }
             let done = self.each_within_budget(store, &found, |bucket, store, successor| {
-                bucket.isolated(Scope::Task(task_of(predecessor)), |bucket| {
+                bucket.isolated(WorkScope::Task(task_of(predecessor)), |bucket| {
                     if successor.bucket() == bucket.id {
                         bucket.process_edge(store, predecessor, successor, ending)
                     } else {

@@ -47,7 +47,7 @@ pub(crate) use update::Debounced;
 
 use std::sync::Arc;
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
@@ -314,13 +314,14 @@ impl Machine {
         let has_retries = |id: &BucketId| {
             self.buckets[usize::from(id.number())].as_ref().is_some_and(|one| one.meta.moves.moves_retries())
         };
-        let is_runnable = |id: &BucketId| !self.quarantine.covers(Scope::Timers(*id));
+        let is_runnable = |id: &BucketId| !self.quarantine.covers(WorkScope::Timers(*id));
         let (retries, others): (Vec<_>, Vec<_>) =
             self.moving.iter().copied().filter(is_runnable).partition(has_retries);
         for id in retries.into_iter().chain(others) {
             let (moved, is_pending) = self.visit(store, id, |bucket, store| {
-                let moved =
-                    bucket.isolated(Scope::Timers(id), |bucket| bucket.move_some(store, left))?.unwrap_or(0);
+                let moved = bucket
+                    .isolated(WorkScope::Timers(id), |bucket| bucket.move_some(store, left))?
+                    .unwrap_or(0);
                 Ok((moved, bucket.meta.moves.is_pending()))
             })?;
             if !is_pending {

@@ -18,7 +18,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_machine::bug_log::{Quarantine, Scope};
+use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
@@ -190,7 +190,7 @@ pub(crate) struct Bucket {
     /// The quarantine of the shard.
     pub(crate) quarantine: Arc<Quarantine>,
     /// The unit of work that is running. It stays set if the work fails.
-    pub(crate) running: Option<Scope>,
+    pub(crate) running: Option<WorkScope>,
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
 }
@@ -340,7 +340,7 @@ impl Bucket {
         })?;
         self.write_lines(store);
         if cleans_up {
-            self.isolated(Scope::Cleanup(self.id), |bucket| {
+            self.isolated(WorkScope::Cleanup(self.id), |bucket| {
                 bucket.evict_some(store)?;
                 bucket.evict_some_finished(store)?;
                 bucket.remove_some_events(store)
@@ -348,7 +348,7 @@ impl Bucket {
         }
 
         // Records cannot be left out. If no command has changed them, a failure is due to our own work.
-        let own_work = [Scope::Cleanup(self.id), Scope::Timers(self.id)];
+        let own_work = [WorkScope::Cleanup(self.id), WorkScope::Timers(self.id)];
         self.running =
             own_work.into_iter().find(|scope| !self.has_command && !self.quarantine.covers(*scope));
         self.write_closed_streams(store);
@@ -372,7 +372,7 @@ impl Bucket {
             Some((number, queue)) => {
                 let time = self.time();
                 let now = time.elapsed;
-                let is_held = self.policies.is_held || self.quarantine.covers(Scope::Queue(number));
+                let is_held = self.policies.is_held || self.quarantine.covers(WorkScope::Queue(number));
                 if self.meta.moves.moves_retries() || is_held {
                     // The queue is touched when that ends.
                     return Ok(None);
@@ -439,14 +439,14 @@ impl Bucket {
         let recheck = self.next_recheck().map(|at| time.wall_at(at));
         let mut deadlines = Deadlines { recheck, ..Deadlines::default() };
 
-        if !self.quarantine.covers(Scope::Timers(self.id)) {
+        if !self.quarantine.covers(WorkScope::Timers(self.id)) {
             let at_once =
                 self.meta.moves.is_pending() || self.has_endings(store)? || !self.needless_holds.is_empty();
             let lease = self.first_lease(store)?.map(|at| time.wall_at(at));
             deadlines.urgent = sooner(sooner(lease, self.first_ttl(store)?), at_once.then_some(time.wall));
         }
 
-        if !self.quarantine.covers(Scope::Cleanup(self.id)) {
+        if !self.quarantine.covers(WorkScope::Cleanup(self.id)) {
             let request = self.first_request(store)?.map(|at| at + Duration(REQUEST_WINDOW_MS));
             let windows = sooner(sooner(request, self.first_key_end(store)?), self.next_forgotten_group());
             let finished = self.first_eviction(store)?.map(|(at, _)| at);

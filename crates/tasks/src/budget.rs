@@ -25,7 +25,7 @@ use z4_types::ClusterVersion;
 
 use crate::bucket::Bucket;
 use crate::codec::Item;
-use crate::meter::{ACCESS, Metered, WRITTEN_BYTE};
+use crate::meter::{ACCESS, MeteredStore, WRITTEN_BYTE};
 use crate::{Fault, Read, Store};
 
 /// The free work of a step. That is enough for the ack of a small task with a key, a group and a follower.
@@ -119,7 +119,7 @@ impl Bucket {
             return run(self, store);
         }
 
-        let mut store = Metered::new(store);
+        let mut store = MeteredStore::new(store);
         self.budget.kind = Some(kind);
         self.budget.free_until = STEP_ALLOWANCE;
         let result = run(self, &mut store);

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_machine::bug_log::{Culprit, Scope};
+use z4_machine::bug_log::{FailedWork, WorkScope};
 use z4_types::{BucketId, TaskId, Time};
 
 use crate::codec::{EntryReader, List, Raw, encode, plain_entry};
@@ -49,7 +49,7 @@ impl Machine {
 
     /// Returns the unit of work in which `entry` has failed, or else its command at `position`.
     #[must_use]
-    pub fn culprit(&self, entry: &[u8], position: Option<u32>) -> Option<Culprit> {
+    pub fn culprit(&self, entry: &[u8], position: Option<u32>) -> Option<FailedWork> {
         let entry = plain_entry(entry).ok()?;
         let mut commands = EntryReader::read(&entry).ok()?;
         let mut bytes = None;
@@ -62,7 +62,7 @@ impl Machine {
         let buckets = || self.buckets.iter().flatten();
         let unit = buckets().find_map(|bucket| bucket.running);
         let is_shared = unit.is_some() || matches!(command, Some(Ok(Raw::Settle(_) | Raw::Advance { .. })));
-        let record = buckets().find_map(|bucket| bucket.writing).map(Scope::Queue);
+        let record = buckets().find_map(|bucket| bucket.writing).map(WorkScope::Queue);
         let unit = record.filter(|scope| is_shared && !self.quarantine.covers(*scope)).or(unit);
 
         let (operation, queue) = match &command {
@@ -75,20 +75,25 @@ impl Machine {
             (None, Some(Ok(command))) => {
                 self.leader_scope(command).unwrap_or_else(|| self.client_scope(command))
             }
-            (None, Some(Err(_))) => Scope::Command { class: 0, content: 0 },
+            (None, Some(Err(_))) => WorkScope::Command { class: 0, content: 0 },
             (None, None) => return None,
         };
 
         let queue = match scope {
-            Scope::Task(id) => self.queue_name(id.queue()),
-            Scope::Queue(number) => self.queue_name(number),
+            WorkScope::Task(id) => self.queue_name(id.queue()),
+            WorkScope::Queue(number) => self.queue_name(number),
             // Most buckets have one queue.
-            Scope::Cleanup(id) | Scope::Timers(id) => {
+            WorkScope::Cleanup(id) | WorkScope::Timers(id) => {
                 self.bucket(id)?.names.keys().next().map(|name| &**name)
             }
             _ => queue,
         };
-        Some(Culprit { scope, operation: operation.into(), queue: queue.unwrap_or_default().into(), user: 0 })
+        Some(FailedWork {
+            scope,
+            operation: operation.into(),
+            queue: queue.unwrap_or_default().into(),
+            user: 0,
+        })
     }
 
     /// Returns whether a whole command is quarantined.
@@ -107,21 +112,21 @@ impl Machine {
     }
 
     /// Returns the scope of a command that the leader proposes again and again until it succeeds.
-    fn leader_scope(&self, command: &Raw<'_>) -> Option<Scope> {
+    fn leader_scope(&self, command: &Raw<'_>) -> Option<WorkScope> {
         let number = |name: &str| self.bucket(BucketId::of_name(name))?.names.get(name).copied();
         match command {
-            Raw::Lease(lease) => number(lease.queue).map(Scope::Queue),
-            Raw::Fire(fire) => number(fire.queue.as_str()).map(Scope::Schedules),
+            Raw::Lease(lease) => number(lease.queue).map(WorkScope::Queue),
+            Raw::Fire(fire) => number(fire.queue.as_str()).map(WorkScope::Schedules),
             _ => None,
         }
     }
 
-    fn client_scope(&self, command: &Raw<'_>) -> Scope {
+    fn client_scope(&self, command: &Raw<'_>) -> WorkScope {
         let content = command
             .clone()
             .into_command()
             .map_or(0, |command| xxh3_64(&encode(&without_request_ids(command))));
-        Scope::Command { class: self.class(command), content }
+        WorkScope::Command { class: self.class(command), content }
     }
 
     fn class(&self, command: &Raw<'_>) -> u64 {

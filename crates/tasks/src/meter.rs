@@ -1,6 +1,6 @@
 //! Measures work where it reaches storage, so that no command needs a cost formula.
 //!
-//! The unit is the time to read one byte. [`Metered`] wraps a store and adds up the cost of each access, and
+//! The unit is the time to read one byte. [`MeteredStore`] wraps a store and adds up the cost of each access, and
 //! [`Read::work`] returns the sum. An access never fails because of the meter: loops look at it between two tasks.
 //!
 //! Replicas must arrive at the same sum, but they do not make the same reads. One knows the first row of an index
@@ -43,12 +43,12 @@ const IS_COUNTED: [bool; 256] = {
 };
 
 /// A reference to a store that counts the work done through it.
-pub(crate) struct Metered<S> {
+pub(crate) struct MeteredStore<S> {
     store: S,
     work: Cell<u64>,
 }
 
-impl<S> Metered<S> {
+impl<S> MeteredStore<S> {
     pub(crate) fn new(store: S) -> Self {
         Self { store, work: Cell::new(0) }
     }
@@ -64,7 +64,7 @@ impl<S> Metered<S> {
     }
 }
 
-impl<S: Deref<Target: Read>> Read for Metered<S> {
+impl<S: Deref<Target: Read>> Read for MeteredStore<S> {
     fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
         let value = self.store.get(key)?;
         self.count_read(key, ACCESS + value.as_ref().map_or(0, |value| value.len() as u64));
@@ -104,7 +104,7 @@ impl<S: Deref<Target: Read>> Read for Metered<S> {
     }
 }
 
-impl<S: DerefMut<Target: Store>> Store for Metered<S> {
+impl<S: DerefMut<Target: Store>> Store for MeteredStore<S> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.count_write(value);
         self.store.insert(key, value);

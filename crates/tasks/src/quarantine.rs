@@ -4,7 +4,7 @@
 //! and otherwise leaves the scope behind if the work fails, for `culprit.rs`.
 //!
 //! The queues of a bucket share its timer indexes. A skipped timer would stay at the front of its index, and be due
-//! for ever. So these indexes are read through [`Runnable`], which hides the rows of quarantined tasks and queues.
+//! for ever. So these indexes are read through [`UnquarantinedRows`], which hides the rows of quarantined tasks and queues.
 //!
 //! # Invariants
 //! - A quarantine changes no rows. Its tasks can be read, exported, cancelled and purged.
@@ -14,7 +14,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::sync::Arc;
 
-use z4_machine::bug_log::{Quarantine, Scope};
+use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_machine::failpoint;
 
 use crate::after::task_of;
@@ -25,7 +25,7 @@ use crate::rows::{LeaseRow, key};
 use crate::{Fault, Read, Visit};
 
 /// Rows whose scans leave out the timers of quarantined work.
-pub(crate) struct Runnable<'a> {
+pub(crate) struct UnquarantinedRows<'a> {
     rows: &'a dyn Read,
     quarantine: &'a Quarantine,
 }
@@ -35,7 +35,7 @@ impl Bucket {
     #[inline]
     pub(crate) fn isolated<T>(
         &mut self,
-        scope: Scope,
+        scope: WorkScope,
         work: impl FnOnce(&mut Self) -> Result<T, Fault>,
     ) -> Result<Option<T>, Fault> {
         if self.quarantine.covers(scope) {
@@ -49,14 +49,18 @@ impl Bucket {
 
     /// Returns the rows for reading a timer index. `head` is the cached first row of that index, if it has one.
     #[inline]
-    pub(crate) fn runnable<'a>(&'a self, rows: &'a dyn Read, head: Option<&Cell<Head>>) -> Runnable<'a> {
+    pub(crate) fn runnable<'a>(
+        &'a self,
+        rows: &'a dyn Read,
+        head: Option<&Cell<Head>>,
+    ) -> UnquarantinedRows<'a> {
         if let Some(head) = head.filter(|_| !self.quarantine.is_empty()) {
             // The row at the head may be a hidden one that was just inserted.
             let mut unverified = head.get();
             unverified.deleted(unverified.low());
             head.set(unverified);
         }
-        Runnable { rows, quarantine: &self.quarantine }
+        UnquarantinedRows { rows, quarantine: &self.quarantine }
     }
 
     /// Marks a failpoint whose subject is the name of a queue.
@@ -97,14 +101,14 @@ impl Machine {
     /// Returns the size in bytes of the recent tasks in buckets whose cleanup is quarantined.
     pub(crate) fn quarantined_recent_bytes(&self) -> u64 {
         let bytes = |scope| match scope {
-            Scope::Cleanup(id) => self.bucket(id).map_or(0, |bucket| bucket.recent_bytes),
+            WorkScope::Cleanup(id) => self.bucket(id).map_or(0, |bucket| bucket.recent_bytes),
             _ => 0,
         };
         self.quarantine.scopes().map(bytes).sum()
     }
 }
 
-impl Read for Runnable<'_> {
+impl Read for UnquarantinedRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
         self.rows.get(key)
     }
@@ -125,12 +129,12 @@ impl Read for Runnable<'_> {
 }
 
 /// Returns whose work a row of a timer index stands for.
-fn scope_of_timer(key: &[u8], value: &[u8]) -> Option<Scope> {
+fn scope_of_timer(key: &[u8], value: &[u8]) -> Option<WorkScope> {
     let scope = match key.first()? {
-        b'L' => LeaseRow::read(key, value).map(|lease| Scope::Task(lease.id)),
-        b'X' => key::read_ttl(key).map(|(_, id)| Scope::Task(id)),
-        b'Y' => key::read_ending(key).map(|(id, _)| Scope::Task(task_of(id))),
-        b't' => key::read_slot(key).map(|(_, queue, ..)| Scope::Schedules(queue)),
+        b'L' => LeaseRow::read(key, value).map(|lease| WorkScope::Task(lease.id)),
+        b'X' => key::read_ttl(key).map(|(_, id)| WorkScope::Task(id)),
+        b'Y' => key::read_ending(key).map(|(id, _)| WorkScope::Task(task_of(id))),
+        b't' => key::read_slot(key).map(|(_, queue, ..)| WorkScope::Schedules(queue)),
         _ => return None,
     };
     scope.ok()

@@ -22,7 +22,7 @@
 
 use std::collections::BinaryHeap;
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::limits::{RECENT_MS_MAX, RECENT_TASKS_MAX};
 use z4_types::{BucketId, Duration, Millis, TaskId};
 
@@ -253,14 +253,17 @@ impl Machine {
             self.active.iter().filter_map(|id| self.bucket(*id)).map(|bucket| bucket.ended).sum();
         let mut left = TRIMMED_PER_ENTRY + 2 * ended;
 
-        let buckets =
-            self.buckets.iter().flatten().filter(|bucket| !self.quarantine.covers(Scope::Cleanup(bucket.id)));
+        let buckets = self
+            .buckets
+            .iter()
+            .flatten()
+            .filter(|bucket| !self.quarantine.covers(WorkScope::Cleanup(bucket.id)));
         let queues = buckets.flat_map(|bucket| bucket.queues.iter());
         let mut largest: BinaryHeap<_> = queues.map(|(number, queue)| (queue.recent.bytes, number)).collect();
         while self.counts.recent_bytes > goal && left > 0 {
             let (_, number) = largest.pop().expect("the bytes belong to some queue");
             self.visit(store, BucketId::of_queue(number), |bucket, store| {
-                let evicted = bucket.isolated(Scope::Cleanup(bucket.id), |bucket| {
+                let evicted = bucket.isolated(WorkScope::Cleanup(bucket.id), |bucket| {
                     bucket.evict_recent(store, number, false)
                 })?;
                 left = left.saturating_sub(evicted.expect("quarantined buckets were left out"));

@@ -20,7 +20,7 @@ pub(crate) type Steps = Vec<Vec<u8>>;
 
 /// The source of all choices in one run of a test.
 #[derive(Default)]
-pub struct Case {
+pub struct TestCase {
     /// Makes new choices. Without it, they are read from `input`.
     swarm: Option<Swarm>,
     input: Steps,
@@ -32,7 +32,7 @@ pub struct Case {
     pub(crate) reached: BTreeMap<&'static str, u64>,
 }
 
-impl Case {
+impl TestCase {
     pub(crate) fn from_seed(seed: u64, steps_max: usize) -> Self {
         let mut swarm = Swarm { state: seed, factors: BTreeMap::new() };
         let steps = steps_max - swarm.below(steps_max * 3 / 4 + 1);

@@ -9,7 +9,7 @@ use std::ffi::{CString, c_char, c_int};
 use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
-use crate::{Case, RandomTest};
+use crate::{RandomTest, TestCase};
 
 /// A case that runs for this long is in an endless loop.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +26,7 @@ unsafe extern "C" {
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let (test, heartbeat) = TARGET.get().expect("set before the fuzzer starts");
     heartbeat.send(()).expect("the watchdog runs");
-    (test.run)(&mut Case::from_bytes(input, test.steps_max));
+    (test.run)(&mut TestCase::from_bytes(input, test.steps_max));
 });
 
 /// Runs libFuzzer, which ends the process. Its first argument is the corpus directory.
@@ -35,7 +35,7 @@ pub(crate) fn run(test: &RandomTest, arguments: &str) {
     std::fs::create_dir_all(corpus).expect("the corpus is writable");
     for seed in 0..test.cases {
         // If a seed fails, the fuzzer reports it when it loads the corpus.
-        let mut case = Case::from_seed(seed, test.steps_max);
+        let mut case = TestCase::from_seed(seed, test.steps_max);
         test.failure_of(&mut case);
         std::fs::write(format!("{corpus}/seed-{seed}"), case.to_bytes()).expect("the corpus is writable");
     }

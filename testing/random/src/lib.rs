@@ -1,7 +1,7 @@
 //! Runs, shrinks and fuzzes the randomized tests of state machines.
 //!
 //! A useful command depends on the state: an ack needs the token of a live lease. So a test here is an ordinary
-//! function that asks its [`Case`] for each choice while it runs, and panics if it finds a bug. The choices are
+//! function that asks its [`TestCase`] for each choice while it runs, and panics if it finds a bug. The choices are
 //! recorded as bytes, and any byte string is a valid test case. That lets one function serve three purposes: seeded
 //! runs, shrinking a failure to a short script, and coverage-guided fuzzing (`cargo xtask fuzz`).
 //!
@@ -25,6 +25,6 @@ mod runner;
 mod shrink;
 mod variants;
 
-pub use case::Case;
+pub use case::TestCase;
 pub use runner::RandomTest;
-pub use variants::Variants;
+pub use variants::VariantGenerators;

@@ -7,7 +7,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::time::Instant;
 
-use crate::Case;
+use crate::TestCase;
 use crate::shrink::shrink;
 
 /// A long run stops after this many different failures.
@@ -23,12 +23,12 @@ thread_local! {
 /// A randomized test.
 pub struct RandomTest<'a> {
     /// Runs one case, and panics if it finds a bug. It must depend on nothing but the choices of the case.
-    pub run: fn(&mut Case),
+    pub run: fn(&mut TestCase),
     /// The number of seeds in the default run.
     pub cases: u64,
     /// The largest number of steps in a case.
     pub steps_max: usize,
-    /// What a long run must pass to [`Case::reach`] at least once.
+    /// What a long run must pass to [`TestCase::reach`] at least once.
     pub goals: &'a [&'static str],
 }
 
@@ -44,7 +44,7 @@ impl RandomTest<'_> {
             return self.check_seeds(number_from("Z4_RANDOM_SECONDS"));
         };
         let bytes = std::fs::read(path).expect("Z4_RANDOM_INPUT names a file");
-        let mut case = Case::from_bytes(&bytes, self.steps_max);
+        let mut case = TestCase::from_bytes(&bytes, self.steps_max);
         if let Some(failure) = self.failure_of(&mut case) {
             panic!("{}", self.shrunk_script(case, &failure));
         }
@@ -65,7 +65,7 @@ impl RandomTest<'_> {
             None => cases < self.cases && failures.is_empty(),
         } {
             let seed = first_seed + cases;
-            let mut case = Case::from_seed(seed, self.steps_max);
+            let mut case = TestCase::from_seed(seed, self.steps_max);
             let failure = self.failure_of(&mut case);
             cases += 1;
             for (goal, count) in &case.reached {
@@ -86,7 +86,7 @@ impl RandomTest<'_> {
     }
 
     /// Runs a case, and returns the location and message of its panic, if any.
-    pub(crate) fn failure_of(&self, case: &mut Case) -> Option<String> {
+    pub(crate) fn failure_of(&self, case: &mut TestCase) -> Option<String> {
         static HOOK: Once = Once::new();
         HOOK.call_once(|| {
             let print = panic::take_hook();
@@ -101,10 +101,10 @@ impl RandomTest<'_> {
         result.is_err().then(|| PANIC.take())
     }
 
-    fn shrunk_script(&self, failed: Case, failure: &str) -> String {
+    fn shrunk_script(&self, failed: TestCase, failure: &str) -> String {
         let wanted = signature(failure);
-        let mut simplest = Case::from_steps(shrink(failed.made, |steps| {
-            let mut case = Case::from_steps(steps);
+        let mut simplest = TestCase::from_steps(shrink(failed.made, |steps| {
+            let mut case = TestCase::from_steps(steps);
             (signature(&self.failure_of(&mut case)?) == wanted).then_some(case.made)
         }));
 
@@ -135,7 +135,7 @@ mod tests {
     const TEST: RandomTest =
         RandomTest { run: seven_after_three, cases: 1, steps_max: 400, goals: &["goal"] };
 
-    fn seven_after_three(case: &mut Case) {
+    fn seven_after_three(case: &mut TestCase) {
         let mut has_seen_three = false;
         while case.next_step() {
             let noise = case.maybe(2, |case| case.below(100));
@@ -149,9 +149,9 @@ mod tests {
     #[test]
     fn a_failure_is_replayed_from_bytes_and_shrinks_to_its_cause() {
         for seed in 0..20 {
-            let mut seeded = Case::from_seed(seed, TEST.steps_max);
+            let mut seeded = TestCase::from_seed(seed, TEST.steps_max);
             let failure = TEST.failure_of(&mut seeded).expect("fails");
-            let mut replayed = Case::from_bytes(&seeded.to_bytes(), TEST.steps_max);
+            let mut replayed = TestCase::from_bytes(&seeded.to_bytes(), TEST.steps_max);
             assert_eq!(TEST.failure_of(&mut replayed).as_ref(), Some(&failure));
             assert_eq!(TEST.shrunk_script(replayed, &failure), format!("None 3\nNone 7\n{failure}"));
         }

@@ -3,12 +3,12 @@
 //! `variants!` also expands to an exhaustive `match`, so a new command does not compile until it has
 //! a generator. Generators should use complete struct literals, which does the same for new options.
 
-use crate::Case;
+use crate::TestCase;
 
-type Generator<T, State> = fn(&mut Case, &State) -> T;
+type Generator<T, State> = fn(&mut TestCase, &State) -> T;
 
 /// The generators of the enum `T`. They can look at the `State` of the test.
-pub struct Variants<T: 'static, State: 'static> {
+pub struct VariantGenerators<T: 'static, State: 'static> {
     /// The generators with their weights, the simplest first.
     pub generators: &'static [(u32, Generator<T, State>)],
     /// The names of all variants, for use as goals.
@@ -17,19 +17,19 @@ pub struct Variants<T: 'static, State: 'static> {
     pub name_of: fn(&T) -> &'static str,
 }
 
-impl<T, State> Variants<T, State> {
+impl<T, State> VariantGenerators<T, State> {
     /// Generates a value.
     #[track_caller]
-    pub fn draw(&self, case: &mut Case, state: &State) -> T {
+    pub fn draw(&self, case: &mut TestCase, state: &State) -> T {
         case.weighted(self.generators)(case, state)
     }
 }
 
-/// Builds [`Variants`]: `variants!(Command, |case, state| { 3 Put => Command::Put(put(case, state)), … })`.
+/// Builds [`VariantGenerators`]: `variants!(Command, |case, state| { 3 Put => Command::Put(put(case, state)), … })`.
 #[macro_export]
 macro_rules! variants {
     ($enum:ident, |$case:ident, $state:ident| { $($weight:literal $variant:ident => $value:expr,)* }) => {
-        $crate::Variants {
+        $crate::VariantGenerators {
             generators: &[$(($weight, |#[allow(unused)] $case, #[allow(unused)] $state| $value)),*],
             names: &[$(concat!(stringify!($enum), "::", stringify!($variant))),*],
             name_of: |value| match value {
@@ -39,7 +39,7 @@ macro_rules! variants {
     };
 }
 
-impl Case {
+impl TestCase {
     /// Returns up to `length_max` generated items. It shrinks to none.
     pub fn up_to<T, C: FromIterator<T>>(
         &mut self,

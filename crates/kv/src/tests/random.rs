@@ -9,7 +9,7 @@
 mod model;
 mod requests;
 
-use z4_random::{Case, RandomTest};
+use z4_random::{RandomTest, TestCase};
 use z4_types::Renewal;
 
 use super::harness::Harness;
@@ -24,11 +24,11 @@ fn random_commands() {
     RandomTest { run, cases: 500, steps_max: 160, goals: &goals }.check();
 }
 
-fn run(case: &mut Case) {
+fn run(case: &mut TestCase) {
     let mut test = Test { harness: Harness::new(case.one_in(4)), model: Model::new() };
     test.harness.follower = Some(Default::default());
 
-    type Step = fn(&mut Test, &mut Case);
+    type Step = fn(&mut Test, &mut TestCase);
     let steps: [(u32, Step); 4] =
         [(40, Test::command), (30, Test::question), (6, Test::pass_time), (1, Test::renew)];
     while case.next_step() {
@@ -45,7 +45,7 @@ struct Test {
 }
 
 impl Test {
-    fn command(&mut self, case: &mut Case) {
+    fn command(&mut self, case: &mut TestCase) {
         let mut command = COMMANDS.draw(case, &self.model);
         let is_limited = case.one_in(2);
         case.log(|| format!("{command:?}{}", if is_limited { " (limited)" } else { "" }));
@@ -69,7 +69,7 @@ impl Test {
         }
     }
 
-    fn question(&mut self, case: &mut Case) {
+    fn question(&mut self, case: &mut TestCase) {
         let question = QUESTIONS.draw(case, &self.model);
         case.log(|| format!("ask {question:?}"));
         let answer = self.harness.ask(&question);
@@ -113,7 +113,7 @@ impl Test {
         }
     }
 
-    fn pass_time(&mut self, case: &mut Case) {
+    fn pass_time(&mut self, case: &mut TestCase) {
         let ms = case.pick(&[0, 1, 1_999, 2_000, 7_000, 10_000, 30_000, 600_000]);
         if case.one_in(3) {
             case.log(|| format!("{ms} ms pass without alarms"));
@@ -130,7 +130,7 @@ impl Test {
         assert!(!self.status().sweeping, "sweeping has had enough time to end");
     }
 
-    fn renew(&mut self, case: &mut Case) {
+    fn renew(&mut self, case: &mut TestCase) {
         let floor = self.model.revision() + case.below(4);
         let renewal = Renewal { floor: floor as u64, is_restore: case.one_in(2) };
         case.log(|| format!("{renewal:?}"));

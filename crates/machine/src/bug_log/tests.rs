@@ -2,22 +2,22 @@
 
 use super::*;
 
-fn fail(log: &mut BugLog, scope: Scope, seconds: u64) -> Quarantine {
-    let culprit = Culprit { scope, operation: "push".into(), queue: "mail".into(), user: 7 };
+fn fail(log: &mut BugLog, scope: WorkScope, seconds: u64) -> Quarantine {
+    let culprit = FailedWork { scope, operation: "push".into(), queue: "mail".into(), user: 7 };
     let failure = CaughtFault { fault: Fault::corrupt("é".repeat(1_000)), location: "keys.rs:1".into() };
     let now = Time::new(Millis(seconds * 1_000), 5);
     log.record(culprit, &failure, now);
     log.quarantine(now.elapsed)
 }
 
-fn task(queue: u32, counter: u64) -> Scope {
-    Scope::Task(TaskId::new(Millis(1), queue, counter))
+fn task(queue: u32, counter: u64) -> WorkScope {
+    WorkScope::Task(TaskId::new(Millis(1), queue, counter))
 }
 
 #[test]
 fn a_command_is_quarantined_only_if_it_keeps_coming() {
     let mut log = BugLog::default();
-    let command = Scope::Command { class: 1, content: 2 };
+    let command = WorkScope::Command { class: 1, content: 2 };
     let covered = [0, 1, 2, 3_600].map(|second| fail(&mut log, command, second).covers(command));
     assert_eq!(covered, [false, false, true, false]);
 }
@@ -53,12 +53,12 @@ fn the_row_is_bounded_and_reads_back() {
         log.note_remedy(number.into());
         for scope in [
             task(number.into(), 1),
-            Scope::Queue(number.into()),
-            Scope::Schedules(number.into()),
-            Scope::Cleanup(bucket),
-            Scope::Timers(bucket),
-            Scope::CommandClass(number.into()),
-            Scope::Command { class: u64::MAX, content: number.into() },
+            WorkScope::Queue(number.into()),
+            WorkScope::Schedules(number.into()),
+            WorkScope::Cleanup(bucket),
+            WorkScope::Timers(bucket),
+            WorkScope::CommandClass(number.into()),
+            WorkScope::Command { class: u64::MAX, content: number.into() },
         ] {
             fail(&mut log, scope, 0);
         }

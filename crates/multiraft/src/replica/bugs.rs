@@ -35,7 +35,7 @@ use z4_types::{CaughtFault, Duration, Entry, EntryKind, Fault, Index, Millis, Pl
 use super::Replica;
 use super::health::IncidentKind;
 use super::remedies::Remedies;
-use crate::containment::{ApplyError, Diagnosis, Remedy, ShardBugs, is_bug, is_remedy, read_bug_log};
+use crate::containment::{ApplyError, EntryDiagnosis, Remedy, ShardBugs, is_bug, is_remedy, read_bug_log};
 use crate::machine::StateMachine;
 use crate::part::{FailureReport, Healing};
 
@@ -209,14 +209,14 @@ impl<M: StateMachine> Replica<M> {
         );
 
         let remedy = match diagnosis {
-            Diagnosis::NotReproduced if self.health.bugs.retried < index => {
+            EntryDiagnosis::NotReproduced if self.health.bugs.retried < index => {
                 // A leader may have answered some of the callers, so it applies the entry again as a follower.
                 self.health.bugs.retried = index;
                 self.back_off(failure, 1);
                 return Ok(());
             }
-            Diagnosis::Remedied(remedy) => Some(remedy),
-            Diagnosis::NotReproduced | Diagnosis::NoRemedy => None,
+            EntryDiagnosis::Remedied(remedy) => Some(remedy),
+            EntryDiagnosis::NotReproduced | EntryDiagnosis::NoRemedy => None,
         };
 
         let report = FailureReport {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use z4_machine::bug_log::Culprit;
+use z4_machine::bug_log::FailedWork;
 use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Time};
 
@@ -40,13 +40,13 @@ impl Containable for Replicated {
         executor.running
     }
 
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<Culprit> {
+    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork> {
         let position = command? as usize;
         let command = Commands::read(&entry.data).ok()?.nth(position)?.ok()?.command;
         let (machine, _) = self.inline.as_ref().expect(INLINE);
         let operation = machine.operation_names()?(&command).to_owned();
         let proposed = self.inflight.front().filter(|_| self.is_awaited(entry));
         let user = proposed.map_or(0, |proposed| proposed.users[position]);
-        Some(Culprit { scope: scope_of(&command), operation, queue: String::new(), user })
+        Some(FailedWork { scope: scope_of(&command), operation, queue: String::new(), user })
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
-use z4_machine::bug_log::{BugLog, Quarantine, Scope};
+use z4_machine::bug_log::{BugLog, Quarantine, WorkScope};
 use z4_machine::{Apply, At};
 use z4_store::ShardStore;
 use z4_types::{Entry, Fault, Millis, Renewal, Time};
@@ -181,8 +181,8 @@ impl Executor {
 }
 
 /// Returns the scope of all commands that are equal to this one.
-pub(super) fn scope_of(command: &[u8]) -> Scope {
-    Scope::Command { class: 0, content: xxh3_64(command) }
+pub(super) fn scope_of(command: &[u8]) -> WorkScope {
+    WorkScope::Command { class: 0, content: xxh3_64(command) }
 }
 
 /// Returns the time of the last entry that was applied to the rows.

@@ -13,7 +13,7 @@ mod values;
 
 use std::collections::BTreeMap;
 
-use z4_random::{Case, RandomTest};
+use z4_random::{RandomTest, TestCase};
 use z4_types::{ClusterVersion, Millis, ShardId, ShardKind};
 
 use super::{LOCKS, address, announce, host, reports};
@@ -30,7 +30,7 @@ fn random_commands() {
     RandomTest { run, cases: 150, steps_max: 80, goals: &goals }.check();
 }
 
-fn run(case: &mut Case) {
+fn run(case: &mut TestCase) {
     let mut test = Test::found(case);
     while case.next_step() {
         if case.one_in(8) {
@@ -51,7 +51,7 @@ fn run(case: &mut Case) {
     assert!(Registry::decode(&test.registry.encode()) == Ok(test.registry), "the encoding loses something");
 }
 
-fn reach_goals(case: &mut Case, command: &Command) {
+fn reach_goals(case: &mut TestCase, command: &Command) {
     case.reach((COMMANDS.name_of)(command));
     match command {
         Command::Buckets(inner) => case.reach((BUCKETS.name_of)(inner)),
@@ -72,7 +72,7 @@ struct Test {
 }
 
 impl Test {
-    fn found(case: &mut Case) -> Self {
+    fn found(case: &mut TestCase) -> Self {
         let hosts = case.pick(&[1, 2, 3, 3, 4, 5, 8]);
         let layout = Layout {
             task_shards: case.pick(&[1, 2, 3, 0]),

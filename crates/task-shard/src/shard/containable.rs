@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use z4_multiraft::Containable;
-use z4_multiraft::bug_log::Culprit;
+use z4_multiraft::bug_log::FailedWork;
 use z4_store::ShardStore;
 use z4_types::{Entry, Fault, TaskId, Time, Token};
 
@@ -60,8 +60,8 @@ impl Containable for TaskShard {
         self.machine.running_command()
     }
 
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<Culprit> {
+    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork> {
         let user = command.and_then(|position| self.user(entry, position)).unwrap_or(0);
-        Some(Culprit { user, ..self.machine.culprit(&entry.data, command)? })
+        Some(FailedWork { user, ..self.machine.culprit(&entry.data, command)? })
     }
 }

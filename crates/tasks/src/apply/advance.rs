@@ -16,7 +16,7 @@
 
 use std::cell::Cell;
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::{Millis, TaskId, Time, Token};
 
 use crate::bucket::Bucket;
@@ -43,7 +43,7 @@ impl Bucket {
     /// Does the urgent part of an `Advance` command: everything but deleting old data.
     pub(super) fn advance(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
         Ok(self
-            .isolated(Scope::Timers(self.id), |bucket| bucket.run_timers(store, limit))?
+            .isolated(WorkScope::Timers(self.id), |bucket| bucket.run_timers(store, limit))?
             .unwrap_or_default())
     }
 
@@ -82,7 +82,8 @@ impl Bucket {
         }
         let mut dead = 0;
         let done = self.each_within_budget(store, &expired_leases, |bucket, store, (id, token)| {
-            let settled = bucket.isolated(Scope::Task(id), |bucket| bucket.expire_lease(store, id, token))?;
+            let settled =
+                bucket.isolated(WorkScope::Task(id), |bucket| bucket.expire_lease(store, id, token))?;
             dead += u32::from(settled == Some(Settled::Dead));
             Ok(())
         })?;
@@ -104,7 +105,7 @@ impl Bucket {
     /// Deletes up to `limit` rows of old data. Returns how many.
     pub(super) fn clean_up(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
         Ok(self
-            .isolated(Scope::Cleanup(self.id), |bucket| bucket.evict_all_kinds(store, limit))?
+            .isolated(WorkScope::Cleanup(self.id), |bucket| bucket.evict_all_kinds(store, limit))?
             .unwrap_or(0))
     }
 
@@ -141,7 +142,7 @@ impl Bucket {
     fn end_ttl(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
         // A retroactive queue cannot deliver past an expired task, so its leader must stop trying.
         let blocks_queue = self.queue(id.queue())?.effective.retroactive;
-        let scope = if blocks_queue { Scope::Queue(id.queue()) } else { Scope::Task(id) };
+        let scope = if blocks_queue { WorkScope::Queue(id.queue()) } else { WorkScope::Task(id) };
         self.isolated(scope, |bucket| {
             if !bucket.prolong(store, id)? {
                 bucket.expire(store, id, None)?;

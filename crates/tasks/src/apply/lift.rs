@@ -11,7 +11,7 @@
 //! # Not here
 //! - Finding these groups: `fair.rs` does, whenever limits change.
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::TaskId;
 
 use crate::bucket::Bucket;
@@ -27,7 +27,7 @@ impl Bucket {
     /// When a group is no longer serial, its tasks need not wait for a failed one any more. This puts a limited
     /// number of such failed tasks back among the other waiting tasks. It is called at the end of each entry.
     pub(crate) fn lift_some(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
-        self.isolated(Scope::Timers(self.id), |bucket| bucket.lift(store, LIFTED_PER_ENTRY)).map(|_| ())
+        self.isolated(WorkScope::Timers(self.id), |bucket| bucket.lift(store, LIFTED_PER_ENTRY)).map(|_| ())
     }
 
     /// When a group is no longer serial, its tasks need not wait for a failed one any more. This puts up to `limit`

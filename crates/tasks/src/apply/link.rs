@@ -2,7 +2,7 @@
 
 use std::iter::once;
 
-use z4_machine::bug_log;
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
 use crate::after::{Ending, read_linked_edge, task_of};
@@ -39,7 +39,7 @@ impl Machine {
                 notices.retain(|notice| self.serves(notice.to));
                 let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
                 for notice in notices {
-                    let scope = bug_log::Scope::Task(task_of(notice.task));
+                    let scope = WorkScope::Task(task_of(notice.task));
                     let told = self.within(store, notice.to, |bucket, store| {
                         bucket.isolated(scope, |bucket| bucket.notify(store, notice, left))
                     })?;

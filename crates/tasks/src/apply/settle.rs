@@ -4,7 +4,7 @@
 //! A lease is valid until something ends it, even if its time is over: nobody else can have the task before that. An
 //! ack can count even later (`no_report.rs`).
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::limits::REASON_BYTES_MAX;
 use z4_types::{ClusterVersion, TaskId, TaskState, cut};
 
@@ -24,7 +24,7 @@ impl Bucket {
         settlement: RawSettlement<'_>,
     ) -> Result<Result<Settled, Refusal>, Fault> {
         let RawSettlement { id, token, verdict, .. } = settlement;
-        let settled = self.isolated(Scope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
+        let settled = self.isolated(WorkScope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
         Ok(settled.unwrap_or_else(|| {
             let keeps_lease = matches!(
                 verdict,

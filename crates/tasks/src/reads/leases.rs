@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use z4_machine::bug_log::Scope;
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
 
 use super::queue_record;
@@ -143,7 +143,7 @@ impl Machine {
     pub fn overdue_leases(&self, store: &dyn Read, now: Time, limit: usize) -> Result<Vec<Lease>, Fault> {
         let mut overdue = Vec::new();
         for bucket in self.buckets.iter().flatten() {
-            if self.quarantine.covers(Scope::Timers(bucket.id)) {
+            if self.quarantine.covers(WorkScope::Timers(bucket.id)) {
                 continue;
             }
             let elapsed = bucket.meta.time_at(now).elapsed;

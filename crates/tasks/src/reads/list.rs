@@ -28,7 +28,7 @@ use super::prompt::{self, made_between};
 use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
-use crate::meter::Metered;
+use crate::meter::MeteredStore;
 use crate::recent::recent_tasks;
 use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
 use crate::signature::Signature;
@@ -249,7 +249,7 @@ pub fn list(
     let mut top = Top::new(limit + 1);
     if start.0 < end {
         let time = super::time(store, z4_types::BucketId::of(queue))?;
-        gather(&Metered::new(store), number, &filter, start, end, time, &mut top)?;
+        gather(&MeteredStore::new(store), number, &filter, start, end, time, &mut top)?;
         Recent::default().gather(store, number, filter.states, start, end, &mut top)?;
     }
     fill(store, queue, &Vec::from_iter(top.kept), top.limit - 1)

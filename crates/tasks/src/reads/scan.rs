@@ -18,7 +18,7 @@ use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time}
 use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::codec::{Item, Malformed};
-use crate::meter::Metered;
+use crate::meter::MeteredStore;
 use crate::rows::{State, Texts, key, read_body};
 use crate::signature::Signature;
 use crate::{Fault, LatestAttempt, Read};
@@ -242,7 +242,15 @@ impl<'a> Scan<'a> {
             First { limit, end, kept: Vec::with_capacity(limit), sort_at: limit, malformed: None };
         let until = Millis(end.0.0.saturating_add(u64::from(range.end.rank > 0)));
         let start = range.start.in_queue(self.queue);
-        gather(&Metered::new(self.store), self.queue, &self.filter, start, until, self.time, &mut first)?;
+        gather(
+            &MeteredStore::new(self.store),
+            self.queue,
+            &self.filter,
+            start,
+            until,
+            self.time,
+            &mut first,
+        )?;
         self.recent.gather(self.store, self.queue, self.filter.states, start, until, &mut first)?;
         first.sort();
         Ok(ScanPage { is_full: first.kept.len() == first.limit, tasks: first.kept })

@@ -9,7 +9,7 @@ use z4_types::{
 
 use super::cold::Cold;
 use crate::command::{Command, Import, Key, NewTask, OnConflict, Purge, Settlement, Target, Verdict};
-use crate::meter::Metered;
+use crate::meter::MeteredStore;
 use crate::outcome::{Outcome, Pick, Refusal};
 use crate::{
     BatchStep, EntryBuilder, LinkAnswer, LinkStep, ListFilter, Machine, MemoryStore, Notice, Offer,
@@ -53,7 +53,7 @@ impl Replicas {
         }
         let entry = entry.finish();
 
-        let mut rows = Metered::new(&mut self.rows);
+        let mut rows = MeteredStore::new(&mut self.rows);
         let outcomes = self.machine.apply(&mut rows, &entry).expect("applies");
         self.work = rows.work();
         self.machine.check(&self.rows).expect("is consistent");
@@ -381,7 +381,7 @@ fn pages_of_large_tasks_with_a_group_end_early_and_miss_nothing() {
     let mut shard = Replicas::new();
     let mut ids = shard.push("a", large(2 * MANY));
     ids.extend(shard.push("a", vec![NewTask::default(); 5]));
-    let rows = Metered::new(&shard.rows);
+    let rows = MeteredStore::new(&shard.rows);
     list(&rows, &queue("a"), ListFilter::OPEN, None, 1_000).expect("reads");
     assert!(rows.work() < 50 * MIB, "{}", rows.work());
 

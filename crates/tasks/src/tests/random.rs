@@ -27,7 +27,7 @@ mod print;
 mod promises;
 mod values;
 
-use z4_random::{Case, RandomTest};
+use z4_random::{RandomTest, TestCase};
 use z4_types::ClusterVersion;
 
 use cluster::Cluster;
@@ -37,7 +37,7 @@ fn random_commands() {
     RandomTest { run, cases: 50, steps_max: 160, goals: &kinds::goals() }.check();
 }
 
-fn run(case: &mut Case) {
+fn run(case: &mut TestCase) {
     let previous = ClusterVersion::new(ClusterVersion::NEWEST.number() - 1).expect("is not the first");
     let version = if case.one_in(6) { previous } else { ClusterVersion::NEWEST };
     let mut cluster = Cluster::new(case, version);

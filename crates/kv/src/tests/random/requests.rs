@@ -4,7 +4,7 @@
 //! the extremes, because mistakes are likely there.
 
 use bytes::Bytes;
-use z4_random::{Case, Variants, variants};
+use z4_random::{TestCase, VariantGenerators, variants};
 
 use super::model::Model;
 use crate::request::LEASE_SECONDS_MAX;
@@ -17,7 +17,7 @@ use crate::{
 /// The model ends all due leases in one command, which the machine does only for a few dozen.
 const LEASES_MAX: usize = 16;
 
-pub(super) const COMMANDS: Variants<Command, Model> = variants!(Command, |case, model| {
+pub(super) const COMMANDS: VariantGenerators<Command, Model> = variants!(Command, |case, model| {
     8 Put => Command::Put(put(case, model)),
     3 Delete => Command::Delete(delete(case)),
     6 Txn => Command::Txn(txn(case, model, 2)),
@@ -33,7 +33,7 @@ pub(super) const COMMANDS: Variants<Command, Model> = variants!(Command, |case, 
     }),
 });
 
-pub(super) const QUESTIONS: Variants<Question, Model> = variants!(Question, |case, model| {
+pub(super) const QUESTIONS: VariantGenerators<Question, Model> = variants!(Question, |case, model| {
     6 Range => Question::Range(range(case, model)),
     2 Part => Question::Part { range: range(case, model), after: None },
     2 Txn => Question::Txn(txn(case, model, 1)),
@@ -48,7 +48,7 @@ pub(super) const QUESTIONS: Variants<Question, Model> = variants!(Question, |cas
     1 Hash => Question::Hash { revision: revision(case, model) },
 });
 
-const EXPECTED: Variants<Expected, Model> = variants!(Expected, |case, model| {
+const EXPECTED: VariantGenerators<Expected, Model> = variants!(Expected, |case, model| {
     1 Version => Expected::Version(case.pick(&[0, 1, 2, 3, -1])),
     1 Created => Expected::Created(revision(case, model)),
     1 Modified => Expected::Modified(revision(case, model)),
@@ -56,14 +56,14 @@ const EXPECTED: Variants<Expected, Model> = variants!(Expected, |case, model| {
     1 Lease => Expected::Lease(lease(case, model)),
 });
 
-const COMPARISONS: Variants<Comparison, ()> = variants!(Comparison, |case, none| {
+const COMPARISONS: VariantGenerators<Comparison, ()> = variants!(Comparison, |case, none| {
     1 Equal => Comparison::Equal,
     1 Greater => Comparison::Greater,
     1 Less => Comparison::Less,
     1 NotEqual => Comparison::NotEqual,
 });
 
-const TARGETS: Variants<Target, ()> = variants!(Target, |case, none| {
+const TARGETS: VariantGenerators<Target, ()> = variants!(Target, |case, none| {
     2 Key => Target::Key,
     1 Version => Target::Version,
     1 Created => Target::Created,
@@ -72,14 +72,14 @@ const TARGETS: Variants<Target, ()> = variants!(Target, |case, none| {
 });
 
 /// A nested transaction is filled by [`txn`], which knows its depth.
-const OPERATIONS: Variants<Operation, Model> = variants!(Operation, |case, model| {
+const OPERATIONS: VariantGenerators<Operation, Model> = variants!(Operation, |case, model| {
     4 Put => Operation::Put(put(case, model)),
     2 Delete => Operation::Delete(delete(case)),
     3 Range => Operation::Range(range(case, model)),
     2 Txn => Operation::Txn(Txn::default()),
 });
 
-fn key(case: &mut Case) -> Bytes {
+fn key(case: &mut TestCase) -> Bytes {
     // One key is busy, so that it gets many versions. An empty key is invalid.
     match case.weighted(&[(25, None), (25, Some(1)), (25, Some(2)), (25, Some(3)), (1, Some(0))]) {
         None => Bytes::from_static(b"a"),
@@ -87,7 +87,7 @@ fn key(case: &mut Case) -> Bytes {
     }
 }
 
-fn key_range(case: &mut Case) -> KeyRange {
+fn key_range(case: &mut TestCase) -> KeyRange {
     let end = match case.below(4) {
         0 => Bytes::new(),
         1 => Bytes::from_static(&[0]),
@@ -96,7 +96,7 @@ fn key_range(case: &mut Case) -> KeyRange {
     KeyRange { key: key(case), end }
 }
 
-fn value(case: &mut Case) -> Bytes {
+fn value(case: &mut TestCase) -> Bytes {
     if case.one_in(10) {
         return vec![case.pick(b"lm"); VALUE_INLINE_MAX - 1 + case.below(3)].into();
     }
@@ -104,7 +104,7 @@ fn value(case: &mut Case) -> Bytes {
 }
 
 /// Returns a revision that may be compacted, or may not exist yet.
-fn revision(case: &mut Case, model: &Model) -> i64 {
+fn revision(case: &mut TestCase, model: &Model) -> i64 {
     let current = model.revision() as i64;
     if case.one_in(8) {
         return case.pick(&[0, current + 1, -1, -2, i64::MAX, i64::MIN]);
@@ -113,7 +113,7 @@ fn revision(case: &mut Case, model: &Model) -> i64 {
     current - case.below(age_max) as i64
 }
 
-fn lease(case: &mut Case, model: &Model) -> i64 {
+fn lease(case: &mut TestCase, model: &Model) -> i64 {
     let leases = model.leases();
     if leases.is_empty() || case.one_in(10) {
         case.pick(&[0, 1, -1])
@@ -122,7 +122,7 @@ fn lease(case: &mut Case, model: &Model) -> i64 {
     }
 }
 
-fn grant(case: &mut Case, model: &Model) -> Command {
+fn grant(case: &mut TestCase, model: &Model) -> Command {
     let is_chosen_by_store = model.leases().len() < LEASES_MAX && case.one_in(4);
     Command::Grant {
         id: if is_chosen_by_store { 0 } else { case.pick(&[1, 2, 255, -1, i64::MAX, i64::MIN]) },
@@ -130,7 +130,7 @@ fn grant(case: &mut Case, model: &Model) -> Command {
     }
 }
 
-fn put(case: &mut Case, model: &Model) -> Put {
+fn put(case: &mut TestCase, model: &Model) -> Put {
     Put {
         key: key(case),
         value: value(case),
@@ -141,12 +141,12 @@ fn put(case: &mut Case, model: &Model) -> Put {
     }
 }
 
-fn delete(case: &mut Case) -> Delete {
+fn delete(case: &mut TestCase) -> Delete {
     Delete { range: key_range(case), previous: case.one_in(2) }
 }
 
-fn range(case: &mut Case, model: &Model) -> Range {
-    let bound = |case: &mut Case| case.maybe(7, |case| revision(case, model)).unwrap_or(0);
+fn range(case: &mut TestCase, model: &Model) -> Range {
+    let bound = |case: &mut TestCase| case.maybe(7, |case| revision(case, model)).unwrap_or(0);
     Range {
         range: key_range(case),
         limit: case.pick(&[0, 0, 1, 2, 3, 8, -1, i64::MAX]),
@@ -162,13 +162,13 @@ fn range(case: &mut Case, model: &Model) -> Range {
     }
 }
 
-fn txn(case: &mut Case, model: &Model, depth_max: u32) -> Txn {
-    let compare = |case: &mut Case| Compare {
+fn txn(case: &mut TestCase, model: &Model, depth_max: u32) -> Txn {
+    let compare = |case: &mut TestCase| Compare {
         range: key_range(case),
         result: COMPARISONS.draw(case, &()),
         expected: EXPECTED.draw(case, model),
     };
-    let operation = |case: &mut Case| match OPERATIONS.draw(case, model) {
+    let operation = |case: &mut TestCase| match OPERATIONS.draw(case, model) {
         Operation::Txn(_) if depth_max > 0 => Operation::Txn(txn(case, model, depth_max - 1)),
         operation => operation,
     };

@@ -1,12 +1,12 @@
 //! Generates every command about users and roles, with all options.
 
 use z4_access::{Command as AccessCommand, Password, Quota, Role, Scope, Target, Token, User, Verbs};
-use z4_random::{Case, Variants, variants};
+use z4_random::{TestCase, VariantGenerators, variants};
 use z4_types::Millis;
 
 use super::values::{number, text};
 
-pub(super) const ACCESS: Variants<AccessCommand, ()> = variants!(AccessCommand, |case, none| {
+pub(super) const ACCESS: VariantGenerators<AccessCommand, ()> = variants!(AccessCommand, |case, none| {
     2 CreateUser => AccessCommand::CreateUser {
         name: user(case),
         user: User {
@@ -33,36 +33,36 @@ pub(super) const ACCESS: Variants<AccessCommand, ()> = variants!(AccessCommand, 
     1 WrapKeys => AccessCommand::WrapKeys { keys: case.up_to(2, |case| ((number(case), number(case)), bytes(case))) },
 });
 
-const TARGETS: Variants<Target, ()> = variants!(Target, |case, none| {
+const TARGETS: VariantGenerators<Target, ()> = variants!(Target, |case, none| {
     2 Queues => Target::Queues(text(case, &["*", "mail/*", "mail", "m*l"])),
     2 Keys => Target::Keys { key: bytes(case), end: bytes(case) },
     1 Shards => Target::Shards(text(case, &["*", "locks"])),
     1 Cluster => Target::Cluster,
 });
 
-fn user(case: &mut Case) -> String {
+fn user(case: &mut TestCase) -> String {
     text(case, &["ann", "bob"])
 }
 
-fn role(case: &mut Case) -> String {
+fn role(case: &mut TestCase) -> String {
     text(case, &["mailer", "mailer", "admin", "viewer"])
 }
 
-fn bytes(case: &mut Case) -> Vec<u8> {
+fn bytes(case: &mut TestCase) -> Vec<u8> {
     case.up_to(2, |case| case.pick(&[b'a', 0, 255]))
 }
 
-fn scope(case: &mut Case) -> Scope {
+fn scope(case: &mut TestCase) -> Scope {
     Scope { targets: case.up_to(2, |case| TARGETS.draw(case, &())) }
 }
 
-fn grant(case: &mut Case) -> (Target, Verbs) {
+fn grant(case: &mut TestCase) -> (Target, Verbs) {
     let target = TARGETS.draw(case, &());
     let verbs = case.maybe(3, |case| Verbs(number(case) as u32)).unwrap_or(target.realm().verbs());
     (target, verbs)
 }
 
-fn token(case: &mut Case) -> Token {
+fn token(case: &mut TestCase) -> Token {
     Token {
         sha256: vec![case.pick(&[1, 2, 3]); case.weighted(&[(10, 32), (1, 3), (1, 0)])],
         sha1: bytes(case),
@@ -72,11 +72,11 @@ fn token(case: &mut Case) -> Token {
     }
 }
 
-fn password(case: &mut Case) -> Password {
+fn password(case: &mut TestCase) -> Password {
     Password { salt: bytes(case), iterations: number(case) as u32, token: token(case) }
 }
 
-fn quota(case: &mut Case) -> Quota {
+fn quota(case: &mut TestCase) -> Quota {
     Quota {
         pushes_per_second: number(case),
         tasks: number(case),

@@ -1,6 +1,6 @@
 //! Generates every command of the registry, with all options. Those about users are in `access.rs`.
 
-use z4_random::{Case, Variants, variants};
+use z4_random::{TestCase, VariantGenerators, variants};
 use z4_types::{Index, Millis, Term};
 
 use super::Test;
@@ -13,7 +13,7 @@ use crate::{
 
 const PATTERNS: &[&str] = &["*", "mail/*", "mail"];
 
-pub(super) const COMMANDS: Variants<Command, Test> = variants!(Command, |case, test| {
+pub(super) const COMMANDS: VariantGenerators<Command, Test> = variants!(Command, |case, test| {
     4 AddHost => Command::AddHost { host: any_host(case), address: address(case), instance: case.maybe(2, number) },
     2 AddStandby => Command::AddStandby { host: any_host(case), address: address(case), instance: number(case) },
     4 Announce => announce(case, test),
@@ -86,14 +86,14 @@ pub(super) const COMMANDS: Variants<Command, Test> = variants!(Command, |case, t
     2 By => signed(case, test),
 });
 
-pub(super) const BUCKETS: Variants<BucketCommand, Test> = variants!(BucketCommand, |case, test| {
+pub(super) const BUCKETS: VariantGenerators<BucketCommand, Test> = variants!(BucketCommand, |case, test| {
     1 Split => BucketCommand::Split { shard: shard(case, test), name: shard_name(case) },
     2 Begin => BucketCommand::Begin(Box::new(bucket_move(case, test))),
     2 Switch => BucketCommand::Switch(move_number(case, test)),
     2 Finish => BucketCommand::Finish(move_number(case, test)),
 });
 
-pub(super) const RECOVERY: Variants<RecoveryCommand, Test> = variants!(RecoveryCommand, |case, test| {
+pub(super) const RECOVERY: VariantGenerators<RecoveryCommand, Test> = variants!(RecoveryCommand, |case, test| {
     2 Finish => RecoveryCommand::Finish { floor: floor(case, test, 0) },
     3 Rescue => RecoveryCommand::Rescue {
         floor: floor(case, test, 1_000),
@@ -111,7 +111,7 @@ pub(super) const RECOVERY: Variants<RecoveryCommand, Test> = variants!(RecoveryC
     1 BeginEmpty => RecoveryCommand::BeginEmpty,
 });
 
-pub(super) const UPGRADE: Variants<UpgradeCommand, Test> = variants!(UpgradeCommand, |case, test| {
+pub(super) const UPGRADE: VariantGenerators<UpgradeCommand, Test> = variants!(UpgradeCommand, |case, test| {
     4 Report => UpgradeCommand::Report { host: host(case, test), program: program(case) },
     1 Hold => UpgradeCommand::Hold,
     1 Finish => UpgradeCommand::Finish,
@@ -119,7 +119,7 @@ pub(super) const UPGRADE: Variants<UpgradeCommand, Test> = variants!(UpgradeComm
 });
 
 /// Generates a command. Some seeds concentrate on one family, whose commands succeed only after each other.
-pub(super) fn draw(case: &mut Case, test: &Test) -> Command {
+pub(super) fn draw(case: &mut TestCase, test: &Test) -> Command {
     if case.one_in(5) {
         Command::Access(ACCESS.draw(case, &()))
     } else if case.one_in(8) {
@@ -141,13 +141,13 @@ pub(super) fn describe(command: &Command) -> String {
     }
 }
 
-fn signed(case: &mut Case, test: &Test) -> Command {
+fn signed(case: &mut TestCase, test: &Test) -> Command {
     // The decoder refuses a command that is signed twice.
     let command = Box::new(COMMANDS.draw(case, test).parts().1.clone());
     Command::By { user: text(case, &["ann"]), command }
 }
 
-fn announce(case: &mut Case, test: &Test) -> Command {
+fn announce(case: &mut TestCase, test: &Test) -> Command {
     let host = host(case, test);
     let known = test.registry.host(&host).filter(|known| known.instance != 0 && !case.one_in(8));
     Command::Announce {
@@ -161,7 +161,7 @@ fn announce(case: &mut Case, test: &Test) -> Command {
     }
 }
 
-fn bucket_move(case: &mut Case, test: &Test) -> Move {
+fn bucket_move(case: &mut TestCase, test: &Test) -> Move {
     let buckets = buckets(case);
     match test.registry.next_move().filter(|_| !case.one_in(8)) {
         Some(next) => Move { buckets: next.buckets.intersection(&buckets), ..next },
@@ -171,22 +171,22 @@ fn bucket_move(case: &mut Case, test: &Test) -> Move {
     }
 }
 
-fn move_number(case: &mut Case, test: &Test) -> u64 {
+fn move_number(case: &mut TestCase, test: &Test) -> u64 {
     case.maybe(8, number).unwrap_or(test.registry.buckets.finished + 1)
 }
 
 /// Returns a floor that is usually `raise` above the current one.
-fn floor(case: &mut Case, test: &Test, raise: u64) -> u64 {
+fn floor(case: &mut TestCase, test: &Test, raise: u64) -> u64 {
     case.maybe(8, number).unwrap_or(test.registry.policies.floor.saturating_add(raise))
 }
 
-fn survivors(case: &mut Case, test: &Test) -> Survivors {
+fn survivors(case: &mut TestCase, test: &Test) -> Survivors {
     let shard = shard(case, test);
     Survivors { shard, replicas: case.up_to(3, |case| replica(case, test, shard)) }
 }
 
 /// Usually restores all shards of the backup, with or without its registry.
-fn restore(case: &mut Case, test: &Test) -> RecoveryCommand {
+fn restore(case: &mut TestCase, test: &Test) -> RecoveryCommand {
     let mut shards = Vec::new();
     for saved in test.backup.shards.iter().filter(|shard| !shard.is_registry() && !case.one_in(8)) {
         shards.push(Refill {

@@ -10,7 +10,7 @@ use z4_types::{ClusterVersion, Duration, Millis, QueueName, Time};
 use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
-use crate::meter::Metered;
+use crate::meter::MeteredStore;
 use crate::outcome::Outcome;
 use crate::{EntryBuilder, Machine, Owner, Policies, Read};
 
@@ -66,8 +66,8 @@ proptest! {
             if reopens == 0 {
                 reopened = Machine::open(&young).expect("opens");
             }
-            let mut old_meter = Metered::new(&mut old);
-            let mut young_meter = Metered::new(&mut young);
+            let mut old_meter = MeteredStore::new(&mut old);
+            let mut young_meter = MeteredStore::new(&mut young);
             let outcomes = long_open.apply(&mut old_meter, &entry).expect("applies");
             prop_assert_eq!(&reopened.apply(&mut young_meter, &entry).expect("applies"), &outcomes);
             prop_assert_eq!(old_meter.work(), young_meter.work());

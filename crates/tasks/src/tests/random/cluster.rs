@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use z4_machine::bug_log::{self, BugLog, Culprit, Scope};
-use z4_random::Case;
+use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
+use z4_random::TestCase;
 use z4_types::limits::{RECENT_BYTES_MAX, TASK_SHARDS_DEFAULT};
 use z4_types::{
     BucketId, CaughtFault, ClusterVersion, Duration, Fault, Millis, QueueName, Renewal, TaskId, TaskStates,
@@ -17,7 +17,7 @@ use super::promises::StoredTask;
 use super::values::QUEUES;
 use super::{kinds, print};
 use crate::command::{Command, PurgeCursor};
-use crate::meter::Metered;
+use crate::meter::MeteredStore;
 use crate::outcome::{Outcome, Settled};
 use crate::{
     EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, Read as _,
@@ -36,7 +36,7 @@ pub(super) fn buckets() -> impl Iterator<Item = BucketId> {
 }
 
 pub(super) struct Cluster<'c> {
-    pub(super) case: &'c mut Case,
+    pub(super) case: &'c mut TestCase,
     pub(super) shards: Vec<Shard>,
     pub(super) bucket_move: Option<BucketMove>,
     pub(super) seen: Seen,
@@ -111,7 +111,7 @@ impl Shard {
                     commands.iter().any(|one| matches!(one, Command::Import(_) | Command::Move(_)));
                 store.may_delete_unwritten =
                     commands.iter().any(|one| matches!(one, Command::Move(_) | Command::DeleteQueue { .. }));
-                let mut metered = Metered::new(store);
+                let mut metered = MeteredStore::new(store);
                 (machine.apply(&mut metered, entry).expect("the entry applies"), metered.work())
             });
         assert_eq!(outcomes, of_follower, "replicas answer differently");
@@ -135,7 +135,7 @@ impl Shard {
 }
 
 impl<'c> Cluster<'c> {
-    pub(super) fn new(case: &'c mut Case, version: ClusterVersion) -> Self {
+    pub(super) fn new(case: &'c mut TestCase, version: ClusterVersion) -> Self {
         case.log(|| format!("start with cluster version {}", version.number()));
         let mut cluster = Self {
             case,
@@ -260,17 +260,17 @@ impl<'c> Cluster<'c> {
     pub(super) fn quarantine(&mut self) {
         let id = self.id();
         let scope = self.case.pick(&[
-            Scope::Task(id),
-            Scope::Queue(id.queue()),
-            Scope::Schedules(id.queue()),
-            Scope::Cleanup(id.bucket()),
-            Scope::Timers(id.bucket()),
+            WorkScope::Task(id),
+            WorkScope::Queue(id.queue()),
+            WorkScope::Schedules(id.queue()),
+            WorkScope::Cleanup(id.bucket()),
+            WorkScope::Timers(id.bucket()),
         ]);
         self.case.log(|| print::shorten(&format!("quarantine {scope:?}"), &self.seen.ids));
 
         let owner = self.owner(id.bucket());
         let shard = &mut self.shards[owner];
-        let culprit = Culprit { scope, operation: String::new(), queue: String::new(), user: 0 };
+        let culprit = FailedWork { scope, operation: String::new(), queue: String::new(), user: 0 };
         let mut log = BugLog::default();
         log.record(
             culprit,

@@ -1,6 +1,6 @@
 //! The variants of every enum in a command, how often each is drawn, and which of them have succeeded.
 
-use z4_random::Case;
+use z4_random::TestCase;
 
 use crate::command::{Command, Due, Firing, OnConflict, OnFailure, SetMode, Verdict, Which};
 use crate::outcome::{Fired, Outcome};
@@ -16,7 +16,7 @@ macro_rules! kinds {
         impl $Kind {
             const NAMES: &[&str] = &[$(concat!(stringify!($Type), "::", stringify!($Variant))),*];
 
-            pub(super) fn draw(case: &mut Case) -> Self {
+            pub(super) fn draw(case: &mut TestCase) -> Self {
                 case.weighted(&[$(($weight, Self::$Variant)),*])
             }
 
@@ -30,7 +30,7 @@ macro_rules! kinds {
 /// Defines a function that picks a random variant of a fieldless enum. Omitting a variant is a compile error.
 macro_rules! variants {
     ($draw:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
-        pub(super) fn $draw(case: &mut Case) -> $Type {
+        pub(super) fn $draw(case: &mut TestCase) -> $Type {
             let variant @ ($($Type::$Variant)|*) = case.weighted(&[$(($weight, $Type::$Variant)),*]);
             variant
         }
@@ -78,7 +78,7 @@ pub(super) fn goals() -> Vec<&'static str> {
 }
 
 /// Records the goals that a command has reached.
-pub(super) fn count_success(case: &mut Case, command: &Command, outcome: &Outcome) {
+pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Outcome) {
     if !has_succeeded(outcome) {
         return;
     }
