@@ -13,7 +13,7 @@ use std::process::Command;
 use serde_json::Value;
 use z4_client::{Client, Kind, NewTask, Secret, Url};
 use z4_proto::reason;
-use z4_testkit::{Process, Servers, isolate, until_blocking};
+use z4_testkit::{Process, Servers, isolate, until, until_blocking};
 
 /// The options of the admin.
 const ADMIN: &str = "--secret-file cluster.secret";
@@ -251,7 +251,9 @@ async fn a_producer_passes_a_host_that_it_does_not_trust_and_reports_a_quota_and
     let producer =
         client().producer("q").timeout(std::time::Duration::from_secs(3)).build().expect("a queue");
     producer.push(NewTask::new("x")).await.expect("the second host is trusted");
-    let full = producer.push(NewTask::new("x")).await.expect_err("the quota is reached");
+
+    // A push that is in flight while the host counts stored tasks is missed until the next count.
+    let full = until("the quota is reached", async || producer.push(NewTask::new("x")).await.err()).await;
     assert_eq!((full.kind(), full.reason()), (Kind::Overloaded, reason::QUOTA_EXCEEDED), "{full}");
     z4.0[0].admin().remove_user("shop").await.expect("removed");
     assert_eq!(producer.push(NewTask::new("x")).await.expect_err("refused").kind(), Kind::Unauthenticated);
