@@ -1,5 +1,6 @@
 //! Faults, which a replica cannot simply pass on to a caller, and where in the source they were raised.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, Location, catch_unwind};
 
@@ -65,11 +66,7 @@ impl CaughtFault {
         let fault = match catch_unwind(AssertUnwindSafe(work)) {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(fault)) => fault,
-            Err(panic) => {
-                let message = panic.downcast_ref::<String>().map(String::as_str);
-                let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-                Fault { kind: Kind::Corrupt, what: format!("panic: {}", message.unwrap_or("no message")) }
-            }
+            Err(panic) => Fault { kind: Kind::Corrupt, what: format!("panic: {}", panic_message(&*panic)) },
         };
         Err(Self { fault, location: LOCATION.take() })
     }
@@ -79,4 +76,12 @@ impl CaughtFault {
         // The variable is gone while its thread ends.
         _ = LOCATION.try_with(|noted| noted.replace(format!("{}:{}", location.file(), location.line())));
     }
+}
+
+/// Returns the text of a caught panic.
+#[doc(hidden)]
+#[must_use]
+pub fn panic_message(payload: &(dyn Any + Send)) -> &str {
+    let formatted = payload.downcast_ref::<String>().map(String::as_str);
+    formatted.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

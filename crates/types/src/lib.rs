@@ -39,7 +39,7 @@ mod version;
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
 pub use failure::{Failure, Leader};
-pub use fault::{CaughtFault, Fault};
+pub use fault::{CaughtFault, Fault, panic_message};
 pub use id::{ClusterId, HostId, Life, ParseIdError, RequestId, ShardId, TaskId, Token};
 pub use kind::Kind;
 pub use log::{Entry, EntryKind, HardState};

@@ -235,8 +235,7 @@ impl Done for String {
 pub(super) fn of_broken(error: JoinError) -> Outcome {
     // A handler that was cut off has not failed.
     let Ok(panic) = error.try_into_panic() else { return Err(HandlerError::give_back()) };
-    let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str));
-    Err(HandlerError::new(format_args!("the handler panicked: {}", text.unwrap_or("no message"))))
+    Err(HandlerError::new(format_args!("the handler panicked: {}", z4_types::panic_message(&*panic))))
 }
 
 /// Returns what to report for the task `id`.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use z4_machine::{Read, Store, Visit};
-use z4_types::Fault;
+use z4_types::{Fault, panic_message};
 
 /// A scan copies at most this many rows at a time. It starts with one, because many scans want no more.
 const PAGE_ROWS_MAX: usize = 256;
@@ -23,11 +23,7 @@ pub(super) fn catch<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, Str
     let text = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(fault)) => format!("the state machine failed: {}", fault.what),
-        Err(panic) => {
-            let message = panic.downcast_ref::<String>().map(String::as_str);
-            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-            format!("the state machine panicked: {}", message.unwrap_or("no message"))
-        }
+        Err(panic) => format!("the state machine panicked: {}", panic_message(&*panic)),
     };
     Err(text.chars().take(MESSAGE_CHARS_MAX).collect())
 }
