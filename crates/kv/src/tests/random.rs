@@ -14,7 +14,7 @@ use z4_types::Renewal;
 
 use super::harness::Harness;
 use crate::rows::{ANCHOR, PRESENT, VALUE};
-use crate::{Body, Command, Error, Events, KeyRange, Question, Quiet, Range, Revision, Status, limited};
+use crate::{Body, Command, Error, Events, KeyRange, Put, Question, Quiet, Range, Revision, Status, limited};
 use model::Model;
 use requests::{COMMANDS, QUESTIONS};
 
@@ -142,6 +142,13 @@ impl Test {
     fn compact_everything(&mut self) {
         self.run_alarms(0);
         self.model.follow_compaction(&self.status(), self.harness.clock);
+
+        // Watchers can still read the compacted revision, so a version that it both wrote and deleted would stay.
+        let put = Command::Put(Put { key: "last".into(), ..Put::default() });
+        assert_eq!(self.harness.run(&put), self.model.run(&put, self.harness.clock));
+        self.run_alarms(0);
+        self.model.follow_compaction(&self.status(), self.harness.clock);
+
         let revision = self.model.revision() as i64;
         let hash =
             |harness: &Harness| match harness.ask(&Question::Hash { revision }).map(|answer| answer.body) {
