@@ -7,20 +7,20 @@ use crate::TestCase;
 
 type Generator<T, State> = fn(&mut TestCase, &State) -> T;
 
-/// The generators of the enum `T`. They can look at the `State` of the test.
-pub struct VariantGenerators<T: 'static, State: 'static> {
+/// The generators of the enum `T`. They can look at the `State` of the test, and usually return a `T`.
+pub struct VariantGenerators<T: 'static, State: 'static, Output: 'static = T> {
     /// The generators with their weights, the simplest first.
-    pub generators: &'static [(u32, Generator<T, State>)],
+    pub generators: &'static [(u32, Generator<Output, State>)],
     /// The names of all variants, for use as goals.
     pub names: &'static [&'static str],
     /// Returns the name of a value's variant.
     pub name_of: fn(&T) -> &'static str,
 }
 
-impl<T, State> VariantGenerators<T, State> {
+impl<T, State, Output> VariantGenerators<T, State, Output> {
     /// Generates a value.
     #[track_caller]
-    pub fn draw(&self, case: &mut TestCase, state: &State) -> T {
+    pub fn draw(&self, case: &mut TestCase, state: &State) -> Output {
         case.weighted(self.generators)(case, state)
     }
 }

@@ -1,38 +1,36 @@
 //! The variants of every enum in a command, how often each is drawn, and which of them have succeeded.
 
-use z4_random::TestCase;
+use z4_random::{TestCase, VariantGenerators, variants};
 
 use crate::command::{Command, Due, Firing, OnConflict, OnFailure, SetMode, Verdict, Which};
 use crate::outcome::{Fired, Outcome};
 use crate::{BatchStep, LinkAnswer, LinkStep, Overlap, RequeueState, RequeueStep, Source, Step};
 
-/// Defines an enum with the variants of another one, but without their fields. It does not compile if one is missing.
+/// Defines an enum with the variants of another one, but without their fields. Our generators change the cluster that
+/// owns the test case, so they first draw such a kind, and then match on it.
 macro_rules! kinds {
     ($Kind:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
         #[derive(Clone, Copy)]
         pub(super) enum $Kind { $($Variant),* }
 
-        #[allow(dead_code, reason = "the match in `name` must be exhaustive even if nothing calls it")]
         impl $Kind {
-            const NAMES: &[&str] = &[$(concat!(stringify!($Type), "::", stringify!($Variant))),*];
+            pub(super) const ALL: VariantGenerators<$Type, (), Self> =
+                variants!($Type, |case, state| { $($weight $Variant => Self::$Variant,)* });
 
             pub(super) fn draw(case: &mut TestCase) -> Self {
-                case.weighted(&[$(($weight, Self::$Variant)),*])
-            }
-
-            pub(super) fn name(value: &$Type) -> &'static str {
-                match value { $($Type::$Variant { .. } => Self::NAMES[Self::$Variant as usize]),* }
+                Self::ALL.draw(case, &())
             }
         }
     };
 }
 
-/// Defines a function that picks a random variant of a fieldless enum. Omitting a variant is a compile error.
-macro_rules! variants {
+/// Defines a function that draws a variant of a fieldless enum.
+macro_rules! fieldless {
     ($draw:ident of $Type:ident: $($weight:literal $Variant:ident),*) => {
         pub(super) fn $draw(case: &mut TestCase) -> $Type {
-            let variant @ ($($Type::$Variant)|*) = case.weighted(&[$(($weight, $Type::$Variant)),*]);
-            variant
+            const ALL: VariantGenerators<$Type, ()> =
+                variants!($Type, |case, state| { $($weight $Variant => $Type::$Variant,)* });
+            ALL.draw(case, &())
         }
     };
 }
@@ -57,22 +55,22 @@ kinds!(SourceKind of Source: 2 Bucket, 1 Outbox);
 kinds!(DueKind of Due: 8 Now, 1 At, 1 After);
 kinds!(WhichKind of Which: 4 Id, 1 Key);
 
-variants!(on_conflict of OnConflict: 1 Fail, 1 Keep, 1 Replace, 2 Debounce, 2 Coalesce);
-variants!(on_failure of OnFailure: 1 Cancel, 1 Run, 1 Wait);
-variants!(overlap of Overlap: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
-variants!(set_mode of SetMode: 8 Upsert, 1 Create, 1 Update);
+fieldless!(on_conflict of OnConflict: 1 Fail, 1 Keep, 1 Replace, 2 Debounce, 2 Coalesce);
+fieldless!(on_failure of OnFailure: 1 Cancel, 1 Run, 1 Wait);
+fieldless!(overlap of Overlap: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
+fieldless!(set_mode of SetMode: 8 Upsert, 1 Create, 1 Update);
 
 /// Returns the commands, verdicts and steps that must each succeed in a long run.
 pub(super) fn goals() -> Vec<&'static str> {
     [
-        CommandKind::NAMES,
-        VerdictKind::NAMES,
-        BatchStepKind::NAMES,
-        MoveStepKind::NAMES,
-        LinkStepKind::NAMES,
-        RequeueStepKind::NAMES,
-        FiringKind::NAMES,
-        SourceKind::NAMES,
+        CommandKind::ALL.names,
+        VerdictKind::ALL.names,
+        BatchStepKind::ALL.names,
+        MoveStepKind::ALL.names,
+        LinkStepKind::ALL.names,
+        RequeueStepKind::ALL.names,
+        FiringKind::ALL.names,
+        SourceKind::ALL.names,
     ]
     .concat()
 }
@@ -82,18 +80,18 @@ pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Ou
     if !has_succeeded(outcome) {
         return;
     }
-    case.reach(CommandKind::name(command));
+    case.reach((CommandKind::ALL.name_of)(command));
     match (command, outcome) {
         (Command::Settle(settlements), Outcome::Settled(results)) => {
             for (settlement, _) in settlements.iter().zip(results).filter(|(_, result)| result.is_ok()) {
-                case.reach(VerdictKind::name(&settlement.verdict));
+                case.reach((VerdictKind::ALL.name_of)(&settlement.verdict));
             }
         }
-        (Command::Batch(_, step), _) => case.reach(BatchStepKind::name(step)),
-        (Command::Link(step), _) => case.reach(LinkStepKind::name(step)),
-        (Command::Requeue(_, step), _) => case.reach(RequeueStepKind::name(step)),
-        (Command::Fire(fire), _) => case.reach(FiringKind::name(&fire.firing)),
-        (Command::Offer(offer), _) => case.reach(SourceKind::name(&offer.source)),
+        (Command::Batch(_, step), _) => case.reach((BatchStepKind::ALL.name_of)(step)),
+        (Command::Link(step), _) => case.reach((LinkStepKind::ALL.name_of)(step)),
+        (Command::Requeue(_, step), _) => case.reach((RequeueStepKind::ALL.name_of)(step)),
+        (Command::Fire(fire), _) => case.reach((FiringKind::ALL.name_of)(&fire.firing)),
+        (Command::Offer(offer), _) => case.reach((SourceKind::ALL.name_of)(&offer.source)),
         _ => {}
     }
 }

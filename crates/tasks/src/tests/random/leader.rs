@@ -323,7 +323,7 @@ impl Cluster<'_> {
     }
 
     fn propose_step(&mut self, shard: usize, attempt: Attempt, step: Step) {
-        let name = MoveStepKind::name(&step);
+        let name = (MoveStepKind::ALL.name_of)(&step);
         let before = self.shards[shard].leader.machine.move_state().clone();
         let commands = vec![Command::Move(Box::new(MoveStep { attempt, step }))];
         self.submit(Proposal { shard: Some(shard), commands });
