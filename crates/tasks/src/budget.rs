@@ -40,6 +40,12 @@ const SMALL_BUCKET_EXCESS_MAX: u64 = 1 << 20;
 /// Even a small budget allows one expensive step. So with this much excess in the entry, no bucket has any budget.
 const ENTRY_EXCESS_MAX: u64 = 8 * BUCKET_EXCESS_MAX;
 
+#[cfg(test)]
+thread_local! {
+    /// Multiplies all measured work, so that the small tasks of the randomized test can use up a budget.
+    pub(crate) static WORK_SCALE: std::cell::Cell<u64> = const { std::cell::Cell::new(1) };
+}
+
 /// Whether a caller waits for some work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkKind {
@@ -94,6 +100,8 @@ impl WorkBudget {
         }
 
         let work = store.work();
+        #[cfg(test)]
+        let work = work * WORK_SCALE.get();
         let excess = work.saturating_sub(self.free_until);
         self.bucket_excess += excess;
         self.entry_excess += excess;

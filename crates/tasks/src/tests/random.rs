@@ -51,6 +51,7 @@ fn run(case: &mut TestCase) {
             (3, Cluster::export),
             (3, Cluster::read),
             (2, Cluster::set_clock),
+            (2, Cluster::scale_work),
             (2, Cluster::upgrade),
             (1, Cluster::renew),
             (1, Cluster::quarantine),

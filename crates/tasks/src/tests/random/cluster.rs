@@ -16,6 +16,7 @@ use super::leader::BucketMove;
 use super::promises::StoredTask;
 use super::values::QUEUES;
 use super::{kinds, print};
+use crate::budget::WORK_SCALE;
 use crate::command::{Command, PurgeCursor};
 use crate::meter::MeteredStore;
 use crate::outcome::{Outcome, Settled};
@@ -137,6 +138,7 @@ impl Shard {
 impl<'c> Cluster<'c> {
     pub(super) fn new(case: &'c mut TestCase, version: ClusterVersion) -> Self {
         case.log(|| format!("start with cluster version {}", version.number()));
+        WORK_SCALE.set(1);
         let mut cluster = Self {
             case,
             shards: vec![Shard::new(START, START)],
@@ -227,6 +229,13 @@ impl<'c> Cluster<'c> {
         self.case.log(|| format!("change the wall clock of shard {shard} by {change} ms"));
         let wall = &mut self.shards[shard].time.wall;
         *wall = Millis(wall.0.saturating_add_signed(change));
+    }
+
+    /// Lets a budget end after dozens of row accesses, after a few, or as usual.
+    pub(super) fn scale_work(&mut self) {
+        let scale = self.case.pick(&[1, 1 << 12, 1 << 15, 1 << 18]);
+        self.case.log(|| format!("multiply all work by {scale}"));
+        WORK_SCALE.set(scale);
     }
 
     pub(super) fn restart_replica(&mut self) {

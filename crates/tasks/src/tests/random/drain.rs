@@ -4,6 +4,7 @@ use z4_types::{Duration, QueueName, TaskState, TaskStates};
 
 use super::cluster::Cluster;
 use super::values::{NAMES, QUEUES};
+use crate::budget::WORK_SCALE;
 use crate::command::{Command, Pause, Purge, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict};
 use crate::outcome::Outcome;
 use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch};
@@ -14,6 +15,7 @@ const IDLE_ROUNDS_MAX: u32 = 8;
 impl Cluster<'_> {
     pub(super) fn drain(&mut self) {
         self.case.log(|| "drain".into());
+        WORK_SCALE.set(1);
         self.wait_out_quarantines();
         for _ in 0..100 {
             self.take_move_step();

@@ -60,6 +60,8 @@ fieldless!(on_failure of OnFailure: 1 Cancel, 1 Run, 1 Wait);
 fieldless!(overlap of Overlap: 1 Skip, 1 Allow, 2 BufferOne, 1 CancelPrevious);
 fieldless!(set_mode of SetMode: 8 Upsert, 1 Create, 1 Update);
 
+const OVER_BUDGET: &str = "Outcome::OverBudget";
+
 /// Returns the commands, verdicts and steps that must each succeed in a long run.
 pub(super) fn goals() -> Vec<&'static str> {
     [
@@ -71,12 +73,16 @@ pub(super) fn goals() -> Vec<&'static str> {
         RequeueStepKind::ALL.names,
         FiringKind::ALL.names,
         SourceKind::ALL.names,
+        &[OVER_BUDGET],
     ]
     .concat()
 }
 
 /// Records the goals that a command has reached.
 pub(super) fn count_success(case: &mut TestCase, command: &Command, outcome: &Outcome) {
+    if *outcome == Outcome::OverBudget {
+        case.reach(OVER_BUDGET);
+    }
     if !has_succeeded(outcome) {
         return;
     }
