@@ -1,7 +1,10 @@
 //! The record of a paused queue or schedule: since when, why, and by whom.
 
 use serde::{Deserialize, Serialize};
+use z4_machine::bug_log::{self, BugLog, WorkScope};
 use z4_types::{Millis, Time};
+
+use crate::{Fault, Read};
 
 /// Who has paused a queue or schedule, when and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +34,26 @@ impl Paused {
             author: Self::BY_RESTORE.into(),
             until: None,
         })
+    }
+
+    /// The author of the pause that is shown for quarantined work.
+    pub const BY_QUARANTINE: &str = "<quarantine>";
+
+    /// Returns that pause, if one of `scopes` is quarantined. Its end is a wall clock time.
+    pub(crate) fn by_quarantine(
+        store: &dyn Read,
+        scopes: &[WorkScope],
+        time: Time,
+    ) -> Result<Option<Self>, Fault> {
+        let records = BugLog::decode(store.get(bug_log::KEY)?.as_deref())?.records.into_iter();
+        let current =
+            records.filter(|record| time.elapsed < record.until && scopes.contains(&record.culprit.scope));
+        Ok(current.max_by_key(|record| record.until).map(|record| Self {
+            since: record.at.wall,
+            note: format!("z4 hit a bug ({})", record.culprit.operation),
+            author: Self::BY_QUARANTINE.into(),
+            until: Some(time.wall_at(record.until)),
+        }))
     }
 
     /// Converts the end of a pause (`until`) from elapsed time to wall clock time, to show it to a caller.

@@ -247,10 +247,18 @@ fn paused(queue: &str, paused: Paused) -> Explanation {
     let Paused { since, note, author, until } = paused;
     let by = if author.is_empty() { String::new() } else { format!(" by {author}") };
     let why = if note.is_empty() { String::new() } else { format!(": {note}") };
-    let because = format!("queue {queue} was paused at {}{by}{why}", time(since));
+    let is_quarantine = author == Paused::BY_QUARANTINE && until.is_some();
+    let because = if is_quarantine {
+        format!("work in queue {queue} was quarantined at {}{why}", time(since))
+    } else {
+        format!("queue {queue} was paused at {}{by}{why}", time(since))
+    };
     let remedy = match until {
         None if author == Paused::BY_RESTORE => "run `z4t restore --release`".to_owned(),
         None => "resume the queue".to_owned(),
+        Some(until) if is_quarantine => {
+            format!("z4 tries again at {}; report the bug with `z4t bug-report`", time(until))
+        }
         Some(until) => {
             format!("wait until {}, when a delivery is tried, or resume the queue now", time(until))
         }

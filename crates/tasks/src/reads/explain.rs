@@ -10,6 +10,7 @@
 //! - If the queue has ageing, the tasks before this one are still counted by their original priority.
 
 use serde::{Deserialize, Serialize};
+use z4_machine::bug_log::WorkScope;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
@@ -151,6 +152,10 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         Some(value) => State::read(id, value)?,
         None => (State::pristine(id, &item), Texts::default()),
     };
+    if let Some(paused) = quarantine_of(store, id, &state, time)? {
+        return Ok(Some(Why::QueuePaused(paused)));
+    }
+
     let why = match state.phase {
         TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
             Some(Why::Finished { state: state.phase, at: state.at })
@@ -199,6 +204,20 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
     let tasks = ahead(store, bucket, number, group, id, &state, now)?;
     let is_next = tasks == 0 && before == 0;
     Ok(Some(if is_next { Why::Next } else { Why::Behind { tasks, groups: before, class } }))
+}
+
+/// Returns the quarantine that holds up the next step of a task, if there is one.
+fn quarantine_of(store: &dyn Read, id: TaskId, state: &State, time: Time) -> Result<Option<Paused>, Fault> {
+    let (task, queue, timers) =
+        (WorkScope::Task(id), WorkScope::Queue(id.queue()), WorkScope::Timers(id.bucket()));
+    let scopes: &[WorkScope] = match state.phase {
+        TaskState::Leased if state.at <= time.elapsed => &[task, queue, timers],
+        TaskState::Leased => &[task, queue],
+        TaskState::Waiting | TaskState::Blocked if state.ttl_at <= time.wall => &[task, queue, timers],
+        TaskState::Waiting if state.tried_at(time) <= time.wall => &[queue],
+        _ => return Ok(None),
+    };
+    Paused::by_quarantine(store, scopes, time)
 }
 
 /// Returns the reason why nothing of this queue is delivered, if there is one.

@@ -8,6 +8,7 @@
 //!   why.
 
 use serde::{Deserialize, Serialize};
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Millis, QueueName, Time, Token};
 
 use crate::fair::{Gate, Groups, Reason};
@@ -79,6 +80,7 @@ pub fn explain_queue(
     let Time { wall, elapsed } = time;
     let Some((number, queue)) = bucket.named(queue.as_str()) else { return Ok(None) };
     let mut holds = Vec::from_iter(Paused::by_restore(machine.policies()).map(Hold::Paused));
+    holds.extend(Paused::by_quarantine(store, &[WorkScope::Queue(number)], time)?.map(Hold::Paused));
     if let Some(paused) = queue.paused(elapsed) {
         holds.push(Hold::Paused(paused.clone().shown(time)));
     } else if queue.is_half_open(elapsed) && queue.served.probe != Token(0) {
