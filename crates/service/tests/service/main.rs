@@ -1,5 +1,7 @@
 //! The service on real hosts. The tests of the doors check its calls one by one; these check what no door can show.
 
+mod partial_results;
+
 use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};

@@ -1,0 +1,96 @@
+//! A shard can do only part of a command. The service must finish the rest, or say that it is left.
+
+use z4_host::Host;
+use z4_service::{Caller, Deadline, Service, Session};
+use z4_tasks::RequeueState;
+use z4_tasks::command::{Key, NewTask, OnConflict, Target};
+use z4_testkit::{TIMEOUT, until};
+use z4_types::{RequestId, TaskId};
+
+use super::{in_memory, queue};
+
+/// Reading a large task this often takes three work budgets.
+const READS: usize = 400;
+
+async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
+    let (_stop, stopping) = tokio::sync::watch::channel(false);
+    let host = Host::start(in_memory()).await.expect("starts");
+    test(&Service::start(host.handle().clone(), stopping).session(Caller::Anonymous)).await;
+}
+
+fn deadline() -> Deadline {
+    Deadline::of(None, TIMEOUT)
+}
+
+fn large(task: NewTask) -> NewTask {
+    NewTask { payload: vec![b'x'; 900_000].into(), ..task }
+}
+
+async fn push(session: &Session, name: &str, task: NewTask) -> TaskId {
+    let made = session.call_until(deadline()).tasks().push(queue(name), None, &[task]).await;
+    made.expect("answers").remove(0).expect("is created").id
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_over_the_budget_is_finished() {
+    on_a_host(async |session| {
+        let id = push(session, "mail", large(NewTask::default())).await;
+
+        let results = session.call_until(deadline()).tasks().run_now(vec![Target::id(id, None); READS]).await;
+        assert_eq!(results.expect("answers").iter().flatten().count(), READS);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_over_the_budget_is_finished() {
+    on_a_host(async |session| {
+        let id = push(session, "mail", large(NewTask::default())).await;
+        let line = serde_json::json!({ "id": id.to_string(), "queue": "mail", "state": "waiting" });
+        let lines = vec![line.to_string(); READS];
+
+        let results = session.call_until(deadline()).recovery().import_tasks(queue("mail"), &lines).await;
+        assert_eq!(results.expect("answers").iter().flatten().count(), READS);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_push_over_the_budget_is_finished_if_it_has_a_request_id() {
+    on_a_host(async |session| {
+        let keyed = |number: usize| {
+            let key = Key { name: number.to_string(), on_conflict: OnConflict::Replace, ..Key::default() };
+            NewTask { key: Some(Box::new(key)), group: Some("g".into()), ..NewTask::default() }
+        };
+        let tasks = Vec::from_iter((0..60).map(keyed));
+        for task in &tasks {
+            push(session, "mail", large(task.clone())).await;
+        }
+
+        let made =
+            session.call_until(deadline()).tasks().push(queue("mail"), Some(RequestId(1)), &tasks).await;
+        assert_eq!(made.expect("answers").iter().flatten().count(), tasks.len());
+        let stats = session.call().queues().counts(&queue("mail")).await.expect("answers").stats;
+        assert_eq!((stats.waiting, stats.cancelled, stats.bytes), (60, 60, 0));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_requeue_fails_if_a_task_stays_for_its_dependent() {
+    on_a_host(async |session| {
+        let awaited = push(session, "mail", NewTask::default()).await;
+        push(session, "mail", NewTask::default()).await;
+        push(session, "other", NewTask { after: [awaited].into(), ..NewTask::default() }).await;
+
+        let mail = queue("mail");
+        session.call().queues().start_requeue(&mail, Some(queue("other")), None).await.expect("starts");
+        let requeue = until("the requeue ends", async || {
+            session.call().queues().setup(&mail).await.ok()?.config.requeues.pop_if(|last| !last.is_running())
+        })
+        .await;
+        assert_eq!(requeue.moved, 1);
+        assert!(matches!(requeue.state, RequeueState::Failed(_)), "{requeue:?}");
+    })
+    .await;
+}
