@@ -218,11 +218,16 @@ impl Bucket {
         }
 
         // A task behind this one would have an edge. If there is none, a damaged body need not stop the shard.
-        if self.queue(state.queue)?.stats.awaited == 0 {
+        // Cluster version 2 looks anyway, and can find a next task that has lost its edge by being sent back.
+        let may_have_next = self.queue(state.queue)?.stats.awaited > 0;
+        if !may_have_next && self.version >= ClusterVersion::THIRD {
             return Ok(None);
         }
-        let value =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let value = match store.get(&key::body(id)) {
+            Err(_) if !may_have_next => return Ok(None),
+            value => value?,
+        };
+        let value = value.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
         let item = read_unlabelled_body(&value)?;
         let holder = item.key.map(|key| holder(store, id.queue(), key.name)).transpose()?.flatten();
         let Some(holder) = holder.filter(|holder| holder.id == id || self.version < ClusterVersion::THIRD)
