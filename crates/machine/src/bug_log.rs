@@ -68,6 +68,10 @@ pub enum WorkScope {
     },
     /// All commands of a class, such as the pushes to one queue.
     CommandClass(u64),
+    /// Unblocking or cancelling the dependents of a task that has ended.
+    TaskDependents(TaskId),
+    /// The same for all tasks of a queue. The bug may be in another user's dependents, so the queue keeps delivering.
+    QueueDependents(u32),
 }
 
 /// The work that a failure is blamed on.
@@ -119,6 +123,7 @@ impl WorkScope {
     pub fn wider(self) -> Option<Self> {
         match self {
             Self::Task(id) => Some(Self::Queue(id.queue())),
+            Self::TaskDependents(id) => Some(Self::QueueDependents(id.queue())),
             Self::Command { class: class @ 1.., .. } => Some(Self::CommandClass(class)),
             _ => None,
         }
@@ -134,6 +139,8 @@ impl WorkScope {
             Self::Timers(bucket) => (5, bucket.number().into()),
             Self::Command { class, content } => (6, u128::from(class) << 64 | u128::from(content)),
             Self::CommandClass(class) => (7, class.into()),
+            Self::TaskDependents(id) => (8, id.0),
+            Self::QueueDependents(queue) => (9, queue.into()),
         };
         out.push(kind);
         put_u128(out, value);
@@ -151,6 +158,8 @@ impl WorkScope {
             5 => Self::Timers(bucket?),
             6 => Self::Command { class: (value >> 64) as u64, content: value as u64 },
             7 => Self::CommandClass(value as u64),
+            8 => Self::TaskDependents(TaskId(value)),
+            9 => Self::QueueDependents(value as u32),
             _ => return Err(Malformed("scope kind")),
         })
     }
@@ -285,12 +294,17 @@ impl Quarantine {
         self.0.is_empty()
     }
 
-    /// Returns whether `scope`, or the wider scope that contains it, is quarantined.
+    /// Returns whether `scope`, or a wider scope that contains it, is quarantined.
     #[inline]
     #[must_use]
     pub fn covers(&self, scope: WorkScope) -> bool {
-        let contains = |scope| self.0.contains_key(&scope);
-        !self.is_empty() && (contains(scope) || scope.wider().is_some_and(contains))
+        !self.is_empty() && self.contains(scope)
+    }
+
+    #[cold]
+    fn contains(&self, scope: WorkScope) -> bool {
+        let by_task = matches!(scope, WorkScope::TaskDependents(id) if self.contains(WorkScope::Task(id)));
+        by_task || self.0.contains_key(&scope) || scope.wider().is_some_and(|wider| self.contains(wider))
     }
 
     /// Returns whether any command of this class is quarantined. If not, commands need not be hashed.

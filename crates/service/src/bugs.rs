@@ -128,6 +128,8 @@ fn effect(record: &BugRecord) -> String {
         WorkScope::CommandClass(_) => "all such commands for this queue".into(),
         WorkScope::Task(id) => format!("the acks and timers of task {id}"),
         WorkScope::Queue(_) => "the deliveries, acks and timers of this queue".into(),
+        WorkScope::TaskDependents(id) => format!("the dependents of task {id}"),
+        WorkScope::QueueDependents(_) => "the dependents of this queue's tasks".into(),
         WorkScope::Schedules(_) => "the schedules of this queue".into(),
         WorkScope::Cleanup(bucket) => format!("the deletion of old data in bucket {}", bucket.number()),
         WorkScope::Timers(bucket) => format!("the timers of all queues in bucket {}", bucket.number()),

@@ -133,7 +133,7 @@ fn scope_of_timer(key: &[u8], value: &[u8]) -> Option<WorkScope> {
     let scope = match key.first()? {
         b'L' => LeaseRow::read(key, value).map(|lease| WorkScope::Task(lease.id)),
         b'X' => key::read_ttl(key).map(|(_, id)| WorkScope::Task(id)),
-        b'Y' => key::read_ending(key).map(|(id, _)| WorkScope::Task(task_of(id))),
+        b'Y' => key::read_ending(key).map(|(id, _)| WorkScope::TaskDependents(task_of(id))),
         b't' => key::read_slot(key).map(|(_, queue, ..)| WorkScope::Schedules(queue)),
         _ => return None,
     };

@@ -39,7 +39,7 @@ impl Machine {
                 notices.retain(|notice| self.serves(notice.to));
                 let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
                 for notice in notices {
-                    let scope = WorkScope::Task(task_of(notice.task));
+                    let scope = WorkScope::TaskDependents(task_of(notice.task));
                     let told = self.within(store, notice.to, |bucket, store| {
                         bucket.isolated(scope, |bucket| bucket.notify(store, notice, left))
                     })?;

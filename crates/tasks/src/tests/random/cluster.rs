@@ -270,6 +270,8 @@ impl<'c> Cluster<'c> {
         let id = self.id();
         let scope = self.case.pick(&[
             WorkScope::Task(id),
+            WorkScope::TaskDependents(id),
+            WorkScope::QueueDependents(id.queue()),
             WorkScope::Queue(id.queue()),
             WorkScope::Schedules(id.queue()),
             WorkScope::Cleanup(id.bucket()),
