@@ -105,10 +105,45 @@ impl Machine {
     /// # Errors
     /// If storage fails.
     pub fn notices(&self, store: &dyn Read, busy: &BucketSet, limit: usize) -> Result<Vec<Notice>, Fault> {
+        self.notices_between(store, [&key::NOTICES[0], &key::NOTICES[1]], busy, limit)
+    }
+
+    /// Like [`Machine::notices`], but begins after the pair of buckets that `last` was sent between, and wraps around.
+    /// So notices that are never handled, because of a quarantine, cannot fill every page.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn notices_after(
+        &self,
+        store: &dyn Read,
+        last: Notice,
+        busy: &BucketSet,
+        limit: usize,
+    ) -> Result<Vec<Notice>, Fault> {
+        let cursor = key::notice(last.task.bucket(), last.to, u64::MAX);
+        let mut notices = self.notices_between(store, [&cursor, &key::NOTICES[1]], busy, limit)?;
+        if notices.len() < limit {
+            notices.extend(self.notices_between(
+                store,
+                [&key::NOTICES[0], &cursor],
+                busy,
+                limit - notices.len(),
+            )?);
+        }
+        Ok(notices)
+    }
+
+    fn notices_between(
+        &self,
+        store: &dyn Read,
+        [first, end]: [&[u8]; 2],
+        busy: &BucketSet,
+        limit: usize,
+    ) -> Result<Vec<Notice>, Fault> {
         let (mut notices, mut malformed) = (Vec::new(), None);
-        let mut from = Some(key::NOTICES[0].to_vec()).filter(|_| !self.policies.is_held);
-        while let Some(start) = from.take() {
-            store.scan(&start, Some(&key::NOTICES[1]), &mut |_, value| match Notice::read_row(value) {
+        let mut from = Some(first.to_vec()).filter(|_| !self.policies.is_held);
+        while let Some(start) = from.take().filter(|start| **start < *end) {
+            store.scan(&start, Some(end), &mut |_, value| match Notice::read_row(value) {
                 Ok(notice) if self.serves(notice.task.bucket()) && !busy.contains(notice.to) => {
                     notices.push(notice);
                     notices.len() < limit

@@ -17,11 +17,14 @@ pub(super) struct Courier {
     waiting: Option<(BucketSet, Reply<Vec<Notice>>)>,
     /// Whether the rows may have notices that the courier has not been given yet.
     may_have_notices: bool,
+    /// The end of the latest page that was full. Later pages begin after it.
+    cursor: Option<Notice>,
 }
 
 impl Courier {
     pub(super) fn wait(&mut self, busy: BucketSet, reply: Reply<Vec<Notice>>) {
-        *self = Self { waiting: Some((busy, reply)), may_have_notices: true };
+        self.waiting = Some((busy, reply));
+        self.may_have_notices = true;
     }
 
     /// Notes that a log entry has added notices, or has opened buckets that may have some.
@@ -36,7 +39,14 @@ impl Courier {
     /// Answers the courier if there are notices for it.
     pub(super) fn look(&mut self, machine: &Machine, rows: &dyn Read) -> Result<(), Fault> {
         let Some((busy, _)) = self.waiting.as_ref().filter(|_| self.may_have_notices) else { return Ok(()) };
-        let notices = machine.notices(rows, busy, NOTICES_MAX)?;
+        let notices = match self.cursor {
+            Some(last) => machine.notices_after(rows, last, busy, NOTICES_MAX)?,
+            None => machine.notices(rows, busy, NOTICES_MAX)?,
+        };
+        if notices.len() == NOTICES_MAX {
+            self.cursor = notices.last().copied();
+        }
+
         self.may_have_notices = false;
         if let Some((_, reply)) = self.waiting.take_if(|_| !notices.is_empty()) {
             reply(Ok(notices));
