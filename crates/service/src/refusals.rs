@@ -37,7 +37,9 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::NoRoomForResult(_) => {
             Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
         }
-        Refusal::Quarantined(_) => Failure::new(Kind::Internal, reason::INTERNAL, why.to_string()),
+        Refusal::Quarantined(_) | Refusal::RowQuarantined => {
+            Failure::new(Kind::Internal, reason::INTERNAL, why.to_string())
+        }
         Refusal::OverBudget => Failure::new(Kind::Overloaded, reason::OVERLOADED, why.to_string())
             .with_retry_after(Duration::from_millis(z4_host::RETRY_AFTER.0)),
         Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),

@@ -15,6 +15,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "Outcome::OverBudget"),
     (3, "Refusal::OverBudget"),
     (3, "Refusal::TaskNotMovable"),
+    (3, "Refusal::RowQuarantined"),
 ];
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \

@@ -1,10 +1,13 @@
 //! Offer: creates the tasks of a hand-over, and stores their receipt in the same entry (`hand_over.rs`).
 
-use z4_types::QueueName;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+use z4_machine::bug_log::WorkScope;
+use z4_types::{ClusterVersion, QueueName};
 
 use crate::bucket::Bucket;
 use crate::codec::{Stored as _, encode_create, read_create};
 use crate::command::NewTask;
+use crate::culprit::{HAND_OVER, command_class};
 use crate::hand_over::{Offer, Receipt, Source};
 use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal, Taken};
@@ -31,14 +34,33 @@ impl Bucket {
             return Ok(taken);
         }
 
+        let class = command_class(HAND_OVER, offer.queue.as_str());
         let mut rows = Vec::new();
+        let mut has_quarantined_rows = false;
         for (row, task) in offer.rows {
-            let mut made = self.create_single(store, &offer.queue, &task)?;
+            let create = |bucket: &mut Self| {
+                let made = bucket.create_single(store, &offer.queue, &task)?;
 
-            // A bad row of an outbox stays in its table. A follow-up has no such place, and must not vanish.
-            if matches!(offer.source, Source::Bucket(_)) && made.as_ref().is_err_and(|why| !why.will_pass()) {
-                made = self.create_dead(store, &offer.queue, task)?;
-            }
+                // A bad row of an outbox stays in its table. A follow-up has no such place, and must not vanish.
+                let is_bad = made.as_ref().is_err_and(|why| !why.will_pass());
+                if is_bad && matches!(offer.source, Source::Bucket(_)) {
+                    return bucket.create_dead(store, &offer.queue, task);
+                }
+                Ok(made)
+            };
+
+            // A row that triggers a bug waits at its source, and later rows overtake it. Hosts of 0.2.0 could not read
+            // that answer.
+            let made = if self.version >= ClusterVersion::THIRD {
+                let content = xxh3_64_with_seed(&row.tag.to_le_bytes(), row.number);
+                self.isolated(WorkScope::Command { class, content }, create)?
+            } else {
+                Some(create(self)?)
+            };
+            let Some(made) = made else {
+                has_quarantined_rows = true;
+                continue;
+            };
 
             match made {
                 Ok(_) => rows.push(row),
@@ -54,6 +76,8 @@ impl Bucket {
         if !rows.is_empty() {
             taken.receipt = Receipt { version: self.next_token().0, rows };
             taken.receipt.save(store, &receipt_key);
+        } else if has_quarantined_rows {
+            taken.obstacle.get_or_insert(Refusal::RowQuarantined);
         }
         Ok(taken)
     }

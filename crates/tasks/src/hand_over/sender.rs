@@ -13,7 +13,7 @@ use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, Duration, Millis, PlantedBug, QueueName};
 
 use super::{Offer, RowId, Source, SourceRow};
-use crate::outcome::Taken;
+use crate::outcome::{Refusal, Taken};
 
 /// How long a queue gets no offer after it was full or has not answered.
 const BACK_OFF: Duration = Duration(250);
@@ -28,10 +28,18 @@ pub struct Sender {
     source: Source,
     /// A bucket is missing if we do not know its receipt.
     buckets: BTreeMap<BucketId, Phase>,
-    /// The queues whose last offer has failed, and when they get the next one.
-    backing_off: BTreeMap<QueueName, Millis>,
+    /// The queues whose last offer has failed.
+    backing_off: BTreeMap<QueueName, BackOff>,
     /// Used only by the planted bug.
     selected_too_early: Vec<SourceRow>,
+}
+
+#[derive(Debug)]
+struct BackOff {
+    /// When the queue gets its next offer.
+    until: Millis,
+    /// False if the offered rows were at fault, and not the queue.
+    may_be_full: bool,
 }
 
 #[derive(Debug)]
@@ -92,8 +100,8 @@ impl Sender {
 
     /// Returns the queues to leave out of the select, because their rows would only take the room of others.
     pub fn skipped(&mut self, now: Millis) -> BTreeSet<QueueName> {
-        self.backing_off.retain(|_, until| now < *until + FORGOTTEN_AFTER);
-        let waiting = self.backing_off.iter().filter(|(_, until)| now < **until);
+        self.backing_off.retain(|_, back_off| now < back_off.until + FORGOTTEN_AFTER);
+        let waiting = self.backing_off.iter().filter(|(_, back_off)| now < back_off.until);
         let mut skipped: BTreeSet<_> = waiting.map(|(queue, _)| queue.clone()).collect();
 
         for phase in self.buckets.values() {
@@ -125,7 +133,9 @@ impl Sender {
         let Some(Phase::Offered { has_rows, .. }) = self.buckets.remove(&bucket) else { return };
 
         if answer.as_ref().is_none_or(|taken| taken.obstacle.is_some()) {
-            self.backing_off.insert(queue.clone(), now + BACK_OFF);
+            let may_be_full =
+                answer.as_ref().is_none_or(|taken| taken.obstacle != Some(Refusal::RowQuarantined));
+            self.backing_off.insert(queue.clone(), BackOff { until: now + BACK_OFF, may_be_full });
         } else if has_rows {
             self.backing_off.remove(queue);
         }
@@ -150,7 +160,7 @@ impl Sender {
         let mut room = match version {
             None => 0,
             // A refused offer is in the log too, so a queue that may still be full gets a single row.
-            Some(_) if self.backing_off.contains_key(&queue) => 1,
+            Some(_) if self.backing_off.get(&queue).is_some_and(|back_off| back_off.may_be_full) => 1,
             Some(_) => ENTRY_BYTES_TARGET,
         };
         let mut offered = Vec::new();
