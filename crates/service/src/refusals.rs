@@ -207,7 +207,12 @@ pub(crate) fn after_change(what: &str, failure: &Failure) -> Failure {
 
 /// Converts the failure of one part into the failure of the whole batch. The result must not say that nothing was
 /// done, because the other parts may have been done.
-pub(crate) fn in_part(failure: Failure) -> Failure {
+pub(crate) fn in_part(mut failure: Failure) -> Failure {
+    // A retry would hit the same bug, so this failure keeps its kind.
+    if failure.kind == Kind::Internal {
+        failure.message =
+            format!("a part of the batch may have been done. As for the rest: {}", failure.message);
+    }
     if !matches!(failure.kind, Kind::Unavailable | Kind::Overloaded) {
         return failure;
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, Fault, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
+use z4_host::{Error, Fault, Pauses, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
 use z4_tasks::TaskLine;
 use z4_tasks::command::{Command, Import};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
@@ -187,22 +187,35 @@ impl Recovery<'_> {
     /// Proposes an import until the work budget has let all its tasks through, or fails as a whole. If the caller went
     /// on with its next lines instead, their missing dependencies would count as done.
     async fn import_in_portions(self, mut rest: Import) -> Result<Vec<Result<Made, Refusal>>, Failure> {
-        let bucket = BucketId::of(&rest.queue);
         let mut results = Vec::with_capacity(rest.tasks.len());
+        let mut pauses = Pauses::default();
         while !rest.tasks.is_empty() {
-            let proposal = self.0.prepare(&Command::Import(Box::new(rest.clone())), 0, false)?;
-            let portion = match self.0.propose(bucket, Repeat::Safe, proposal, Some).await? {
-                Outcome::Created(portion) => portion,
-                _ => Vec::new(),
+            let portion = match self.import_portion(&rest).await {
+                Ok(portion) => portion,
+                Err(failure) if results.is_empty() => return Err(failure),
+                // If the caller began again, tasks that have been acked meanwhile would come back.
+                Err(failure) if failure.kind == Kind::Overloaded => {
+                    self.0.pause(&mut pauses, failure).await.map_err(in_part)?;
+                    continue;
+                }
+                Err(failure) => return Err(in_part(failure)),
             };
-
-            let done = portion.iter().take_while(|result| **result != Err(Refusal::OverBudget)).count();
-            if done == 0 {
-                return Err(Error::Overloaded(RETRY_AFTER).into());
-            }
-            results.extend(portion.into_iter().take(done));
-            rest.tasks.drain(..done);
+            rest.tasks.drain(..portion.len());
+            results.extend(portion);
         }
         Ok(results)
+    }
+
+    /// Imports as many tasks as one work budget allows, and at least one. Returns their results.
+    async fn import_portion(self, import: &Import) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        let proposal = self.0.prepare(&Command::Import(Box::new(import.clone())), 0, false)?;
+        let outcome = self.0.propose(BucketId::of(&import.queue), Repeat::Safe, proposal, Some).await?;
+        let is_done = |result: &Result<_, _>| *result != Err(Refusal::OverBudget);
+        match outcome {
+            Outcome::Created(all) if all.first().is_some_and(is_done) => {
+                Ok(all.into_iter().take_while(is_done).collect())
+            }
+            _ => Err(Error::Overloaded(RETRY_AFTER).into()),
+        }
     }
 }
