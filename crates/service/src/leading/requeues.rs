@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::Command;
-use z4_tasks::{ListFilter, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
+use z4_tasks::{ListFilter, Requeue, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
 use z4_types::{Failure, Kind, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::RETRY;
@@ -54,6 +54,9 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
     let mut state = RequeueState::Done;
     let mut configured = BTreeSet::new();
     let mut token = String::new();
+    let mut moved = requeue.moved;
+    let mut has_skipped = false;
+    let mut is_second_pass = false;
     loop {
         let began = Instant::now();
         let turn = turns.acquire().await;
@@ -79,17 +82,29 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         let pause =
             rate.map_or(Duration::ZERO, |rate| Duration::from_micros(tasks.len() as u64 * 1_000_000 / rate));
         if !tasks.is_empty() {
-            take_step(session, queue, RequeueStep::Send { id, tasks }).await?;
+            let expected = moved + tasks.len() as u64;
+            moved = take_step(session, queue, RequeueStep::Send { id, tasks }).await?.moved;
+            has_skipped |= moved < expected;
         }
         while session.call().queues().counts(queue).await?.stats.outgoing > 0 {
             sleep((began.elapsed() / 2).clamp(ARRIVAL_POLL, RETRY)).await;
         }
 
         if token.is_empty() {
-            return take_step(session, queue, RequeueStep::End { id, state }).await;
+            if !has_skipped || is_second_pass {
+                break;
+            }
+            // The shard also skips a task that a consumer has just taken. A second pass lists only those that stay.
+            is_second_pass = true;
+            has_skipped = false;
         }
         sleep_until(began + pause).await;
     }
+
+    if has_skipped {
+        state = RequeueState::Failed("tasks have stayed, because other tasks depend on them".into());
+    }
+    take_step(session, queue, RequeueStep::End { id, state }).await.map(drop)
 }
 
 /// A page that is on its way when its target is deleted creates that again, without settings. To notice this too, we
@@ -132,7 +147,7 @@ fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<Qu
     }
 }
 
-async fn take_step(session: &Session, queue: &QueueName, step: RequeueStep) -> Result<(), Failure> {
+async fn take_step(session: &Session, queue: &QueueName, step: RequeueStep) -> Result<Box<Requeue>, Failure> {
     let command = Command::Requeue(queue.clone(), step);
-    accepted(session.call().manage(queue, Repeat::Safe, command, outcome!(Requeued)).await?).map(drop)
+    accepted(session.call().manage(queue, Repeat::Safe, command, outcome!(Requeued)).await?)
 }
