@@ -1,15 +1,16 @@
 //! The service on real hosts. The tests of the doors check its calls one by one; these check what no door can show.
 
 mod partial_results;
+mod quarantines;
 
 use std::time::Duration;
 
 use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
-use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Span, with_tasks};
+use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Session, Span, with_tasks};
 use z4_tasks::command::{Due, NewTask};
 use z4_testkit::TIMEOUT;
-use z4_types::QueueName;
+use z4_types::{QueueName, TaskId};
 
 fn queue(name: &str) -> QueueName {
     QueueName::new(name).expect("valid")
@@ -20,6 +21,21 @@ fn in_memory() -> Config {
     let mut config = with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
     (config.disk, config.sizes.segment_bytes) = (std::sync::Arc::new(MemoryDisk::default()), 1 << 20);
     config
+}
+
+async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
+    let (_stop, stopping) = tokio::sync::watch::channel(false);
+    let host = Host::start(in_memory()).await.expect("starts");
+    test(&Service::start(host.handle().clone(), stopping).session(Caller::Anonymous)).await;
+}
+
+fn deadline() -> Deadline {
+    Deadline::of(None, TIMEOUT)
+}
+
+async fn push(session: &Session, name: &str, task: NewTask) -> TaskId {
+    let made = session.call_until(deadline()).tasks().push(queue(name), None, &[task]).await;
+    made.expect("answers").remove(0).expect("is created").id
 }
 
 #[tokio::test(flavor = "multi_thread")]

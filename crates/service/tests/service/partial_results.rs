@@ -1,34 +1,17 @@
 //! A shard can do only part of a command. The service must finish the rest, or say that it is left.
 
-use z4_host::Host;
-use z4_service::{Caller, Deadline, Service, Session};
 use z4_tasks::RequeueState;
 use z4_tasks::command::{Key, NewTask, OnConflict, Target};
-use z4_testkit::{TIMEOUT, until};
-use z4_types::{RequestId, TaskId};
+use z4_testkit::until;
+use z4_types::RequestId;
 
-use super::{in_memory, queue};
+use super::{deadline, on_a_host, push, queue};
 
 /// Reading a large task this often takes three work budgets.
 const READS: usize = 400;
 
-async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
-    let (_stop, stopping) = tokio::sync::watch::channel(false);
-    let host = Host::start(in_memory()).await.expect("starts");
-    test(&Service::start(host.handle().clone(), stopping).session(Caller::Anonymous)).await;
-}
-
-fn deadline() -> Deadline {
-    Deadline::of(None, TIMEOUT)
-}
-
 fn large(task: NewTask) -> NewTask {
     NewTask { payload: vec![b'x'; 900_000].into(), ..task }
-}
-
-async fn push(session: &Session, name: &str, task: NewTask) -> TaskId {
-    let made = session.call_until(deadline()).tasks().push(queue(name), None, &[task]).await;
-    made.expect("answers").remove(0).expect("is created").id
 }
 
 #[tokio::test(flavor = "multi_thread")]

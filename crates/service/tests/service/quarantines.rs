@@ -1,0 +1,112 @@
+//! Work that triggers a bug must not hold up the healthy work that the leader sends along with it.
+
+use z4_host::failpoint;
+use z4_service::{Lease, Session};
+use z4_tasks::command::{FollowUp, NewTask, Settlement, Target, Verdict, Which};
+use z4_tasks::{Paused, Why};
+use z4_testkit::{TIMEOUT, until};
+use z4_types::{BucketId, TaskId};
+
+use super::{deadline, on_a_host, push, queue};
+
+/// Leases a task of a queue, and reports this verdict.
+async fn work(session: &Session, name: &str, verdict: Verdict) {
+    let lease = Lease { wait: TIMEOUT / 4, ..Lease::new(queue(name)) };
+    let delivery = session.call_until(deadline()).tasks().lease(lease).await.expect("answers").pop();
+    let pick = delivery.unwrap_or_else(|| panic!("queue {name} delivers nothing")).pick;
+    let settlements = vec![Settlement::new(pick.id, pick.token, verdict)];
+    session
+        .call_until(deadline())
+        .tasks()
+        .settle(settlements)
+        .await
+        .expect("answers")
+        .remove(0)
+        .expect("is settled");
+}
+
+fn after(id: TaskId) -> NewTask {
+    NewTask { after: [id].into(), ..NewTask::default() }
+}
+
+/// Ends tasks of the queue `mail`, whose dependents then trigger a bug. Returns when that has been contained.
+async fn fail_dependents(session: &Session, count: usize) {
+    let tasks = || session.call_until(deadline()).tasks();
+    let made = tasks().push(queue("mail"), None, &vec![NewTask::default(); count]).await.expect("answers");
+    let ids = || made.iter().flatten().map(|made| made.id);
+    tasks()
+        .push(queue("failpoint.dependent.check"), None, &Vec::from_iter(ids().map(after)))
+        .await
+        .expect("answers");
+
+    tasks().cancel(ids().map(|id| Target::id(id, None)).collect()).await.expect("answers");
+    until("the quarantine widens", async || session.service().recent_bugs().len() > 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_keeps_delivering_when_its_dependents_fail() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        fail_dependents(session, 10).await;
+
+        let id = push(session, "mail", NewTask::default()).await;
+        assert_eq!(session.call().tasks().explain(Which::Id(id)).await.expect("answers").1.why, Why::Next);
+        work(session, "mail", Verdict::Ack).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_page_of_quarantined_notices_holds_up_no_other_queue() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        fail_dependents(session, 1_100).await;
+
+        // Notices are stored in the order of their buckets.
+        let mut names = (0..10_000).map(|number| format!("queue{number}"));
+        let later = names.find(|name| BucketId::of_name(name) > BucketId::of_name("mail")).expect("exists");
+        let id = push(session, &later, NewTask::default()).await;
+        push(session, "next", after(id)).await;
+        work(session, &later, Verdict::Ack).await;
+        work(session, "next", Verdict::Ack).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_ups_overtake_one_that_fails_and_it_is_kept() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        let follow_up = |payload: &'static str| FollowUp {
+            queue: queue("next"),
+            task: NewTask { payload: payload.into(), ..NewTask::default() },
+        };
+        let follow_ups = ["before", "failpoint.push.check", "after"].map(follow_up).into();
+        push(session, "mail", NewTask::default()).await;
+        work(session, "mail", Verdict::AckThen { result: "".into(), follow_ups }).await;
+
+        for _ in 0..2 {
+            work(session, "next", Verdict::Ack).await;
+        }
+        let outgoing =
+            async || session.call().queues().counts(&queue("mail")).await.expect("answers").stats.outgoing;
+        until("only the failing one is left", async || outgoing().await == 1).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_task_is_explained_by_its_quarantine() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        let expiring = NewTask { ttl: Some(z4_types::Duration(1)), ..NewTask::default() };
+        let id = push(session, "failpoint.timer.check", expiring).await;
+
+        until("the quarantine is named", async || {
+            let (_, explained) = session.call().tasks().explain(Which::Id(id)).await.expect("answers");
+            matches!(explained.why, Why::QueuePaused(paused) if paused.author == Paused::BY_QUARANTINE)
+        })
+        .await;
+    })
+    .await;
+}
