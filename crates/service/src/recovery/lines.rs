@@ -13,7 +13,7 @@ use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
 
 use super::Recovery;
 use crate::leading::link;
-use crate::refused;
+use crate::refusals::{in_part, refused};
 use crate::step::Step;
 use crate::usage::Amount;
 

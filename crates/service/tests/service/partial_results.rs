@@ -1,5 +1,6 @@
 //! A shard can do only part of a command. The service must finish the rest, or say that it is left.
 
+use z4_service::Session;
 use z4_tasks::RequeueState;
 use z4_tasks::command::{Key, NewTask, OnConflict, Target};
 use z4_testkit::until;
@@ -9,18 +10,33 @@ use super::{deadline, on_a_host, push, queue};
 
 /// Reading a large task this often takes three work budgets.
 const READS: usize = 400;
+/// Ending this many large tasks takes two.
+const LARGE_TASKS: usize = 60;
 
 fn large(task: NewTask) -> NewTask {
     NewTask { payload: vec![b'x'; 900_000].into(), ..task }
 }
 
+fn keyed(number: usize) -> NewTask {
+    let key = Key { name: number.to_string(), on_conflict: OnConflict::Replace, ..Key::default() };
+    NewTask { key: Some(Box::new(key)), group: Some("g".into()), ..NewTask::default() }
+}
+
+async fn push_large_tasks(session: &Session) -> Vec<Target> {
+    let mut targets = Vec::new();
+    for number in 0..LARGE_TASKS {
+        targets.push(Target::id(push(session, "mail", large(keyed(number))).await, None));
+    }
+    targets
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_over_the_budget_is_finished() {
     on_a_host(async |session| {
-        let id = push(session, "mail", large(NewTask::default())).await;
+        let targets = push_large_tasks(session).await;
 
-        let results = session.call_until(deadline()).tasks().run_now(vec![Target::id(id, None); READS]).await;
-        assert_eq!(results.expect("answers").iter().flatten().count(), READS);
+        let results = session.call_until(deadline()).tasks().cancel(targets).await;
+        assert_eq!(results.expect("answers").iter().flatten().count(), LARGE_TASKS);
     })
     .await;
 }
@@ -41,20 +57,17 @@ async fn an_import_over_the_budget_is_finished() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_push_over_the_budget_is_finished_if_it_has_a_request_id() {
     on_a_host(async |session| {
-        let keyed = |number: usize| {
-            let key = Key { name: number.to_string(), on_conflict: OnConflict::Replace, ..Key::default() };
-            NewTask { key: Some(Box::new(key)), group: Some("g".into()), ..NewTask::default() }
-        };
-        let tasks = Vec::from_iter((0..60).map(keyed));
-        for task in &tasks {
-            push(session, "mail", large(task.clone())).await;
-        }
+        push_large_tasks(session).await;
+        let tasks = Vec::from_iter((0..LARGE_TASKS).map(keyed));
 
         let made =
             session.call_until(deadline()).tasks().push(queue("mail"), Some(RequestId(1)), &tasks).await;
         assert_eq!(made.expect("answers").iter().flatten().count(), tasks.len());
         let stats = session.call().queues().counts(&queue("mail")).await.expect("answers").stats;
-        assert_eq!((stats.waiting, stats.cancelled, stats.bytes), (60, 60, 0));
+        assert_eq!(
+            (stats.waiting, stats.cancelled, stats.bytes),
+            (LARGE_TASKS as u64, LARGE_TASKS as u64, 0)
+        );
     })
     .await;
 }

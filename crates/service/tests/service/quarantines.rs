@@ -29,10 +29,10 @@ fn after(id: TaskId) -> NewTask {
     NewTask { after: [id].into(), ..NewTask::default() }
 }
 
-/// Ends tasks of the queue `mail`, whose dependents then trigger a bug. Returns when that has been contained.
-async fn fail_dependents(session: &Session, count: usize) {
+/// Ends tasks of a queue, whose dependents then trigger a bug. Returns when that has been contained.
+async fn fail_dependents(session: &Session, name: &str, count: usize) {
     let tasks = || session.call_until(deadline()).tasks();
-    let made = tasks().push(queue("mail"), None, &vec![NewTask::default(); count]).await.expect("answers");
+    let made = tasks().push(queue(name), None, &vec![NewTask::default(); count]).await.expect("answers");
     let ids = || made.iter().flatten().map(|made| made.id);
     tasks()
         .push(queue("failpoint.dependent.check"), None, &Vec::from_iter(ids().map(after)))
@@ -40,14 +40,16 @@ async fn fail_dependents(session: &Session, count: usize) {
         .expect("answers");
 
     tasks().cancel(ids().map(|id| Target::id(id, None)).collect()).await.expect("answers");
-    until("the quarantine widens", async || session.service().recent_bugs().len() > 8).await;
+    let bugs =
+        || session.service().recent_bugs().into_iter().filter(|bug| bug.queue.as_deref() == Some(name));
+    until("the quarantine widens", async || bugs().count() > 8).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_queue_keeps_delivering_when_its_dependents_fail() {
     failpoint::arm_process();
     on_a_host(async |session| {
-        fail_dependents(session, 10).await;
+        fail_dependents(session, "mail", 10).await;
 
         let id = push(session, "mail", NewTask::default()).await;
         assert_eq!(session.call().tasks().explain(Which::Id(id)).await.expect("answers").1.why, Why::Next);
@@ -60,14 +62,17 @@ async fn a_queue_keeps_delivering_when_its_dependents_fail() {
 async fn a_full_page_of_quarantined_notices_holds_up_no_other_queue() {
     failpoint::arm_process();
     on_a_host(async |session| {
-        fail_dependents(session, 1_100).await;
-
         // Notices are stored in the order of their buckets.
-        let mut names = (0..10_000).map(|number| format!("queue{number}"));
-        let later = names.find(|name| BucketId::of_name(name) > BucketId::of_name("mail")).expect("exists");
-        let id = push(session, &later, NewTask::default()).await;
+        let mut names = ["a", "b", "c", "d", "e", "f"];
+        names.sort_by_key(|name| BucketId::of_name(name));
+        let [earlier @ .., later] = names;
+        for name in earlier {
+            fail_dependents(session, name, 250).await;
+        }
+
+        let id = push(session, later, NewTask::default()).await;
         push(session, "next", after(id)).await;
-        work(session, &later, Verdict::Ack).await;
+        work(session, later, Verdict::Ack).await;
         work(session, "next", Verdict::Ack).await;
     })
     .await;
