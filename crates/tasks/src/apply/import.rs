@@ -80,6 +80,11 @@ impl Bucket {
             return Ok(Ok(Made { id, existed: true }));
         }
 
+        // Looking up a predecessor can change it, and `found` would then be stale.
+        if self.version >= ClusterVersion::THIRD && task.after.contains(&id) {
+            return Ok(Err(Refusal::AfterUnknown(id)));
+        }
+
         let ahead = self.ahead_with_key(store, queue, &task)?;
         if let Some(key) = &item.key
             && ahead.is_none()

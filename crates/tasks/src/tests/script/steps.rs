@@ -4,7 +4,7 @@
 //! ack ID then=QUEUE,… [options of push]     set QUEUE dlq=QUEUE     sendback ID to=QUEUE
 //! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
-//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE
+//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID]
 //! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
 //! look BATCH                                takes the leader's steps, and prints the counts
 //! ```
@@ -83,19 +83,31 @@ impl Runner {
             "join" => self.join(self.id(line.about[0]), &queue(line.about[1])),
             "look" => self.look(self.id(line.about[0])),
             "export" => self.exported = crate::export(&self.store, &line.queue(), None).expect("reads"),
-            "import" => self.import(line.queue()),
+            "import" => self.import(line),
             _ => return false,
         }
         true
     }
 
-    fn import(&mut self, queue: QueueName) {
+    fn import(&mut self, line: &Line<'_>) {
         self.store.has_imports = true;
-        let tasks =
-            self.exported.iter().map(|line| line.clone().into_task(Millis(self.clock)).expect("is valid"));
-        let import = Import { queue, tasks: tasks.collect(), standings: crate::Standings::new() };
-        let outcome = self.propose(Command::Import(Box::new(import)));
-        assert!(matches!(&outcome, Outcome::Created(made) if made.iter().all(Result::is_ok)), "{outcome:?}");
+        let mut lines = self.exported.clone();
+        if let Some(awaited) = line.values.get("awaits") {
+            for exported in &mut lines {
+                exported.after = vec![self.id(awaited).to_string()];
+                exported.waits_for_retry = true;
+            }
+        }
+
+        let tasks = lines.into_iter().map(|line| line.into_task(Millis(self.clock)).expect("is valid"));
+        let import =
+            Import { queue: line.queue(), tasks: tasks.collect(), standings: crate::Standings::new() };
+        let Outcome::Created(made) = self.propose(Command::Import(Box::new(import))) else {
+            panic!("an import")
+        };
+        for refusal in made.into_iter().filter_map(Result::err) {
+            self.say(format_args!("{}", super::print::refused(&refusal)));
+        }
     }
 
     fn send(&mut self, bucket: BucketId, rounds: u64) {
