@@ -89,7 +89,7 @@ impl HandOver {
         self.sender.cleaned();
 
         let skipped = self.sender.skipped(self.now());
-        let is_waiting = !skipped.is_empty();
+        let is_waiting = !skipped.is_empty() || self.sender.has_parked_rows();
         let offers = self.sender.selected(rows.select(skipped).await?);
         if offers.is_empty() {
             self.obstacle.take_if(|_| !is_waiting);

@@ -37,7 +37,7 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::NoRoomForResult(_) => {
             Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
         }
-        Refusal::Quarantined(_) | Refusal::RowQuarantined => {
+        Refusal::Quarantined(_) | Refusal::RowQuarantined(_) => {
             Failure::new(Kind::Internal, reason::INTERNAL, why.to_string())
         }
         Refusal::OverBudget => Failure::new(Kind::Overloaded, reason::OVERLOADED, why.to_string())

@@ -592,9 +592,9 @@ pub enum Refusal {
          dependents; let it run here, or cancel it and push a new task"
     )]
     TaskNotMovable(TaskId),
-    /// The offered rows are quarantined, and stay at their source (ADR-0067). Needs cluster version 3.
+    /// This offered row is quarantined, and stays at its source (ADR-0067). Needs cluster version 3.
     #[error(
         "a task on its way to this queue triggers a bug in z4, and waits for a fix; run `z4t bug-report`"
     )]
-    RowQuarantined,
+    RowQuarantined(RowId),
 }

@@ -36,7 +36,6 @@ impl Bucket {
 
         let class = command_class(HAND_OVER, offer.queue.as_str());
         let mut rows = Vec::new();
-        let mut has_quarantined_rows = false;
         for (row, task) in offer.rows {
             let create = |bucket: &mut Self| {
                 let made = bucket.create_single(store, &offer.queue, &task)?;
@@ -49,8 +48,7 @@ impl Bucket {
                 Ok(made)
             };
 
-            // A row that triggers a bug waits at its source, and later rows overtake it. Hosts of 0.2.0 could not read
-            // that answer.
+            // The sender parks a row that triggers a bug. Hosts of 0.2.0 could not read that answer.
             let made = if self.version >= ClusterVersion::THIRD {
                 let content = xxh3_64_with_seed(&row.tag.to_le_bytes(), row.number);
                 self.isolated(WorkScope::Command { class, content }, create)?
@@ -58,8 +56,8 @@ impl Bucket {
                 Some(create(self)?)
             };
             let Some(made) = made else {
-                has_quarantined_rows = true;
-                continue;
+                taken.obstacle = Some(Refusal::RowQuarantined(row));
+                break;
             };
 
             match made {
@@ -76,8 +74,6 @@ impl Bucket {
         if !rows.is_empty() {
             taken.receipt = Receipt { version: self.next_token().0, rows };
             taken.receipt.save(store, &receipt_key);
-        } else if has_quarantined_rows {
-            taken.obstacle.get_or_insert(Refusal::RowQuarantined);
         }
         Ok(taken)
     }

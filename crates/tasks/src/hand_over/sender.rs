@@ -19,6 +19,8 @@ use crate::outcome::{Refusal, Taken};
 const BACK_OFF: Duration = Duration(250);
 /// When such a queue is forgotten, because it has no rows any more.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+/// How long a quarantined row is left out of offers. Each offer writes it to the log again.
+const PARKED_FOR: Duration = Duration::from_secs(10);
 /// The queue must join each batch before an offer is sent, and that must fit into the offer's timeout.
 const BATCHES_PER_OFFER: usize = 64;
 
@@ -28,18 +30,14 @@ pub struct Sender {
     source: Source,
     /// A bucket is missing if we do not know its receipt.
     buckets: BTreeMap<BucketId, Phase>,
-    /// The queues whose last offer has failed.
-    backing_off: BTreeMap<QueueName, BackOff>,
+    /// The queues whose last offer has failed, and when they get the next one.
+    backing_off: BTreeMap<QueueName, Millis>,
+    /// The rows that were quarantined, and when they are offered again.
+    parked: BTreeMap<RowId, Millis>,
+    /// When the current select began.
+    now: Millis,
     /// Used only by the planted bug.
     selected_too_early: Vec<SourceRow>,
-}
-
-#[derive(Debug)]
-struct BackOff {
-    /// When the queue gets its next offer.
-    until: Millis,
-    /// False if the offered rows were at fault, and not the queue.
-    may_be_full: bool,
 }
 
 #[derive(Debug)]
@@ -72,6 +70,8 @@ impl Sender {
             source,
             buckets: BTreeMap::new(),
             backing_off: BTreeMap::new(),
+            parked: BTreeMap::new(),
+            now: Millis(0),
             selected_too_early: Vec::new(),
         }
     }
@@ -100,8 +100,10 @@ impl Sender {
 
     /// Returns the queues to leave out of the select, because their rows would only take the room of others.
     pub fn skipped(&mut self, now: Millis) -> BTreeSet<QueueName> {
-        self.backing_off.retain(|_, back_off| now < back_off.until + FORGOTTEN_AFTER);
-        let waiting = self.backing_off.iter().filter(|(_, back_off)| now < back_off.until);
+        self.now = now;
+        self.parked.retain(|_, until| now < *until);
+        self.backing_off.retain(|_, until| now < *until + FORGOTTEN_AFTER);
+        let waiting = self.backing_off.iter().filter(|(_, until)| now < **until);
         let mut skipped: BTreeSet<_> = waiting.map(|(queue, _)| queue.clone()).collect();
 
         for phase in self.buckets.values() {
@@ -120,6 +122,10 @@ impl Sender {
         }
 
         rows.sort_by_key(|row| row.id);
+        if self.has_parked_rows() {
+            self.remove_parked(&mut rows);
+        }
+
         let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
         for row in rows {
             by_bucket.entry(BucketId::of(&row.queue)).or_default().push(row);
@@ -132,14 +138,45 @@ impl Sender {
         let bucket = BucketId::of(queue);
         let Some(Phase::Offered { has_rows, .. }) = self.buckets.remove(&bucket) else { return };
 
+        if let Some(Taken { obstacle: Some(Refusal::RowQuarantined(row)), .. }) = answer {
+            self.parked.insert(row, now + PARKED_FOR);
+        }
         if answer.as_ref().is_none_or(|taken| taken.obstacle.is_some()) {
-            let may_be_full =
-                answer.as_ref().is_none_or(|taken| taken.obstacle != Some(Refusal::RowQuarantined));
-            self.backing_off.insert(queue.clone(), BackOff { until: now + BACK_OFF, may_be_full });
+            self.backing_off.insert(queue.clone(), now + BACK_OFF);
         } else if has_rows {
             self.backing_off.remove(queue);
         }
         self.buckets.extend(answer.map(|taken| (bucket, Phase::Answered(taken))));
+    }
+
+    /// Returns whether rows wait for a quarantine, so that rounds must go on even without offers.
+    #[must_use]
+    pub fn has_parked_rows(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    /// Removes the parked rows, and the later ones that must not overtake them: those with the same group or key.
+    fn remove_parked(&mut self, rows: &mut Vec<SourceRow>) {
+        let mut held_groups = BTreeSet::new();
+        let mut held_keys = BTreeSet::new();
+        let mut held_queues = BTreeSet::new();
+        rows.retain(|SourceRow { id, queue, task }| {
+            let group = task.group.clone().map(|group| (queue.clone(), group));
+            let key = task.key.as_ref().map(|key| (queue.clone(), key.name.clone()));
+            let is_held = self.parked.contains_key(id)
+                || group.as_ref().is_some_and(|group| held_groups.contains(group))
+                || key.as_ref().is_some_and(|key| held_keys.contains(key));
+            if is_held {
+                held_groups.extend(group);
+                held_keys.extend(key);
+                held_queues.insert(queue.clone());
+            }
+            !is_held
+        });
+
+        // Otherwise a queue with only held rows could fill every select, and starve the other queues.
+        held_queues.retain(|queue| rows.iter().all(|row| row.queue != *queue));
+        self.backing_off.extend(held_queues.into_iter().map(|queue| (queue, self.now + BACK_OFF)));
     }
 
     fn offer(&mut self, bucket: BucketId, rows: Vec<SourceRow>) -> Option<Offer> {
@@ -160,7 +197,7 @@ impl Sender {
         let mut room = match version {
             None => 0,
             // A refused offer is in the log too, so a queue that may still be full gets a single row.
-            Some(_) if self.backing_off.get(&queue).is_some_and(|back_off| back_off.may_be_full) => 1,
+            Some(_) if self.backing_off.contains_key(&queue) => 1,
             Some(_) => ENTRY_BYTES_TARGET,
         };
         let mut offered = Vec::new();
@@ -208,5 +245,32 @@ mod tests {
             }
         };
         assert_eq!(sender.selected((1..1_000).map(row).collect())[0].rows.len(), BATCHES_PER_OFFER);
+    }
+
+    #[test]
+    fn a_quarantined_row_holds_back_only_its_group_and_is_offered_again() {
+        let queue = QueueName::new("packs").expect("is valid");
+        let rows = Vec::from_iter((1..).zip(["a", "b", "a"]).map(|(number, group)| SourceRow {
+            id: RowId { number, tag: 0 },
+            queue: queue.clone(),
+            task: NewTask { group: Some(group.into()), ..NewTask::empty() },
+        }));
+        let mut sender = Sender::new(Source::Outbox(1));
+        sender.buckets.insert(BucketId::of(&queue), Phase::Ready(1));
+        let mut round = |now, obstacle| {
+            sender.cleanup();
+            sender.cleaned();
+            sender.skipped(now);
+            let offer = sender.selected(rows.clone()).remove(0);
+            sender.answered(&queue, Some(Taken { obstacle, ..Taken::default() }), now);
+            Vec::from_iter(offer.rows.iter().map(|(id, _)| id.number))
+        };
+
+        assert_eq!(round(Millis(0), Some(Refusal::RowQuarantined(rows[0].id))), [1, 2, 3]);
+        // The first offer after an obstacle has a single row anyway.
+        for _ in 0..2 {
+            assert_eq!(round(Millis(1_000), None), [2]);
+        }
+        assert_eq!(round(Millis(0) + PARKED_FOR, None), [1, 2, 3]);
     }
 }
