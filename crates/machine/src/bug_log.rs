@@ -68,10 +68,10 @@ pub enum WorkScope {
     },
     /// All commands of a class, such as the pushes to one queue.
     CommandClass(u64),
-    /// Unblocking or cancelling the dependents of a task that has ended.
-    TaskDependents(TaskId),
+    /// Unblocking or cancelling the dependents that a finished task has in one bucket.
+    TaskDependents(TaskId, BucketId),
     /// The same for all tasks of a queue. The bug may be in another user's dependents, so the queue keeps delivering.
-    QueueDependents(u32),
+    QueueDependents(u32, BucketId),
 }
 
 /// The work that a failure is blamed on.
@@ -123,7 +123,7 @@ impl WorkScope {
     pub fn wider(self) -> Option<Self> {
         match self {
             Self::Task(id) => Some(Self::Queue(id.queue())),
-            Self::TaskDependents(id) => Some(Self::QueueDependents(id.queue())),
+            Self::TaskDependents(id, bucket) => Some(Self::QueueDependents(id.queue(), bucket)),
             Self::Command { class: class @ 1.., .. } => Some(Self::CommandClass(class)),
             _ => None,
         }
@@ -139,27 +139,30 @@ impl WorkScope {
             Self::Timers(bucket) => (5, bucket.number().into()),
             Self::Command { class, content } => (6, u128::from(class) << 64 | u128::from(content)),
             Self::CommandClass(class) => (7, class.into()),
-            Self::TaskDependents(id) => (8, id.0),
-            Self::QueueDependents(queue) => (9, queue.into()),
+            Self::TaskDependents(id, _) => (8, id.0),
+            Self::QueueDependents(queue, _) => (9, queue.into()),
         };
         out.push(kind);
         put_u128(out, value);
+        if let Self::TaskDependents(_, bucket) | Self::QueueDependents(_, bucket) = self {
+            put_u32(out, bucket.number().into());
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let kind = reader.u8("scope kind")?;
         let value = reader.u128("scope")?;
-        let bucket = BucketId::new(value as u16).ok_or(Malformed("bucket"));
+        let bucket = |number: u32| BucketId::new(number as u16).ok_or(Malformed("bucket"));
         Ok(match kind {
             1 => Self::Task(TaskId(value)),
             2 => Self::Queue(value as u32),
             3 => Self::Schedules(value as u32),
-            4 => Self::Cleanup(bucket?),
-            5 => Self::Timers(bucket?),
+            4 => Self::Cleanup(bucket(value as u32)?),
+            5 => Self::Timers(bucket(value as u32)?),
             6 => Self::Command { class: (value >> 64) as u64, content: value as u64 },
             7 => Self::CommandClass(value as u64),
-            8 => Self::TaskDependents(TaskId(value)),
-            9 => Self::QueueDependents(value as u32),
+            8 => Self::TaskDependents(TaskId(value), bucket(reader.u32("bucket")?)?),
+            9 => Self::QueueDependents(value as u32, bucket(reader.u32("bucket")?)?),
             _ => return Err(Malformed("scope kind")),
         })
     }
@@ -303,7 +306,7 @@ impl Quarantine {
 
     #[cold]
     fn contains(&self, scope: WorkScope) -> bool {
-        let by_task = matches!(scope, WorkScope::TaskDependents(id) if self.contains(WorkScope::Task(id)));
+        let by_task = matches!(scope, WorkScope::TaskDependents(id, _) if self.contains(WorkScope::Task(id)));
         by_task || self.0.contains_key(&scope) || scope.wider().is_some_and(|wider| self.contains(wider))
     }
 

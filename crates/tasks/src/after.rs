@@ -371,7 +371,7 @@ impl Bucket {
                 return Err(error.into());
             }
             let done = self.each_within_budget(store, &found, |bucket, store, successor| {
-                bucket.isolated(WorkScope::TaskDependents(task_of(predecessor)), |bucket| {
+                bucket.isolated(WorkScope::TaskDependents(task_of(predecessor), bucket.id), |bucket| {
                     if successor.bucket() == bucket.id {
                         bucket.process_edge(store, predecessor, successor, ending)
                     } else {

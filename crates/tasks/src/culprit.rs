@@ -83,7 +83,7 @@ impl Machine {
         };
 
         let queue = match scope {
-            WorkScope::Task(id) | WorkScope::TaskDependents(id) => self.queue_name(id.queue()),
+            WorkScope::Task(id) | WorkScope::TaskDependents(id, _) => self.queue_name(id.queue()),
             WorkScope::Queue(number) => self.queue_name(number),
             // Most buckets have one queue.
             WorkScope::Cleanup(id) | WorkScope::Timers(id) => {

@@ -20,6 +20,7 @@ use z4_machine::failpoint;
 use crate::after::task_of;
 use crate::bucket::Bucket;
 use crate::head::Head;
+use crate::link::Notice;
 use crate::machine::Machine;
 use crate::rows::{LeaseRow, key};
 use crate::{Fault, Read, Visit};
@@ -133,9 +134,17 @@ fn scope_of_timer(key: &[u8], value: &[u8]) -> Option<WorkScope> {
     let scope = match key.first()? {
         b'L' => LeaseRow::read(key, value).map(|lease| WorkScope::Task(lease.id)),
         b'X' => key::read_ttl(key).map(|(_, id)| WorkScope::Task(id)),
-        b'Y' => key::read_ending(key).map(|(id, _)| WorkScope::TaskDependents(task_of(id))),
+        b'Y' => key::read_ending(key).map(|(id, _)| WorkScope::TaskDependents(task_of(id), id.bucket())),
         b't' => key::read_slot(key).map(|(_, queue, ..)| WorkScope::Schedules(queue)),
         _ => return None,
     };
     scope.ok()
+}
+
+impl Notice {
+    /// Returns the scope whose quarantine keeps this notice from being handled.
+    #[must_use]
+    pub fn scope(self) -> WorkScope {
+        WorkScope::TaskDependents(task_of(self.task), self.to)
+    }
 }

@@ -11,7 +11,7 @@ use super::{deadline, on_a_host, push, queue};
 
 /// Leases a task of a queue, and reports this verdict.
 async fn work(session: &Session, name: &str, verdict: Verdict) {
-    let lease = Lease { wait: TIMEOUT / 4, ..Lease::new(queue(name)) };
+    let lease = Lease { wait: TIMEOUT / 2, ..Lease::new(queue(name)) };
     let delivery = session.call_until(deadline()).tasks().lease(lease).await.expect("answers").pop();
     let pick = delivery.unwrap_or_else(|| panic!("queue {name} delivers nothing")).pick;
     let settlements = vec![Settlement::new(pick.id, pick.token, verdict)];
@@ -53,7 +53,12 @@ async fn a_queue_keeps_delivering_when_its_dependents_fail() {
 
         let id = push(session, "mail", NewTask::default()).await;
         assert_eq!(session.call().tasks().explain(Which::Id(id)).await.expect("answers").1.why, Why::Next);
+        let dependent = push(session, "mail", after(id)).await;
         work(session, "mail", Verdict::Ack).await;
+        assert_eq!(
+            session.call().tasks().explain(Which::Id(dependent)).await.expect("answers").1.why,
+            Why::Next
+        );
     })
     .await;
 }
@@ -63,12 +68,13 @@ async fn a_full_page_of_quarantined_notices_holds_up_no_other_queue() {
     failpoint::arm_process();
     on_a_host(async |session| {
         // Notices are stored in the order of their buckets.
-        let mut names = ["a", "b", "c", "d", "e", "f"];
+        let mut names = ["a", "b"];
         names.sort_by_key(|name| BucketId::of_name(name));
-        let [earlier @ .., later] = names;
-        for name in earlier {
-            fail_dependents(session, name, 250).await;
-        }
+        let [earlier, later] = names;
+        fail_dependents(session, earlier, 1_100).await;
+        let awaited =
+            async || session.call().queues().counts(&queue(earlier)).await.expect("answers").stats.awaited;
+        until("all links have become notices", async || awaited().await == 0).await;
 
         let id = push(session, later, NewTask::default()).await;
         push(session, "next", after(id)).await;

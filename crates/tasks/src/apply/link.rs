@@ -2,10 +2,9 @@
 
 use std::iter::once;
 
-use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
-use crate::after::{Ending, read_linked_edge, task_of};
+use crate::after::{Ending, read_linked_edge};
 use crate::bucket::Bucket;
 use crate::codec::{Reader, on_failure_byte};
 use crate::command::OnFailure;
@@ -39,9 +38,8 @@ impl Machine {
                 notices.retain(|notice| self.serves(notice.to));
                 let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
                 for notice in notices {
-                    let scope = WorkScope::TaskDependents(task_of(notice.task));
                     let told = self.within(store, notice.to, |bucket, store| {
-                        bucket.isolated(scope, |bucket| bucket.notify(store, notice, left))
+                        bucket.isolated(notice.scope(), |bucket| bucket.notify(store, notice, left))
                     })?;
                     // A quarantined notice stays at its sender, and holds up no other.
                     let Some(told) = told else { continue };

@@ -152,7 +152,9 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         Some(value) => State::read(id, value)?,
         None => (State::pristine(id, &item), Texts::default()),
     };
-    if let Some(paused) = quarantine_of(store, id, &state, time)? {
+    if !machine.quarantine().is_empty()
+        && let Some(paused) = quarantine_of(store, id, &state, time)?
+    {
         return Ok(Some(Why::QueuePaused(paused)));
     }
 
@@ -215,6 +217,11 @@ fn quarantine_of(store: &dyn Read, id: TaskId, state: &State, time: Time) -> Res
         TaskState::Leased => &[task, queue],
         TaskState::Waiting | TaskState::Blocked if state.ttl_at <= time.wall => &[task, queue, timers],
         TaskState::Waiting if state.tried_at(time) <= time.wall => &[queue],
+        TaskState::Blocked => {
+            let blockers = first_blockers(store, id, BLOCKERS_SHOWN_MAX)?.into_iter();
+            let narrow = blockers.map(|blocker| WorkScope::TaskDependents(blocker, id.bucket()));
+            &Vec::from_iter(narrow.flat_map(|scope| [Some(scope), scope.wider()]).flatten())
+        }
         _ => return Ok(None),
     };
     Paused::by_quarantine(store, scopes, time)

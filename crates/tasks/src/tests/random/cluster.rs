@@ -268,10 +268,11 @@ impl<'c> Cluster<'c> {
     /// Quarantines some background work, as a remedy would.
     pub(super) fn quarantine(&mut self) {
         let id = self.id();
+        let other = BucketId::of(&self.queue());
         let scope = self.case.pick(&[
             WorkScope::Task(id),
-            WorkScope::TaskDependents(id),
-            WorkScope::QueueDependents(id.queue()),
+            WorkScope::TaskDependents(id, other),
+            WorkScope::QueueDependents(id.queue(), other),
             WorkScope::Queue(id.queue()),
             WorkScope::Schedules(id.queue()),
             WorkScope::Cleanup(id.bucket()),
