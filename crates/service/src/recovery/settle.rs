@@ -44,9 +44,21 @@ static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, fr
     })
 });
 
+/// Returns those of the notices that are not quarantined.
+static UNQUARANTINED: Step<Vec<Notice>, Vec<Notice>> =
+    Step::new("recovery.unquarantined", |here, mut notices| {
+        Box::pin(async move {
+            let (_, quarantine) =
+                here.read([], |tasks| Ok(tasks.shard.machine().quarantine().clone())).await?;
+            notices.retain(|notice| !quarantine.covers(notice.scope()));
+            Ok(notices)
+        })
+    });
+
 pub(super) fn offer(service: &Service) {
     USED.offer(service);
     AWAITED.offer(service);
+    UNQUARANTINED.offer(service);
 }
 
 impl Recovery<'_> {
@@ -111,7 +123,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Sends notices until all are handled. One command handles only as many as its limits allow.
+    /// Sends notices until all are handled or quarantined. One command handles only as many as its limits allow.
     async fn notify_all(self, shard: ShardId, mut notices: Vec<Notice>) -> Result<(), Failure> {
         let mut pauses = Pauses::default();
         loop {
@@ -122,6 +134,17 @@ impl Recovery<'_> {
                 // They are handled in order, but a quarantine can leave gaps.
                 let mut handled = handled.iter().peekable();
                 notices.retain(|notice| handled.next_if(|next| *next == notice).is_none());
+            }
+
+            // One bad dependent must not keep the cluster closed. A leader of 0.2.0 cannot answer this.
+            let route = self.0.route(shard, Repeat::Reads);
+            if !notices.is_empty()
+                && let Ok(rest) = self.0.run(route, &UNQUARANTINED, || notices.clone()).await
+            {
+                if rest.len() < notices.len() {
+                    tracing::warn!(%shard, "some dependents are quarantined, and stay blocked after this recovery");
+                }
+                notices = rest;
             }
             if notices.is_empty() {
                 return Ok(());

@@ -95,6 +95,7 @@ async fn inject_all(cluster: &Cluster) -> Result<()> {
 
         bad_ack(cluster, &client, how).await?;
         bad_timer(cluster, &client, how).await?;
+        bad_dependent(cluster, &client, how).await?;
         bad_transaction(cluster, how).await?;
 
         cluster.refuses(&format!("host tag peer1 note=failpoint.registry.{how}"), BUG).await?;
@@ -142,6 +143,15 @@ async fn bad_timer(cluster: &Cluster, client: &Client, how: &str) -> Result<()> 
     WAIT.until("the later timer has fired", has_expired).await?;
     cluster.says("status", &format!("timer in queue {bad} failed. Quarantined")).await?;
     cluster.says(&format!("task export {bad}"), PRIVATE).await.map(drop)
+}
+
+/// The later restore has to finish without unblocking this dependent.
+async fn bad_dependent(cluster: &Cluster, client: &Client, how: &str) -> Result<()> {
+    let first = client.create("awaited", NewTask::new(PRIVATE)).await?;
+    let dependent =
+        client.create(&format!("failpoint.dependent.{how}"), NewTask::new(PRIVATE).after([first])).await?;
+    cluster.z4t(&format!("task cancel {first}")).await?;
+    cluster.says(&format!("task explain {dependent}"), "was quarantined").await.map(drop)
 }
 
 async fn bad_transaction(cluster: &Cluster, how: &str) -> Result<()> {
