@@ -55,16 +55,16 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
     let mut configured = BTreeSet::new();
     let mut token = String::new();
     let mut moved = requeue.moved;
-    let mut has_skipped = false;
-    let mut is_second_pass = false;
     loop {
         let began = Instant::now();
         let turn = turns.acquire().await;
         let page = session.call().tasks().list(listing.clone(), &token).await?;
-        token = page.next_page_token;
+        let page_token = std::mem::replace(&mut token, page.next_page_token);
 
         let mut tasks = Vec::new();
+        let mut listed = BTreeSet::new();
         for task in page.tasks.into_iter().filter(|task| requeue.includes(task.id)) {
+            listed.insert((task.id, task.deliveries));
             match target(session, &requeue.order, &task) {
                 Ok(to) => tasks.push((task.id, to)),
                 Err(why) => state = RequeueState::Failed(format!("task {} has stayed: {why}", task.id)),
@@ -84,27 +84,24 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         if !tasks.is_empty() {
             let expected = moved + tasks.len() as u64;
             moved = take_step(session, queue, RequeueStep::Send { id, tasks }).await?.moved;
-            has_skipped |= moved < expected;
+
+            // The shard skips tasks with dependents, but also those that a consumer has just taken.
+            if moved < expected && state == RequeueState::Done {
+                let left = session.call().tasks().list(listing.clone(), &page_token).await?.tasks;
+                if let Some(task) = left.iter().find(|task| listed.contains(&(task.id, task.deliveries))) {
+                    state = RequeueState::Failed(format!("task {} has stayed: it has dependents", task.id));
+                }
+            }
         }
         while session.call().queues().counts(queue).await?.stats.outgoing > 0 {
             sleep((began.elapsed() / 2).clamp(ARRIVAL_POLL, RETRY)).await;
         }
 
         if token.is_empty() {
-            if !has_skipped || is_second_pass {
-                break;
-            }
-            // The shard also skips a task that a consumer has just taken. A second pass lists only those that stay.
-            is_second_pass = true;
-            has_skipped = false;
+            return take_step(session, queue, RequeueStep::End { id, state }).await.map(drop);
         }
         sleep_until(began + pause).await;
     }
-
-    if has_skipped {
-        state = RequeueState::Failed("tasks have stayed, because other tasks depend on them".into());
-    }
-    take_step(session, queue, RequeueStep::End { id, state }).await.map(drop)
 }
 
 /// A page that is on its way when its target is deleted creates that again, without settings. To notice this too, we
