@@ -170,7 +170,7 @@ impl Recovery<'_> {
             call.audit_series("tasks-imported", queue.as_str(), tasks.len() as u64, text).await;
 
             let standings = link(call, bucket, &after).await?;
-            made = self.import_in_portions(Import { queue, standings, tasks }).await?.into_iter();
+            made = self.import_in_portions(Import { queue, standings, tasks }, &after).await?.into_iter();
         }
 
         // The shard has seen only the good lines. Its results go back to their places among the bad ones.
@@ -186,7 +186,11 @@ impl Recovery<'_> {
 
     /// Proposes an import until the work budget has let all its tasks through, or fails as a whole. If the caller went
     /// on with its next lines instead, their missing dependencies would count as done.
-    async fn import_in_portions(self, mut rest: Import) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+    async fn import_in_portions(
+        self,
+        mut rest: Import,
+        after: &BTreeSet<TaskId>,
+    ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
         let mut results = Vec::with_capacity(rest.tasks.len());
         let mut pauses = Pauses::default();
         while !rest.tasks.is_empty() {
@@ -196,6 +200,8 @@ impl Recovery<'_> {
                 // If the caller began again, tasks that have been acked meanwhile would come back.
                 Err(failure) if failure.kind == Kind::Overloaded => {
                     self.0.pause(&mut pauses, failure).await.map_err(in_part)?;
+                    // The portion may have failed because a predecessor has ended since it was linked.
+                    rest.standings = link(self.0, BucketId::of(&rest.queue), after).await.map_err(in_part)?;
                     continue;
                 }
                 Err(failure) => return Err(in_part(failure)),
