@@ -15,6 +15,7 @@ use z4_types::{BucketId, TaskId, Time};
 
 use crate::codec::{EntryReader, List, Raw, encode, plain_entry};
 use crate::command::{Command, Target, Which};
+use crate::link::LinkStep;
 use crate::machine::Machine;
 use crate::rows::key;
 use crate::{Fault, Read};
@@ -67,6 +68,14 @@ impl Machine {
         let is_shared = unit.is_some() || matches!(command, Some(Ok(Raw::Settle(_) | Raw::Advance { .. })));
         let record = buckets().find_map(|bucket| bucket.writing).map(WorkScope::Queue);
         let unit = record.filter(|scope| is_shared && !self.quarantine.covers(*scope)).or(unit);
+
+        // The notices of many buckets share a command too. We blame those for the failing bucket, one per dry run.
+        let unit = unit.or_else(|| {
+            let Some(Ok(Raw::Link(LinkStep::Notify(notices)))) = &command else { return None };
+            let failed = buckets().find(|bucket| bucket.writing.is_some())?.id;
+            let mut scopes = notices.iter().filter(|notice| notice.to == failed).map(|notice| notice.scope());
+            scopes.find(|scope| !self.quarantine.covers(*scope))
+        });
 
         let (operation, queue) = match &command {
             Some(Ok(command)) => self.describe_command(command),
