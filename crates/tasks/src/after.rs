@@ -309,6 +309,31 @@ impl Bucket {
         Ok(())
     }
 
+    /// Deletes the endings of a task that a quarantine has kept after their dependents were removed. An import gives
+    /// tasks their old ids, so these endings would apply to the dependents that it brings back.
+    pub(crate) fn delete_unneeded_endings(
+        &mut self,
+        store: &mut dyn Store,
+        task: TaskId,
+    ) -> Result<(), Fault> {
+        for id in [task, final_end(task)] {
+            let mut rows = Vec::new();
+            store.scan(
+                &key::ending(id, TaskId(0)),
+                Some(&key::ending(id, TaskId(u128::MAX))),
+                &mut |key, _| {
+                    rows.push(key.to_vec());
+                    true
+                },
+            )?;
+            if !rows.is_empty() && !is_awaited(store, id)? {
+                rows.iter().for_each(|row| store.delete(row));
+                self.endings.set(None);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether tasks have ended and those that wait for them must still be told.
     pub(crate) fn has_endings(&self, store: &dyn Read) -> Result<bool, Fault> {
         if let Some(known) = self.endings.get() {

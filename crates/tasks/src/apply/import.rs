@@ -105,6 +105,9 @@ impl Bucket {
         let history =
             found.map(|found| self.remove_for_import(store, id, found)).transpose()?.unwrap_or_default();
         self.forget_ending(store, id)?;
+        if !self.quarantine.is_empty() {
+            self.delete_unneeded_endings(store, id)?;
+        }
 
         match (item.key, ahead) {
             (None, _) => {}
