@@ -20,9 +20,6 @@ use crate::machine::Machine;
 use crate::rows::key;
 use crate::{Fault, Read};
 
-/// The operation of an `Offer`.
-pub(crate) const HAND_OVER: &str = "hand-over";
-
 impl Machine {
     /// Reads the rows again after a rollback. The commands at the positions `rejected` are left out of the next entry.
     ///
@@ -143,7 +140,7 @@ impl Machine {
 
     fn class(&self, command: &Raw<'_>) -> u64 {
         let (operation, queue) = self.describe_command(command);
-        queue.map_or(0, |queue| command_class(operation, queue))
+        queue.map_or(0, |queue| xxh3_64(format!("{operation} {queue}").as_bytes()))
     }
 
     /// Returns the operation of a command and its queue. For a list of tasks, that is the queue of the first. The names
@@ -185,7 +182,7 @@ impl Machine {
             Raw::RunSchedule(run) => ("schedule run", Some(run.queue.as_str())),
             Raw::Fire(fire) => ("schedule run", Some(fire.queue.as_str())),
 
-            Raw::Offer(offer) => (HAND_OVER, Some(offer.queue.as_str())),
+            Raw::Offer(offer) => ("hand-over", Some(offer.queue.as_str())),
             Raw::ForgetOutgoing(_, rows) => {
                 let number = rows.first().and_then(|row| key::read_queue(&key::outgoing(*row)).ok());
                 ("hand-over cleanup", number.and_then(|number| self.queue_name(number)))
@@ -205,11 +202,6 @@ impl Machine {
     fn queue_name(&self, number: u32) -> Option<&str> {
         self.queue(number).map(|queue| queue.name.as_str())
     }
-}
-
-/// Returns the class of [`WorkScope::Command`] for an operation on a queue.
-pub(crate) fn command_class(operation: &str, queue: &str) -> u64 {
-    xxh3_64(format!("{operation} {queue}").as_bytes())
 }
 
 /// Strips the request ids, so that a retry with new ids has the same hash as the original push.

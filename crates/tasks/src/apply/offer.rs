@@ -7,7 +7,6 @@ use z4_types::{ClusterVersion, QueueName};
 use crate::bucket::Bucket;
 use crate::codec::{Stored as _, encode_create, read_create};
 use crate::command::NewTask;
-use crate::culprit::{HAND_OVER, command_class};
 use crate::hand_over::{Offer, Receipt, Source};
 use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal, Taken};
@@ -34,7 +33,13 @@ impl Bucket {
             return Ok(taken);
         }
 
-        let class = command_class(HAND_OVER, offer.queue.as_str());
+        // Nobody can take bad rows back, so those of one source must not close the queue to the others.
+        let source = match offer.source {
+            Source::Bucket(bucket) => u64::from(bucket.number()),
+            Source::Outbox(id) => id as u64,
+        };
+        let class = xxh3_64_with_seed(offer.queue.as_str().as_bytes(), source);
+
         let mut rows = Vec::new();
         for (row, task) in offer.rows {
             let create = |bucket: &mut Self| {
