@@ -90,6 +90,15 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// Returns the unsent notice for the same link, if the rows of its task's bucket have one.
+    ///
+    /// # Errors
+    /// If storage fails.
+    pub fn stored(self, store: &dyn Read) -> Result<Option<Self>, Fault> {
+        let row = store.get(&key::notice(self.task.bucket(), self.to, self.link))?;
+        Ok(row.map(|value| Self::read_row(&value)).transpose()?.filter(|stored| stored.task == self.task))
+    }
+
     /// Returns this notice as it must be sent for a task that stands so, or None if the task is open.
     #[must_use]
     pub fn if_ended(self, standing: Standing) -> Option<Self> {

@@ -11,7 +11,7 @@ use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice};
-use z4_types::{BucketSet, Failure, ShardId};
+use z4_types::{BucketId, BucketSet, Failure, ShardId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
@@ -44,6 +44,17 @@ static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, fr
     })
 });
 
+/// Returns the unsent notice for each of these links of one bucket.
+static STORED: Step<(BucketId, Vec<Notice>), Vec<Option<Notice>>> =
+    Step::new("recovery.stored_notices", |here, (bucket, notices)| {
+        Box::pin(async move {
+            let stored = here.read([bucket], move |tasks| {
+                notices.iter().map(|notice| notice.stored(&RowsRef(tasks.store))).collect()
+            });
+            Ok(stored.await?.1)
+        })
+    });
+
 /// Returns those of the notices that are not quarantined.
 static UNQUARANTINED: Step<Vec<Notice>, Vec<Notice>> =
     Step::new("recovery.unquarantined", |here, mut notices| {
@@ -58,6 +69,7 @@ static UNQUARANTINED: Step<Vec<Notice>, Vec<Notice>> =
 pub(super) fn offer(service: &Service) {
     USED.offer(service);
     AWAITED.offer(service);
+    STORED.offer(service);
     UNQUARANTINED.offer(service);
 }
 
@@ -111,13 +123,23 @@ impl Recovery<'_> {
             let notices;
             (notices, next) = call.run(call.route(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
             let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
-            notices.into_iter().for_each(|notice| by_bucket.entry(notice.to).or_default().push(notice));
-            for (to, notices) in by_bucket {
+            for notice in notices {
+                by_bucket.entry((notice.task.bucket(), notice.to)).or_default().push(notice);
+            }
+            for ((source, to), notices) in by_bucket {
                 let tasks = notices.iter().map(|notice| notice.task).collect();
                 let standings = link(call, to, &tasks).await?;
-                let ended =
-                    notices.iter().filter_map(|notice| notice.if_ended(standings[&notice.task])).collect();
-                self.notify_all(shard, ended).await?;
+
+                // An unsent notice knows better: its task may have been redriven or forgotten since.
+                let stored = match call.ask(source, &STORED, (source, notices.clone())).await {
+                    // A leader of 0.2.0 cannot answer.
+                    Err(failure) if !failure.kind.is_temporary() => vec![None; notices.len()],
+                    stored => stored?,
+                };
+                let ended = notices.iter().zip(stored).filter_map(|(notice, stored)| {
+                    stored.or_else(|| notice.if_ended(standings[&notice.task]))
+                });
+                self.notify_all(shard, ended.collect()).await?;
             }
         }
         Ok(())
