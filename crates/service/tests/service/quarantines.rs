@@ -25,6 +25,16 @@ async fn work(session: &Session, name: &str, verdict: Verdict) {
         .expect("is settled");
 }
 
+/// Runs a task in a queue, whose ack creates these tasks in the queue `next`.
+async fn follow_up(session: &Session, name: &str, payloads: &[&'static str]) {
+    let follow_ups = payloads.iter().map(|&payload| FollowUp {
+        queue: queue("next"),
+        task: NewTask { payload: payload.into(), ..NewTask::default() },
+    });
+    push(session, name, NewTask::default()).await;
+    work(session, name, Verdict::AckThen { result: "".into(), follow_ups: follow_ups.collect() }).await;
+}
+
 fn after(id: TaskId) -> NewTask {
     NewTask { after: [id].into(), ..NewTask::default() }
 }
@@ -88,13 +98,7 @@ async fn a_full_page_of_quarantined_notices_holds_up_no_other_queue() {
 async fn follow_ups_overtake_one_that_fails_and_it_is_kept() {
     failpoint::arm_process();
     on_a_host(async |session| {
-        let follow_up = |payload: &'static str| FollowUp {
-            queue: queue("next"),
-            task: NewTask { payload: payload.into(), ..NewTask::default() },
-        };
-        let follow_ups = ["before", "failpoint.push.check", "after"].map(follow_up).into();
-        push(session, "mail", NewTask::default()).await;
-        work(session, "mail", Verdict::AckThen { result: "".into(), follow_ups }).await;
+        follow_up(session, "mail", &["before", "failpoint.push.check", "after"]).await;
 
         for _ in 0..2 {
             work(session, "next", Verdict::Ack).await;
@@ -118,6 +122,20 @@ async fn a_task_is_explained_by_its_quarantine() {
             matches!(explained.why, Why::QueuePaused(paused) if paused.author == Paused::BY_QUARANTINE)
         })
         .await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_failing_follow_ups_do_not_close_their_queue_to_other_sources() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        // Each row fails three times before the next is tried, and the ninth widens the quarantine.
+        follow_up(session, "mail", &["failpoint.push.check"; 9]).await;
+        until("the quarantine widens", async || session.service().recent_bugs().len() > 8).await;
+
+        follow_up(session, "other", &["good"]).await;
+        work(session, "next", Verdict::Ack).await;
     })
     .await;
 }

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
+use z4_machine::bug_log::WorkScope;
 use z4_random::TestCase;
 use z4_types::limits::{RECENT_BYTES_MAX, TASK_SHARDS_DEFAULT};
 use z4_types::{
-    BucketId, CaughtFault, ClusterVersion, Duration, Fault, Millis, QueueName, Renewal, TaskId, TaskStates,
-    Time, Token,
+    BucketId, ClusterVersion, Duration, Millis, QueueName, Renewal, TaskId, TaskStates, Time, Token,
 };
 
 use super::super::strict::StrictStore;
@@ -22,7 +21,7 @@ use crate::meter::MeteredStore;
 use crate::outcome::{Outcome, Settled};
 use crate::{
     EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, Read as _,
-    Store as _, TaskInfo, TaskLine,
+    TaskInfo, TaskLine,
 };
 
 /// The room for recent tasks that a new server gives to each shard.
@@ -282,16 +281,8 @@ impl<'c> Cluster<'c> {
 
         let owner = self.owner(id.bucket());
         let shard = &mut self.shards[owner];
-        let culprit = FailedWork { scope, operation: String::new(), queue: String::new(), user: 0 };
-        let mut log = BugLog::default();
-        log.record(
-            culprit,
-            &CaughtFault { fault: Fault::corrupt("a bug"), location: String::new() },
-            shard.time,
-        );
         for Replica { machine, store } in [&mut shard.leader, &mut shard.follower] {
-            store.put(bug_log::KEY, &log.encode());
-            machine.recover(store, &BTreeSet::new()).expect("opens");
+            crate::tests::quarantine(machine, store, scope, shard.time);
         }
     }
 

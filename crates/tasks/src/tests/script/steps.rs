@@ -6,11 +6,13 @@
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
 //! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID]
 //! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
+//! quarantine ID                             suspends the work of a task for 30 seconds
 //! look BATCH                                takes the leader's steps, and prints the counts
 //! ```
 
 use std::collections::BTreeSet;
 
+use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
@@ -83,6 +85,11 @@ impl Runner {
             "join" => self.join(self.id(line.about[0]), &queue(line.about[1])),
             "look" => self.look(self.id(line.about[0])),
             "export" => self.exported = crate::export(&self.store, &line.queue(), None).expect("reads"),
+            "quarantine" => {
+                let scope = WorkScope::Task(self.id(line.about[0]));
+                let now = self.machine.time();
+                crate::tests::quarantine(&mut self.machine, &mut self.store, scope, now);
+            }
             "import" => self.import(line),
             _ => return false,
         }
