@@ -1,7 +1,7 @@
 //! The bug log: the replicated row that lists a shard's recent bugs, and the work that is quarantined because of them.
 //!
-//! A failure is blamed on a [`WorkScope`]. If that is a client's command, the command is rejected, and quarantined only if
-//! it keeps coming. Work that z4 starts by itself is quarantined at once. If many scopes of one queue fail, a single
+//! A failure is blamed on a [`WorkScope`]. If that is a client's command, the command is rejected, and quarantined only
+//! if it keeps coming. Work that z4 starts by itself is quarantined at once. If many scopes of one queue fail, a single
 //! wider scope takes their place, because each failure pauses the shard for a moment.
 //!
 //! # Invariants

@@ -4,7 +4,8 @@
 //! and otherwise leaves the scope behind if the work fails, for `culprit.rs`.
 //!
 //! The queues of a bucket share its timer indexes. A skipped timer would stay at the front of its index, and be due
-//! for ever. So these indexes are read through [`UnquarantinedRows`], which hides the rows of quarantined tasks and queues.
+//! for ever. So these indexes are read through [`UnquarantinedRows`], which hides the rows of quarantined tasks and
+//! queues.
 //!
 //! # Invariants
 //! - A quarantine changes no rows. Its tasks can be read, exported, cancelled and purged.
