@@ -10,22 +10,23 @@ use z4_host::{Config, Host};
 use z4_multiraft::LogMode;
 use z4_service::{Arrival, Caller, Service, Subscription, with_tasks};
 use z4_tasks::command::{NewTask, Settlement, Verdict};
-use z4_types::{Duration, QueueName};
+use z4_types::{ClusterVersion, Duration, QueueName};
 
 fn main() {
     let mut args = std::env::args().filter(|word| word != "--bench").skip(1);
     let dir = args.next().expect("give a directory");
     let total: usize = args.next().map_or(1_000_000, |n| n.parse().expect("a number"));
-    let mut config = with_tasks(Config::single("bench", std::path::Path::new(&dir)), 4);
+    let mut config = with_tasks(Config::new("bench", &dir, "127.0.0.1:0"), 4);
     config.log_mode =
         if args.next().as_deref() == Some("inline") { LogMode::Inline } else { LogMode::Thread };
-    let host = Host::start_alone(&config, |_| {}).expect("the host starts");
-    assert!(host.wait_until_serving(std::time::Duration::from_secs(10)), "the host leads its shards");
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        .enable_time()
+        .enable_all()
         .build()
         .expect("a runtime");
+    // `Host::start_alone` would stay on the oldest cluster version.
+    let host = runtime.block_on(Host::start(config)).expect("the host starts");
+    assert_eq!(host.handle().registry().upgrade.current.cluster(), ClusterVersion::NEWEST);
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let session = runtime
         .block_on(async { Service::start(host.handle().clone(), stopping) })
@@ -109,5 +110,5 @@ fn main() {
     });
     let seconds = started.elapsed().as_secs_f64() - 0.7;
     println!("consume + ack: {total} in {seconds:.2} s = {:.0}/s", total as f64 / seconds);
-    host.stop().expect("stops");
+    runtime.block_on(host.shutdown()).expect("stops");
 }
