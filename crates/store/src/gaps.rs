@@ -38,8 +38,9 @@ impl Gaps {
         if self.first_bytes[usize::from(first / 64)] & 1 << (first % 64) == 0 {
             return None;
         }
-        let (start, end) = self.ranges.range((Unbounded, Included(Key::new(key)))).next_back()?;
-        end.as_ref().is_none_or(|end| key < end.as_slice()).then_some((start, end.as_ref()))
+        let key = Key::new(key);
+        let (start, end) = self.ranges.range(..=&key).next_back()?;
+        end.as_ref().is_none_or(|end| key < *end).then_some((start, end.as_ref()))
     }
 
     /// Remembers that there is no row with `from <= key < to`.

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use z4_types::{Index, ShardId, Term};
 
 use crate::base::{Cursor, Generation, Stored};
-use crate::delta::{Key, Layer, rotated};
+use crate::delta::{Key, Layer, UndoLogSize, rotated};
 use crate::gaps::Gaps;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
@@ -65,7 +65,7 @@ pub struct ShardStore {
     /// Key ranges that are known to have no rows, so that scans can skip them.
     hidden: RefCell<Gaps>,
     /// How many changes the last savepoint has seen. The next one reserves room for as many.
-    undo_capacity: usize,
+    undo_capacity: UndoLogSize,
 }
 
 impl ShardStore {
@@ -83,7 +83,7 @@ impl ShardStore {
             is_lent: false,
             empty: RefCell::default(),
             hidden: RefCell::default(),
-            undo_capacity: 0,
+            undo_capacity: Default::default(),
         };
         this.forget_empty_ranges();
         this
@@ -187,7 +187,7 @@ impl ShardStore {
             is_lent: true,
             empty: RefCell::default(),
             hidden: RefCell::default(),
-            undo_capacity: 0,
+            undo_capacity: Default::default(),
         };
         std::mem::replace(self, left)
     }

@@ -551,18 +551,16 @@ impl Bucket {
     /// If there is no such queue, although a row refers to it.
     #[inline]
     pub(crate) fn queue(&self, number: u32) -> Result<&Queue, Fault> {
-        let queue = self.queues.get(number);
-        queue.ok_or_else(|| Fault::corrupt(format!("queue {number} does not exist, but a row refers to it")))
+        self.queues.get(number).ok_or_else(|| missing_queue(number))
     }
 
     /// Returns a queue for changing it. Its record is written at the end of the current log entry.
     ///
     /// # Errors
     /// If there is no such queue, although a row refers to it.
+    #[inline]
     pub(crate) fn queue_mut(&mut self, number: u32) -> Result<&mut Queue, Fault> {
-        let Some(queue) = self.queues.get_mut(number) else {
-            return Err(Fault::corrupt(format!("queue {number} does not exist, but a row refers to it")));
-        };
+        let queue = self.queues.get_mut(number).ok_or_else(|| missing_queue(number))?;
         if !queue.dirty {
             queue.dirty = true;
             self.dirty.push(number);
@@ -615,4 +613,9 @@ impl Bucket {
         }
         Ok(())
     }
+}
+
+#[cold]
+fn missing_queue(number: u32) -> Fault {
+    Fault::corrupt(format!("queue {number} does not exist, but a row refers to it"))
 }

@@ -65,36 +65,34 @@ impl Layer {
 
     /// Adds a row whose key exists neither in any layer nor in the base.
     pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) {
-        let key = Key::new(key);
-        match self.rows.find(&key) {
-            Err(place) => self.add(place, key, Slot::new(value, true)),
-            Ok(place) => {
-                debug_assert!(
-                    matches!(self.rows.slot(place), Slot::Tombstone),
-                    "insert() of a key that exists: the caller promised it was free"
-                );
-                self.replace(place, key, Slot::new(value, self.rows.slot(place).is_fresh()));
-            }
-        }
+        let before = self.write(Key::new(key), value, true);
+        debug_assert!(
+            matches!(before, None | Some(Slot::Tombstone)),
+            "insert() of a key that exists: the caller promised it was free"
+        );
+        self.record(key, before);
     }
 
     /// Adds or replaces a row.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
-        let key = Key::new(key);
-        match self.rows.find(&key) {
-            Err(place) => self.add(place, key, Slot::new(value, false)),
-            Ok(place) => self.replace(place, key, Slot::new(value, self.rows.slot(place).is_fresh())),
-        }
+        let before = self.write(Key::new(key), value, false);
+        self.record(key, before);
     }
 
     /// Removes a row. `absent_below` must return true if neither an older layer nor the base has the key.
     /// Then no tombstone is needed.
     pub(crate) fn delete(&mut self, key: &[u8], absent_below: impl FnOnce() -> bool) {
-        let key = Key::new(key);
-        match self.rows.find(&key) {
-            Ok(place) => self.overwrite(place, key, Slot::Tombstone),
+        let owned = Key::new(key);
+        match self.rows.find(&owned) {
+            Ok(place) => {
+                let before = self.overwrite(place, Slot::Tombstone);
+                self.record(key, Some(before));
+            }
             Err(_) if absent_below() => {}
-            Err(place) => self.add(place, key, Slot::Tombstone),
+            Err(place) => {
+                self.add(place, owned, Slot::Tombstone);
+                self.record(key, None);
+            }
         }
     }
 
@@ -102,17 +100,17 @@ impl Layer {
     fn add_newer(&mut self, key: Key, slot: Slot) {
         match self.rows.find(&key) {
             Err(place) => self.add(place, key, slot),
-            Ok(place) => self.overwrite(place, key, slot),
+            Ok(place) => drop(self.overwrite(place, slot)),
         }
     }
 
     /// Undoes all changes since the savepoint, and closes it.
     pub(crate) fn roll_back(&mut self) {
         let undo = self.undo.take().expect("a savepoint is open");
-        for (key, before) in undo.into_newest_first() {
+        for (key, before) in undo.into_originals() {
             match (self.rows.find(&key), before) {
-                (Ok(place), Some(slot)) => self.replace(place, key, slot),
-                (Ok(place), None) => self.remove(place),
+                (Ok(place), Some(slot)) => drop(self.replace(place, slot)),
+                (Ok(place), None) => drop(self.remove(place)),
                 (Err(place), Some(slot)) => self.add(place, key, slot),
                 (Err(_), None) => {}
             }
@@ -120,39 +118,51 @@ impl Layer {
     }
 
     #[inline]
-    fn overwrite(&mut self, place: Place, key: Key, newer: Slot) {
+    fn record(&mut self, key: &[u8], before: Option<Slot>) {
+        if let Some(undo) = &mut self.undo {
+            undo.record(key, before);
+        }
+    }
+
+    /// Returns the displaced slot, like the functions below. `is_fresh` applies only to a key that is new here.
+    #[inline(always)]
+    fn write(&mut self, key: Key, value: &[u8], is_fresh: bool) -> Option<Slot> {
+        match self.rows.find(&key) {
+            Ok(place) => Some(self.replace(place, Slot::new(value, self.rows.slot(place).is_fresh()))),
+            Err(place) => {
+                self.add(place, key, Slot::new(value, is_fresh));
+                None
+            }
+        }
+    }
+
+    #[inline]
+    fn overwrite(&mut self, place: Place, newer: Slot) -> Slot {
         match combine(self.rows.slot(place).is_fresh(), newer) {
-            Some(combined) => self.replace(place, key, combined),
+            Some(combined) => self.replace(place, combined),
             None => self.remove(place),
         }
     }
 
     #[inline]
-    fn add(&mut self, place: Place, key: Key, slot: Slot) {
-        if let Some(undo) = &mut self.undo {
-            undo.added(key.clone());
-        }
-        self.bytes += cost(&key, &slot);
-        self.rows.add(place, key, slot);
-    }
-
-    #[inline]
-    fn replace(&mut self, place: Place, key: Key, slot: Slot) {
+    fn replace(&mut self, place: Place, slot: Slot) -> Slot {
         self.bytes += slot.heap_bytes();
         let before = std::mem::replace(self.rows.slot_mut(place), slot);
         self.bytes -= before.heap_bytes();
-        if let Some(undo) = &mut self.undo {
-            undo.displaced(key, before);
-        }
+        before
     }
 
     #[inline]
-    fn remove(&mut self, place: Place) {
+    fn remove(&mut self, place: Place) -> Slot {
         let (key, before) = self.rows.remove(place);
         self.bytes -= cost(&key, &before);
-        if let Some(undo) = &mut self.undo {
-            undo.displaced(key, before);
-        }
+        before
+    }
+
+    #[inline]
+    fn add(&mut self, place: Place, key: Key, slot: Slot) {
+        self.bytes += cost(&key, &slot);
+        self.rows.add(place, key, slot);
     }
 }
 

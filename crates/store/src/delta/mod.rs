@@ -12,4 +12,4 @@ pub(crate) use key::Key;
 pub(crate) use layer::Layer;
 pub(crate) use rows::Range;
 pub(crate) use slot::Slot;
-pub(crate) use undo::UndoLog;
+pub(crate) use undo::{UndoLog, UndoLogSize};

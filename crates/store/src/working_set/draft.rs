@@ -48,7 +48,7 @@ impl ShardStore {
             is_lent: false,
             empty: self.empty.clone(),
             hidden: std::mem::take(&mut self.hidden),
-            undo_capacity: 0,
+            undo_capacity: Default::default(),
         };
         Draft { rows, origin: self.meta.digest, kept: self.meta.clone() }
     }

@@ -26,7 +26,7 @@ impl ShardStore {
 
     /// Keeps the changes since the savepoint.
     pub fn release(&mut self, _: Savepoint) {
-        self.undo_capacity = self.active.undo.take().expect("a savepoint is open").len();
+        self.undo_capacity = self.active.undo.take().expect("a savepoint is open").size();
     }
 
     /// Restores the rows and the digest of the savepoint.

@@ -117,7 +117,7 @@ impl<'a> Item<'a> {
         Ok(Self { pairs: 0, ..Self::read_unchecked(reader)? })
     }
 
-    #[inline]
+    #[inline(always)]
     fn read_unchecked(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         let all = reader.rest();
         let flags = reader.u8("item flags")?;
