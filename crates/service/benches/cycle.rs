@@ -26,7 +26,8 @@ fn main() {
         .expect("a runtime");
     // `Host::start_alone` would stay on the oldest cluster version.
     let host = runtime.block_on(Host::start(config)).expect("the host starts");
-    assert_eq!(host.handle().registry().upgrade.current.cluster(), ClusterVersion::NEWEST);
+    let is_newest = || host.handle().registry().upgrade.current.cluster() == ClusterVersion::NEWEST;
+    z4_testkit::until_blocking("the cluster has the newest version", is_newest);
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let session = runtime
         .block_on(async { Service::start(host.handle().clone(), stopping) })

@@ -9,8 +9,8 @@ use z4_env::{MemoryDisk, MovableClock};
 use z4_host::{Config, Host};
 use z4_service::{Attention, Caller, Deadline, Lease, QueueSelection, Service, Session, Span, with_tasks};
 use z4_tasks::command::{Due, NewTask};
-use z4_testkit::TIMEOUT;
-use z4_types::{QueueName, TaskId};
+use z4_testkit::{TIMEOUT, until};
+use z4_types::{ClusterVersion, QueueName, TaskId};
 
 fn queue(name: &str) -> QueueName {
     QueueName::new(name).expect("valid")
@@ -26,6 +26,8 @@ fn in_memory() -> Config {
 async fn on_a_host(test: impl AsyncFnOnce(&Session)) {
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let host = Host::start(in_memory()).await.expect("starts");
+    let is_newest = async || host.handle().registry().upgrade.current.cluster() == ClusterVersion::NEWEST;
+    until("the cluster has the newest version", is_newest).await;
     test(&Service::start(host.handle().clone(), stopping).session(Caller::Anonymous)).await;
 }
 
