@@ -7,6 +7,7 @@ The program is the one that the environment variable `Z4_BINARY` names, or `targ
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import closing
 from pathlib import Path
 from typing import Iterator, List
@@ -17,6 +18,9 @@ from hosts import Hosts
 from servers import REPOSITORY, Server
 
 from z4 import Client
+
+# A shell starts background jobs with SIGINT ignored, and the workers under test would inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(autouse=True)
