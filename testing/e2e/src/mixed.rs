@@ -283,7 +283,8 @@ impl<'a> Cluster<'a> {
         self.servers[0].start()?;
         self.servers[0].serving(TIMEOUT).await?;
         self.prints(&format!("task get {task} --stale"), "hello").await?;
-        self.prints("task list mail --stale", "hello").await?;
+        // 0.2.0 cannot print a stale list as JSON.
+        self.prints("task list mail --stale -o wide", task).await?;
 
         let mut watcher =
             Process::new(self.command("kv watch colour"), self.servers.folder().join("watch.log"));
