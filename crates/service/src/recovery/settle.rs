@@ -4,6 +4,7 @@
 //! tasks of other shards ask for their links again. Every step can be repeated.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use z4_host::{Pauses, Repeat};
 use z4_registry::RecoveryCommand;
@@ -11,7 +12,7 @@ use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice};
-use z4_types::{BucketId, BucketSet, Failure, ShardId};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, ShardId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
@@ -21,6 +22,8 @@ use crate::step::{Proposal, Step, outcome};
 
 /// How many links are renewed at a time.
 const PAGE: usize = 500;
+/// How long to ask a leader for its quarantines before sending it the notices again.
+const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the buckets in use, and the number of queues.
 pub(super) static USED: Step<(), (BucketSet, usize)> = Step::new("recovery.used", |here, ()| {
@@ -131,10 +134,11 @@ impl Recovery<'_> {
                 let standings = link(call, to, &tasks).await?;
 
                 // An unsent notice knows better: its task may have been redriven or forgotten since.
-                let stored = match call.ask(source, &STORED, (source, notices.clone())).await {
-                    // A leader of 0.2.0 cannot answer.
-                    Err(failure) if !failure.kind.is_temporary() => vec![None; notices.len()],
-                    stored => stored?,
+                // A leader of 0.2.0 could not answer.
+                let stored = if call.handle().registry().upgrade.current.cluster() >= ClusterVersion::THIRD {
+                    call.ask(source, &STORED, (source, notices.clone())).await?
+                } else {
+                    vec![None; notices.len()]
                 };
                 let ended = notices.iter().zip(stored).filter_map(|(notice, stored)| {
                     stored.or_else(|| notice.if_ended(standings[&notice.task]))
@@ -159,9 +163,10 @@ impl Recovery<'_> {
             }
 
             // One bad dependent must not keep the cluster closed. A leader of 0.2.0 cannot answer this.
-            let route = self.0.route(shard, Repeat::Reads);
+            let call = self.0.until(self.0.deadline.sooner(QUARANTINE_TIMEOUT));
+            let route = call.route(shard, Repeat::Reads);
             if !notices.is_empty()
-                && let Ok(rest) = self.0.run(route, &UNQUARANTINED, || notices.clone()).await
+                && let Ok(rest) = call.run(route, &UNQUARANTINED, || notices.clone()).await
             {
                 if rest.len() < notices.len() {
                     tracing::warn!(%shard, "some dependents are quarantined, and stay blocked after this recovery");
