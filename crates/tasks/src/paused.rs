@@ -39,7 +39,7 @@ impl Paused {
     /// The author of the pause that is shown for quarantined work.
     pub const BY_QUARANTINE: &str = "<quarantine>";
 
-    /// Returns that pause, if one of `scopes` is quarantined. Its end is a wall clock time.
+    /// Describes the quarantine of any of `scopes` as a pause, with `until` in wall clock time.
     pub(crate) fn by_quarantine(
         store: &dyn Read,
         scopes: &[WorkScope],

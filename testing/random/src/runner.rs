@@ -28,7 +28,7 @@ pub struct RandomTest<'a> {
     pub cases: u64,
     /// The largest number of steps in a case.
     pub steps_max: usize,
-    /// What a long run must pass to [`TestCase::reach`] at least once.
+    /// A long run fails unless each of these is reported to [`TestCase::reach`].
     pub goals: &'a [&'static str],
 }
 

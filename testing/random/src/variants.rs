@@ -7,7 +7,7 @@ use crate::TestCase;
 
 type Generator<T, State> = fn(&mut TestCase, &State) -> T;
 
-/// The generators of the enum `T`. They can look at the `State` of the test, and usually return a `T`.
+/// One generator for each variant of the enum `T`. Each can read the test's `State`, and returns an `Output`.
 pub struct VariantGenerators<T: 'static, State: 'static, Output: 'static = T> {
     /// The generators with their weights, the simplest first.
     pub generators: &'static [(u32, Generator<Output, State>)],

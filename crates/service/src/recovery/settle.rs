@@ -47,7 +47,7 @@ static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, fr
     })
 });
 
-/// Returns the unsent notice for each of these links of one bucket.
+/// Looks up the notice that a bucket has stored for each link, if any.
 static STORED: Step<(BucketId, Vec<Notice>), Vec<Option<Notice>>> =
     Step::new("recovery.stored_notices", |here, (bucket, notices)| {
         Box::pin(async move {
@@ -58,7 +58,7 @@ static STORED: Step<(BucketId, Vec<Notice>), Vec<Option<Notice>>> =
         })
     });
 
-/// Returns those of the notices that are not quarantined.
+/// Filters out the notices that are quarantined.
 static UNQUARANTINED: Step<Vec<Notice>, Vec<Notice>> =
     Step::new("recovery.unquarantined", |here, mut notices| {
         Box::pin(async move {
@@ -133,8 +133,8 @@ impl Recovery<'_> {
                 let tasks = notices.iter().map(|notice| notice.task).collect();
                 let standings = link(call, to, &tasks).await?;
 
-                // An unsent notice knows better: its task may have been redriven or forgotten since.
-                // A leader of 0.2.0 could not answer.
+                // Prefer a stored notice, because its task may have been redriven or forgotten since.
+                // Hosts running 0.2.0 do not have this call.
                 let stored = if call.handle().registry().upgrade.current.cluster() >= ClusterVersion::THIRD {
                     call.ask(source, &STORED, (source, notices.clone())).await?
                 } else {

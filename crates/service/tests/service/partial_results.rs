@@ -8,9 +8,9 @@ use z4_types::RequestId;
 
 use super::{deadline, on_a_host, push, queue};
 
-/// Reading a large task this often takes three work budgets.
+/// Enough reads of one large task to need three work budgets.
 const READS: usize = 400;
-/// Ending this many large tasks takes two.
+/// Enough large tasks that cancelling them needs two work budgets.
 const LARGE_TASKS: usize = 60;
 
 fn large(task: NewTask) -> NewTask {
