@@ -103,9 +103,6 @@ impl Chosen {
     }
 }
 
-/// The key of the only action that can skip a task which has not changed.
-pub(super) const SENT_BACK: &str = "sent_back";
-
 /// The texts for a command that changes tasks.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Action {
@@ -241,11 +238,13 @@ where
     let tasks = things(changed, "task");
     let rest = match skipped {
         0 => String::new(),
-        _ if action.key == SENT_BACK => {
-            format!("; {} could not move, and `z4t task send-back ID` says why", things(skipped, "task"))
-        }
         _ => {
-            format!("; {} changed in the meantime and {} left alone", things(skipped, "task"), were(skipped))
+            format!(
+                "; {} had changed or could not be {}, and {} left alone",
+                things(skipped, "task"),
+                action.done,
+                were(skipped)
+            )
         }
     };
     output::line(format_args!("{tasks} {}{rest}", action.done))

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::session::Session;
 
 const SEND_BACK: Action =
-    Action { question: "Send back", done: "sent back", key: matched::SENT_BACK, loses: Loses::Nothing };
+    Action { question: "Send back", done: "sent back", key: "sent_back", loses: Loses::Nothing };
 
 pub(super) async fn tasks(z4: &Session, ids: &[TaskId]) -> Result<(), Failure> {
     let call = |targets: Vec<(TaskId, _)>| async move {
