@@ -5,9 +5,6 @@
 //! writes a row there, whatever happens to layers and checkpoints. For the base, a gap says that it has no row in the
 //! range, so we need not ask it; it holds until the next checkpoint of the shard.
 
-use std::collections::BTreeMap;
-use std::ops::Bound::{Included, Unbounded};
-
 use crate::delta::Key;
 
 /// How many empty key ranges are remembered. When there are more, all are forgotten, which is safe, because they
@@ -17,30 +14,26 @@ const GAPS_MAX: usize = 256;
 /// A set of empty key ranges that do not overlap.
 #[derive(Clone, Default)]
 pub(crate) struct Gaps {
-    /// The ranges: maps the first key of each to the first key after it. `None` means that the range has no end.
-    ranges: BTreeMap<Key, Option<Key>>,
+    /// In key order. Almost every row access searches them, and they seldom change.
+    ranges: Vec<Gap>,
     /// One bit for each possible first byte of a key. If it is not set, no key with this first byte is in an empty
     /// range. Most rows are written far from any such range, and this spares them the search.
     first_bytes: [u64; 4],
+}
+
+/// The keys with `start <= key < end`.
+#[derive(Clone)]
+struct Gap {
+    start: Key,
+    /// `None` if the range has no end.
+    end: Option<Key>,
 }
 
 impl Gaps {
     /// Returns the end of the empty range that contains `key`, if there is one. The inner `None` means that the
     /// range has no end.
     pub(crate) fn end(&self, key: &[u8]) -> Option<Option<&[u8]>> {
-        let (_, end) = self.around(key)?;
-        Some(end.map(Key::as_slice))
-    }
-
-    fn around(&self, key: &[u8]) -> Option<(&Key, Option<&Key>)> {
-        // The empty key sorts before all others.
-        let first = key.first().copied().unwrap_or(0);
-        if self.first_bytes[usize::from(first / 64)] & 1 << (first % 64) == 0 {
-            return None;
-        }
-        let key = Key::new(key);
-        let (start, end) = self.ranges.range(..=&key).next_back()?;
-        end.as_ref().is_none_or(|end| key < *end).then_some((start, end.as_ref()))
+        Some(self.ranges[self.position(key)?].end.as_ref().map(Key::as_slice))
     }
 
     /// Remembers that there is no row with `from <= key < to`.
@@ -48,45 +41,52 @@ impl Gaps {
         if to.is_some_and(|to| to <= from) {
             return;
         }
-        let mut end = to.map(Key::new);
-        // A gap that reaches `from` is extended. Gaps that begin inside the new one become part of it.
-        let touching = self.ranges.range((Unbounded, Included(Key::new(from)))).next_back();
-        let start = match touching {
-            Some((start, old)) if old.as_ref().is_none_or(|old| old.as_slice() >= from) => start.clone(),
-            _ => Key::new(from),
-        };
-        while let Some((at, old)) = self.ranges.range((Included(&start), Unbounded)).next() {
-            if end.as_ref().is_some_and(|end| at > end) {
-                break;
-            }
-            let (at, old) = (at.clone(), old.clone());
-            end = match (end, old) {
-                (Some(one), Some(other)) => Some(one.max(other)),
-                _ => None,
-            };
-            self.ranges.remove(&at);
-        }
-        if self.ranges.len() >= GAPS_MAX {
+        if self.ranges.len() > GAPS_MAX {
             *self = Self::default();
         }
-        let first = |key: &Key| key.as_slice().first().copied().unwrap_or(0);
-        for byte in first(&start)..=end.as_ref().map_or(u8::MAX, first) {
+        for byte in first_byte(from)..=to.map_or(u8::MAX, first_byte) {
             self.first_bytes[usize::from(byte / 64)] |= 1 << (byte % 64);
         }
-        self.ranges.insert(start, end);
+
+        // Gaps that overlap or touch the new one become part of it.
+        let (mut start, mut end) = (Key::new(from), to.map(Key::new));
+        let first = self.ranges.partition_point(|old| old.end.as_ref().is_some_and(|end| *end < start));
+        let after = self.ranges.partition_point(|old| end.as_ref().is_none_or(|end| old.start <= *end));
+        for old in &self.ranges[first..after] {
+            start = start.min(old.start.clone());
+            end = end.zip(old.end.clone()).map(|(new, old)| new.max(old));
+        }
+        self.ranges.splice(first..after, [Gap { start, end }]);
     }
 
     /// Notes that a row was added at `key`. The empty range that contained this key now ends there.
     #[inline]
     pub(crate) fn row_added(&mut self, key: &[u8]) {
-        let Some((start, _)) = self.around(key) else { return };
-        let start = start.clone();
-        if start.as_slice() == key {
-            self.ranges.remove(&start);
+        let Some(at) = self.position(key) else { return };
+        if self.ranges[at].start.as_slice() == key {
+            self.ranges.remove(at);
         } else {
-            self.ranges.insert(start, Some(Key::new(key)));
+            self.ranges[at].end = Some(Key::new(key));
         }
     }
+
+    /// Returns the position of the range that contains `key`.
+    #[inline]
+    fn position(&self, key: &[u8]) -> Option<usize> {
+        let first = first_byte(key);
+        if self.first_bytes[usize::from(first / 64)] & 1 << (first % 64) == 0 {
+            return None;
+        }
+
+        let key = Key::new(key);
+        let at = self.ranges.partition_point(|gap| gap.start <= key).checked_sub(1)?;
+        self.ranges[at].end.as_ref().is_none_or(|end| key < *end).then_some(at)
+    }
+}
+
+/// The empty key counts as 0, because it sorts before all others.
+fn first_byte(key: &[u8]) -> u8 {
+    key.first().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
