@@ -117,7 +117,7 @@ impl Layer {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn record(&mut self, key: &[u8], before: Option<Slot>) {
         if let Some(undo) = &mut self.undo {
             undo.record(key, before);
@@ -159,7 +159,7 @@ impl Layer {
         before
     }
 
-    #[inline]
+    #[inline(always)]
     fn add(&mut self, place: Place, key: Key, slot: Slot) {
         self.bytes += cost(&key, &slot);
         self.rows.add(place, key, slot);

@@ -67,7 +67,12 @@ impl<V> Leaf<V> {
 
     #[inline]
     pub(super) fn covers(&self, key: &Key) -> bool {
-        self.from <= *key && self.to.as_ref().is_none_or(|to| key < to)
+        self.from <= *key && self.ends_after(key)
+    }
+
+    #[inline]
+    fn ends_after(&self, key: &Key) -> bool {
+        self.to.as_ref().is_none_or(|to| key < to)
     }
 
     /// Returns a row by its position in the order of the keys.
@@ -81,31 +86,47 @@ impl<V> Leaf<V> {
         &mut self.rows[usize::from(self.order[at])].1
     }
 
-    /// Answers like `binary_search` for a key in the range of the leaf. It is fastest if that is near the row `hint`.
+    /// Answers like `binary_search` if `key` is at the row `hint` or directly after it. That is true of most keys of a
+    /// batch, and takes at most two comparisons. The key need not be in the range of the leaf.
     #[inline]
-    pub(super) fn find(&self, key: &Key, hint: usize) -> Result<usize, usize> {
+    pub(super) fn find_near(&self, key: &Key, hint: usize) -> Option<Result<usize, usize>> {
+        let hint = hint.min(self.len().checked_sub(1)?);
+        let next = hint + 1;
+        match key.cmp(&self.row(hint).0) {
+            Ordering::Less => None,
+            Ordering::Equal => Some(Ok(hint)),
+            Ordering::Greater if next == self.len() => self.ends_after(key).then_some(Err(next)),
+            Ordering::Greater => match key.cmp(&self.row(next).0) {
+                Ordering::Less => Some(Err(next)),
+                Ordering::Equal => Some(Ok(next)),
+                Ordering::Greater => None,
+            },
+        }
+    }
+
+    /// Answers like `binary_search` for a key in the range of the leaf.
+    #[inline]
+    pub(super) fn find(&self, key: &Key) -> Result<usize, usize> {
         // Counting all heads needs no branches, and the compiler does several at once.
         let head = key.head(self.prefix);
         let less: u32 = self.heads.iter().map(|other| u32::from(*other < head)).sum();
         let at_most: u32 = self.heads.iter().map(|other| u32::from(*other <= head)).sum();
 
-        // Among the rows with the same head, we try the hint and its neighbour first.
+        // Only the rows with the same head are left to compare.
         let mut low = less as usize;
         let mut high = self.len().min(at_most as usize);
-        let mut tries = 0;
         while low < high {
-            let at = if tries < 2 { hint.clamp(low, high - 1) } else { low.midpoint(high) };
+            let at = low.midpoint(high);
             match key.cmp(&self.row(at).0) {
                 Ordering::Equal => return Ok(at),
                 Ordering::Less => high = at,
                 Ordering::Greater => low = at + 1,
             }
-            tries += 1;
         }
         Err(low)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn insert(&mut self, at: usize, key: Key, value: V) {
         let len = self.len();
         if at < len {
@@ -136,9 +157,13 @@ impl<V> Leaf<V> {
         let mut upper = Self::new(self.row(at).0.clone());
         upper.end_at(self.to.take());
         upper.rows.reserve_exact(LEAF_MAX);
-        while at < self.len() {
-            let (key, value) = self.take(at);
-            upper.insert(upper.len(), key, value);
+
+        // Taking rows from the end shifts no others.
+        for place in (0..self.len() - at).rev() {
+            let (key, value) = self.take(at + place);
+            upper.heads[place] = key.head(upper.prefix);
+            upper.order[place] = upper.len() as u8;
+            upper.rows.push((key, value));
         }
         self.end_at(Some(upper.from.clone()));
         upper
@@ -170,8 +195,10 @@ impl<V> Leaf<V> {
             *position = if *position == last as u8 { gap } else { *position };
         }
 
-        self.order.copy_within(at + 1.., at);
-        self.heads.copy_within(at + 1.., at);
+        if at < last {
+            self.order.copy_within(at + 1.., at);
+            self.heads.copy_within(at + 1.., at);
+        }
         self.heads[last] = u32::MAX;
         self.rows.swap_remove(gap.into())
     }

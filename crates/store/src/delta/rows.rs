@@ -56,19 +56,14 @@ impl<V> Rows<V> {
     /// Returns the place of a row, or as an error where it would have to be added.
     #[inline]
     pub(super) fn find(&self, key: &Key) -> Result<Place, Place> {
-        let first_byte = key.as_slice().first().copied().unwrap_or(0);
-        let finger = &self.fingers[usize::from(first_byte) % FINGERS];
+        let finger = self.finger(key);
         let hint = finger.load(Relaxed) as usize;
 
-        let mut leaf = hint / LEAF_MAX;
-        if !self.leaves.get(leaf).is_some_and(|leaf| leaf.covers(key)) {
-            leaf = self.index.as_ref().and_then(|index| index.floor(key)).unwrap_or(0);
+        let leaf = hint / LEAF_MAX;
+        match self.leaves.get(leaf).and_then(|leaf| leaf.find_near(key, hint % LEAF_MAX)) {
+            Some(found) => point_to(finger, leaf, found),
+            None => self.search(key),
         }
-        let found = self.leaves.get(leaf).map_or(Err(0), |leaf| leaf.find(key, hint % LEAF_MAX));
-
-        let (Ok(row) | Err(row)) = found;
-        finger.store((leaf * LEAF_MAX + row.min(LEAF_MAX - 1)) as u32, Relaxed);
-        if found.is_ok() { Ok(Place { leaf, row }) } else { Err(Place { leaf, row }) }
     }
 
     #[inline]
@@ -82,7 +77,7 @@ impl<V> Rows<V> {
     }
 
     /// Adds a row where [`Rows::find`] has missed it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn add(&mut self, mut place: Place, key: Key, value: V) {
         if self.leaves.is_empty() {
             self.leaves = vec![Leaf::new(Key::new(&[]))];
@@ -119,6 +114,23 @@ impl<V> Rows<V> {
     /// Returns all rows, in no particular order.
     pub(super) fn into_rows(self) -> impl Iterator<Item = (Key, V)> {
         self.leaves.into_iter().flat_map(Leaf::into_rows)
+    }
+
+    /// Like [`Rows::find`], for a key that is probably not next to its finger.
+    #[inline(never)]
+    fn search(&self, key: &Key) -> Result<Place, Place> {
+        let finger = self.finger(key);
+        let mut leaf = finger.load(Relaxed) as usize / LEAF_MAX;
+        if !self.leaves.get(leaf).is_some_and(|leaf| leaf.covers(key)) {
+            leaf = self.index.as_ref().and_then(|index| index.floor(key)).unwrap_or(0);
+        }
+        point_to(finger, leaf, self.leaves.get(leaf).map_or(Err(0), |leaf| leaf.find(key)))
+    }
+
+    #[inline]
+    fn finger(&self, key: &Key) -> &AtomicU32 {
+        let first_byte = key.as_slice().first().copied().unwrap_or(0);
+        &self.fingers[usize::from(first_byte) % FINGERS]
     }
 
     /// Splits a full leaf, and returns where `place` is afterwards.
@@ -162,10 +174,18 @@ impl<V> Rows<V> {
     }
 }
 
+/// Moves a finger to the result of a search in `leaf`, and returns that result as a place.
+#[inline]
+fn point_to(finger: &AtomicU32, leaf: usize, found: Result<usize, usize>) -> Result<Place, Place> {
+    let (Ok(row) | Err(row)) = found;
+    finger.store((leaf * LEAF_MAX + row.min(LEAF_MAX - 1)) as u32, Relaxed);
+    if found.is_ok() { Ok(Place { leaf, row }) } else { Err(Place { leaf, row }) }
+}
+
 impl Rows<usize> {
     /// Returns the value of the last row whose key is at most `key`.
     fn floor(&self, key: &Key) -> Option<usize> {
-        let place = match self.find(key) {
+        let place = match self.search(key) {
             Ok(place) => place,
             Err(Place { leaf: leaf @ 1.., row: 0 }) => {
                 let leaf = self.leaves[leaf].previous;

@@ -24,7 +24,7 @@ pub(crate) struct UndoLog {
 
 impl UndoLog {
     /// Records a change. `before` is `None` if the layer did not have the key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(&mut self, key: &[u8], before: Option<Slot>) {
         self.push(key, before);
         if self.bytes_since_compaction > COMPACTION_BYTES {
@@ -62,7 +62,7 @@ impl UndoLog {
         originals
     }
 
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, key: &[u8], before: Option<Slot>) {
         self.changes.push((key.len() as u32, before.is_some()));
         self.keys.extend_from_slice(key);
