@@ -193,6 +193,8 @@ pub(crate) struct Bucket {
     pub(crate) running: Option<WorkScope>,
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
+    /// Set during [`Bucket::finish`], and after that has failed.
+    pub(crate) is_finishing: bool,
 }
 
 impl Bucket {
@@ -256,6 +258,7 @@ impl Bucket {
             quarantine: Arc::default(),
             running: None,
             writing: None,
+            is_finishing: false,
         };
         bucket.read_queues(store)?;
         bucket.read_settings(store)?;
@@ -334,6 +337,7 @@ impl Bucket {
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that
     /// have changed. Deletes some old data if `cleans_up` is set. Returns the buffer.
     pub(crate) fn finish(&mut self, store: &mut dyn Store, cleans_up: bool) -> Result<Vec<u8>, Fault> {
+        self.is_finishing = true;
         self.metered(store, WorkKind::Background, |bucket, store| {
             bucket.lift_some(store)?;
             bucket.process_some_endings(store)
@@ -347,15 +351,10 @@ impl Bucket {
             })?;
         }
 
-        // Records cannot be left out. If no command has changed them, a failure is due to our own work.
-        let own_work = [WorkScope::Cleanup(self.id), WorkScope::Timers(self.id)];
-        self.running =
-            own_work.into_iter().find(|scope| !self.has_command && !self.quarantine.covers(*scope));
         self.write_closed_streams(store);
         self.write_records(store)?;
-        self.running = None;
 
-        self.is_active = false;
+        (self.is_active, self.is_finishing) = (false, false);
         Ok(std::mem::take(&mut self.buffer))
     }
 

@@ -59,21 +59,7 @@ impl Machine {
         }
         let command = bytes.map(Raw::read);
 
-        // Acks and timers of many queues share a command. So if the record of one queue fails, that queue is blamed.
-        let buckets = || self.buckets.iter().flatten();
-        let unit = buckets().find_map(|bucket| bucket.running);
-        let is_shared = unit.is_some() || matches!(command, Some(Ok(Raw::Settle(_) | Raw::Advance { .. })));
-        let record = buckets().find_map(|bucket| bucket.writing).map(WorkScope::Queue);
-        let unit = record.filter(|scope| is_shared && !self.quarantine.covers(*scope)).or(unit);
-
-        // The notices of many buckets share a command too. We blame those for the failing bucket, one per dry run.
-        let unit = unit.or_else(|| {
-            let Some(Ok(Raw::Link(LinkStep::Notify(notices)))) = &command else { return None };
-            let failed = buckets().find(|bucket| bucket.writing.is_some())?.id;
-            let mut scopes = notices.iter().filter(|notice| notice.to == failed).map(|notice| notice.scope());
-            scopes.find(|scope| !self.quarantine.covers(*scope))
-        });
-
+        let unit = self.failed_unit(command.as_ref().and_then(|command| command.as_ref().ok()));
         let (operation, queue) = match &command {
             Some(Ok(command)) => self.describe_command(command),
             Some(Err(_)) => ("unreadable command", None),
@@ -91,9 +77,10 @@ impl Machine {
         let queue = match scope {
             WorkScope::Task(id) | WorkScope::TaskDependents(id, _) => self.queue_name(id.queue()),
             WorkScope::Queue(number) => self.queue_name(number),
-            // Most buckets have one queue.
+            // Most buckets have one queue. Among several, we do not know which one has failed.
             WorkScope::Cleanup(id) | WorkScope::Timers(id) => {
-                self.bucket(id)?.names.keys().next().map(|name| &**name)
+                let names = &self.bucket(id)?.names;
+                names.keys().next().filter(|_| names.len() == 1).map(|name| &**name)
             }
             _ => queue,
         };
@@ -103,6 +90,34 @@ impl Machine {
             queue: queue.unwrap_or_default().into(),
             user: 0,
         })
+    }
+
+    /// Returns the unit of work to blame instead of `command`, if there is one.
+    fn failed_unit(&self, command: Option<&Raw<'_>>) -> Option<WorkScope> {
+        let buckets = || self.buckets.iter().flatten();
+        if let Some(unit) = buckets().find_map(|bucket| bucket.running) {
+            return Some(unit);
+        }
+
+        // At the end of an entry, a bucket writes the rows that it has buffered. That cannot be left out, so we blame
+        // the work that may have changed them, one suspect per dry run. Many queues share the command for acks, timers
+        // or notices, so that command is the last suspect.
+        let bucket = buckets().find(|bucket| bucket.is_finishing)?;
+        let mut suspects = Vec::new();
+        let is_background = !bucket.has_command || matches!(command, Some(Raw::Advance { .. }));
+        if is_background || matches!(command, Some(Raw::Settle(_))) {
+            suspects.extend(bucket.writing.map(WorkScope::Queue));
+        }
+        if let Some(Raw::Link(LinkStep::Notify(notices))) = command {
+            suspects
+                .extend(notices.iter().filter(|notice| notice.to == bucket.id).map(|notice| notice.scope()));
+        }
+
+        // Even a quarantined notice makes its bucket do some background work.
+        if is_background || matches!(command, Some(Raw::Link(LinkStep::Notify(_)))) {
+            suspects.extend([WorkScope::Cleanup(bucket.id), WorkScope::Timers(bucket.id)]);
+        }
+        suspects.into_iter().find(|scope| !self.quarantine.covers(*scope))
     }
 
     /// Returns whether a whole command is quarantined.

@@ -5,7 +5,8 @@
 //! exist, and must pass the same checks as at the doors. Some arrive late or twice.
 //!
 //! There is no model. Instead, every entry must apply without a fault, pass `Machine::check`, cause the same writes on
-//! two replicas, and keep the promises in `random/promises.rs`. At the end, all remaining work must drain.
+//! two replicas, and keep the promises in `random/promises.rs`. At the end, all remaining work must drain. Some
+//! entries are also tried with an injected panic (`random/bugs.rs`).
 //!
 //! Some cases begin on the previous cluster version, whose bugs we must keep. There, a failing entry is dropped. If
 //! that version leaves inconsistent rows, the newest one must still apply every entry and drain.
@@ -18,6 +19,7 @@
 //! - Long runs, replaying a seed, and fuzzing: the crate `z4-random`.
 //! - Whether each answer is right: `model.rs` and the golden scripts. Other gaps: `docs/RELIABILITY.md`.
 
+mod bugs;
 mod cluster;
 mod commands;
 mod drain;

@@ -19,8 +19,23 @@ pub(super) struct StrictStore {
     pub(super) may_delete_unwritten: bool,
     /// Makes this store cold exactly when another one with the same writes is warm.
     pub(super) inverts_coldness: bool,
+    /// Making this write panics with [`Write::PANIC`].
+    pub(super) failing_write: Option<Write>,
+    recorded: Option<Vec<Write>>,
     /// A hash of all writes in their order.
     writes: u64,
+}
+
+/// A change of one row.
+#[derive(Clone)]
+pub(super) struct Write {
+    pub(super) key: Vec<u8>,
+    /// `None` for a delete.
+    value: Option<Vec<u8>>,
+}
+
+impl Write {
+    pub(super) const PANIC: &str = "injected into a write";
 }
 
 impl StrictStore {
@@ -33,7 +48,26 @@ impl StrictStore {
         self.writes
     }
 
+    /// Returns the writes that `run` makes.
+    pub(super) fn record(mut self, run: impl FnOnce(&mut Self)) -> Vec<Write> {
+        self.recorded = Some(Vec::new());
+        run(&mut self);
+        self.recorded.expect("was set above")
+    }
+
     fn wrote(&mut self, key: &[u8], value: Option<&[u8]>) {
+        if self
+            .failing_write
+            .as_ref()
+            .is_some_and(|write| write.key == key && write.value.as_deref() == value)
+        {
+            // This bypasses the panic hook, which would print the message.
+            std::panic::resume_unwind(Box::new(Write::PANIC));
+        }
+        if let Some(recorded) = &mut self.recorded {
+            recorded.push(Write { key: key.into(), value: value.map(Vec::from) });
+        }
+
         let mut hasher = DefaultHasher::new();
         (self.writes, key, value).hash(&mut hasher);
         self.writes = hasher.finish();

@@ -14,7 +14,7 @@ use super::super::strict::StrictStore;
 use super::leader::BucketMove;
 use super::promises::StoredTask;
 use super::values::QUEUES;
-use super::{kinds, print};
+use super::{bugs, kinds, print};
 use crate::budget::WORK_SCALE;
 use crate::command::{Command, PurgeCursor};
 use crate::meter::MeteredStore;
@@ -102,15 +102,21 @@ impl Shard {
         Self { leader: Replica::open(StrictStore::default()), follower, time: Time { wall, elapsed } }
     }
 
-    fn apply(&mut self, entry: &[u8], commands: &[Command]) -> Vec<Outcome> {
+    /// Relaxes those checks of the stores that do not hold for these commands.
+    fn relax_checks(&mut self, commands: &[Command]) {
+        for store in [&mut self.leader.store, &mut self.follower.store] {
+            store.has_imports |=
+                commands.iter().any(|one| matches!(one, Command::Import(_) | Command::Move(_)));
+            store.may_delete_unwritten =
+                commands.iter().any(|one| matches!(one, Command::Move(_) | Command::DeleteQueue { .. }));
+        }
+    }
+
+    fn apply(&mut self, entry: &[u8]) -> Vec<Outcome> {
         // This meter sits below the copier, unlike the real one, and would count the prefetches that pass through it.
         let is_copying = self.leader.machine.copier.is_some();
         let [(outcomes, work), (of_follower, follower_work)] =
             [&mut self.leader, &mut self.follower].map(|Replica { machine, store }| {
-                store.has_imports |=
-                    commands.iter().any(|one| matches!(one, Command::Import(_) | Command::Move(_)));
-                store.may_delete_unwritten =
-                    commands.iter().any(|one| matches!(one, Command::Move(_) | Command::DeleteQueue { .. }));
                 let mut metered = MeteredStore::new(store);
                 (machine.apply(&mut metered, entry).expect("the entry applies"), metered.work())
             });
@@ -121,10 +127,10 @@ impl Shard {
     }
 
     /// Drops the entry if it fails on both replicas, as the bugs of an older cluster version make it do.
-    fn apply_or_drop(&mut self, entry: &[u8], commands: &[Command]) -> Vec<Outcome> {
+    fn apply_or_drop(&mut self, entry: &[u8]) -> Vec<Outcome> {
         let before = [self.leader.store.clone(), self.follower.store.clone()];
         let writes = self.follower.store.writes();
-        catch_unwind(AssertUnwindSafe(|| self.apply(entry, commands))).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| self.apply(entry))).unwrap_or_else(|panic| {
             if self.follower.store.writes() != writes {
                 std::panic::resume_unwind(panic);
             }
@@ -347,8 +353,12 @@ impl<'c> Cluster<'c> {
             entry.push(command);
         }
         let entry = EntryCompressor::default().compress(entry.finish());
-        let outcomes =
-            if is_newest { shard.apply(&entry, commands) } else { shard.apply_or_drop(&entry, commands) };
+
+        shard.relax_checks(commands);
+        if is_newest && !self.has_old_damage && self.case.one_in(12) {
+            bugs::inject(self.case, &shard.leader.store, &entry, commands);
+        }
+        let outcomes = if is_newest { shard.apply(&entry) } else { shard.apply_or_drop(&entry) };
 
         let Replica { machine, store } = &shard.leader;
         let consistency = machine.check(store);

@@ -73,7 +73,7 @@ pub(super) fn goals() -> Vec<&'static str> {
         RequeueStepKind::ALL.names,
         FiringKind::ALL.names,
         SourceKind::ALL.names,
-        &[OVER_BUDGET],
+        &[OVER_BUDGET, super::bugs::CONTAINED],
     ]
     .concat()
 }
