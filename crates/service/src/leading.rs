@@ -19,7 +19,7 @@ use z4_types::{Index, ShardId, ShardKind};
 
 use crate::service::Service;
 use crate::session::{Caller, Session};
-pub(crate) use links::link;
+pub(crate) use links::{by_holder, link};
 
 pub(crate) fn start(service: &Service) {
     fn lead<Job: Future<Output = ()> + Send + 'static>(

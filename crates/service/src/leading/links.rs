@@ -110,7 +110,7 @@ async fn step(call: Call<'_>, shard: ShardId, step: LinkStep) -> Result<LinkAnsw
 }
 
 /// Sorts items by the shard that holds their bucket, and keeps their order.
-fn by_holder<T>(
+pub(crate) fn by_holder<T>(
     registry: &Registry,
     items: impl IntoIterator<Item = T>,
     bucket: fn(&T) -> BucketId,

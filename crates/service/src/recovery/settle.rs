@@ -3,7 +3,7 @@
 //! A bucket belongs to the shard that has its newest complete rows, whatever the registry thought. Tasks that wait for
 //! tasks of other shards ask for their links again. Every step can be repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_host::{Pauses, Repeat};
@@ -12,11 +12,11 @@ use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice};
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, ShardId};
+use z4_types::{BucketSet, ClusterVersion, Failure, ShardId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
-use crate::leading::link;
+use crate::leading::{by_holder, link};
 use crate::refusals::refused;
 use crate::step::{Proposal, Step, outcome};
 
@@ -47,12 +47,13 @@ static AWAITED: Step<Vec<u8>, Awaited> = Step::new("recovery.awaited", |here, fr
     })
 });
 
-/// Looks up the notice that a bucket has stored for each link, if any.
-static STORED: Step<(BucketId, Vec<Notice>), Vec<Option<Notice>>> =
-    Step::new("recovery.stored_notices", |here, (bucket, notices)| {
+/// Looks up the notice that a shard has stored for each link, if any.
+static STORED: Step<Vec<Notice>, Vec<Option<Notice>>> =
+    Step::new("recovery.stored_notices", |here, links| {
         Box::pin(async move {
-            let stored = here.read([bucket], move |tasks| {
-                notices.iter().map(|notice| notice.stored(&RowsRef(tasks.store))).collect()
+            let buckets: Vec<_> = links.iter().map(|link| link.task.bucket()).collect();
+            let stored = here.read(buckets, move |tasks| {
+                links.iter().map(|link| link.stored(&RowsRef(tasks.store))).collect()
             });
             Ok(stored.await?.1)
         })
@@ -125,28 +126,41 @@ impl Recovery<'_> {
         while let Some(from) = next {
             let notices;
             (notices, next) = call.run(call.route(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
-            let mut by_bucket = BTreeMap::<_, Vec<_>>::new();
-            for notice in notices {
-                by_bucket.entry((notice.task.bucket(), notice.to)).or_default().push(notice);
-            }
-            for ((source, to), notices) in by_bucket {
-                let tasks = notices.iter().map(|notice| notice.task).collect();
-                let standings = link(call, to, &tasks).await?;
-
-                // Prefer a stored notice, because its task may have been redriven or forgotten since.
-                // Hosts running 0.2.0 do not have this call.
-                let stored = if call.handle().registry().upgrade.current.cluster() >= ClusterVersion::THIRD {
-                    call.ask(source, &STORED, (source, notices.clone())).await?
-                } else {
-                    vec![None; notices.len()]
-                };
-                let ended = notices.iter().zip(stored).filter_map(|(notice, stored)| {
-                    stored.or_else(|| notice.if_ended(standings[&notice.task]))
-                });
-                self.notify_all(shard, ended.collect()).await?;
+            let ended = self.renew_links(notices).await?;
+            if !ended.is_empty() {
+                self.notify_all(shard, ended).await?;
             }
         }
         Ok(())
+    }
+
+    /// Links dependents to their predecessors again. Returns the notices of those predecessors that have ended.
+    async fn renew_links(self, links: Vec<Notice>) -> Result<Vec<Notice>, Failure> {
+        let call = self.0;
+        let mut awaited = BTreeMap::<_, BTreeSet<_>>::new();
+        for link in &links {
+            awaited.entry(link.to).or_default().insert(link.task);
+        }
+        let mut standings = BTreeMap::new();
+        for (to, tasks) in awaited {
+            standings.insert(to, link(call, to, &tasks).await?);
+        }
+
+        // Prefer a stored notice, because its task may have been redriven or forgotten since.
+        // Hosts running 0.2.0 do not have this call.
+        let registry = call.handle().registry();
+        let mut ended = Vec::new();
+        for (source, links) in by_holder(&registry, links, |link| link.task.bucket()) {
+            let stored = if registry.upgrade.current.cluster() >= ClusterVersion::THIRD {
+                call.run(call.route(source, Repeat::Reads), &STORED, || links.clone()).await?
+            } else {
+                vec![None; links.len()]
+            };
+            for (link, stored) in links.into_iter().zip(stored) {
+                ended.extend(stored.or_else(|| link.if_ended(standings[&link.to][&link.task])));
+            }
+        }
+        Ok(ended)
     }
 
     /// Sends notices until all are handled or quarantined. One command handles only as many as its limits allow.

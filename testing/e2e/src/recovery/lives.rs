@@ -14,7 +14,8 @@ pub(crate) async fn lives(programs: &Path) -> Result<()> {
     let ended = tokio::join!(
         async {
             let lost = all_disks_lost(programs, "saved", &[]).await.context("all disks are lost");
-            [lost, later_member(programs).await.context("empty founders and a later member")]
+            let linked = many_links(programs).await.context("dependencies between many queues");
+            [lost, linked, later_member(programs).await.context("empty founders and a later member")]
         },
         async {
             let early = early_push(programs).await.context("a push before the restore");
@@ -143,6 +144,28 @@ async fn early_push(programs: &Path) -> Result<()> {
     cluster.has(&confirmed).await?;
     ensure!(cluster.z4t("status").await?.contains("queue resume bravo"), "the pause is lost");
     application.has_lost_nothing().await
+}
+
+/// A restore must end within one call, so it cannot afford a commit for each pair of queues.
+async fn many_links(programs: &Path) -> Result<()> {
+    const QUEUES: u64 = 30;
+    let mut cluster = Cluster::start(programs, 1, &[]).await?;
+    let client = cluster.client()?;
+    let mut awaited = Vec::new();
+    for number in 0..QUEUES {
+        awaited.push(client.create(&format!("first{number}"), NewTask::new("")).await?);
+    }
+    for number in 0..QUEUES {
+        client.create(&format!("second{number}"), NewTask::new("").after(awaited.clone())).await?;
+    }
+    cluster.z4t("backup create saved").await?;
+
+    cluster.lose_disks([0])?;
+    cluster.settled().await?;
+    cluster.z4t("restore saved --yes").await?;
+    let entries: u64 = cluster.client()?.verify_shards(&[]).await?.iter().map(|shard| shard.index).sum();
+    ensure!((1..QUEUES * QUEUES).contains(&entries), "the shards have {entries} entries after the restore");
+    Ok(())
 }
 
 async fn removed_user(programs: &Path) -> Result<()> {
