@@ -73,6 +73,8 @@ pub(crate) async fn link(
             match answer {
                 Ok(LinkAnswer::Standings(some)) => standings.extend(some),
                 Err(failure) if failure.reason == reason::DISK_FULL => return Err(failure),
+                // Repeating a command that has hit a bug would only pause the shard again.
+                Err(failure) if failure.kind == Kind::Internal => return Err(failure),
                 _ => {}
             }
         }

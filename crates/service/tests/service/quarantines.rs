@@ -139,3 +139,15 @@ async fn many_failing_follow_ups_do_not_close_their_queue_to_other_sources() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_link_is_reported_as_a_bug_and_not_as_an_outage() {
+    failpoint::arm_process();
+    on_a_host(async |session| {
+        let id = push(session, "failpoint.link.check", NewTask::default()).await;
+
+        let made = session.call_until(deadline()).tasks().push(queue("next"), None, &[after(id)]).await;
+        assert_eq!(made.expect_err("is rejected").kind, z4_types::Kind::Internal);
+    })
+    .await;
+}

@@ -79,6 +79,7 @@ impl Bucket {
         let successor = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
         store.insert(&key::edge(task, successor), &[on_failure_byte(OnFailure::Run)]);
         self.queue_mut(task.queue())?.stats.awaited += 1;
+        self.failpoint("link", task.queue())?;
         Ok(Standing::Open(link))
     }
 
