@@ -11,7 +11,7 @@
 //! cancelled, and the service proposes the others again.
 //!
 //! # Invariants
-//! - A step is never interrupted, and is charged at its end. So whatever begins gets at least one step done.
+//! - A step is never interrupted, and is charged only afterwards. So whatever begins gets at least one step done.
 //! - A budget that is used up stays so until the end of the entry. So no step overtakes another in its bucket.
 //! - Background work stops before commands do. So it leaves room for them, and an `Advance` never ends a lease whose
 //!   renewal was refused earlier in the same entry.
@@ -64,6 +64,17 @@ pub(crate) struct WorkBudget {
     free_until: u64,
     /// What is being metered now. `None`: nothing is charged or limited.
     kind: Option<WorkKind>,
+    deferred: DeferredCharge,
+}
+
+/// The first new task with predecessors reads them, and the others of its command reuse the result. If that step used
+/// up the budget, each entry would repeat the reads and create one task. So it is charged when the command ends.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum DeferredCharge {
+    #[default]
+    Unused,
+    CurrentStep,
+    Excess(u64),
 }
 
 impl WorkBudget {
@@ -90,6 +101,9 @@ impl WorkBudget {
     pub(crate) fn allow_new_task(&mut self, item: &Item<'_>) {
         let predecessors = item.after.map_or(0, |after| after.ids().len() as u64);
         self.free_until += WRITTEN_BYTE * item.raw.len() as u64 + PREDECESSOR_ALLOWANCE * predecessors;
+        if predecessors > 0 && self.kind.is_some() && self.deferred == DeferredCharge::Unused {
+            self.deferred = DeferredCharge::CurrentStep;
+        }
     }
 
     /// Charges the work since the previous step. An unused allowance is lost, so cheap steps cannot pay for others.
@@ -103,9 +117,18 @@ impl WorkBudget {
         #[cfg(test)]
         let work = work * WORK_SCALE.get();
         let excess = work.saturating_sub(self.free_until);
+        self.free_until = work + STEP_ALLOWANCE;
+        if self.deferred == DeferredCharge::CurrentStep {
+            self.deferred = DeferredCharge::Excess(excess);
+        } else {
+            self.charge(excess);
+        }
+    }
+
+    #[inline]
+    fn charge(&mut self, excess: u64) {
         self.bucket_excess += excess;
         self.entry_excess += excess;
-        self.free_until = work + STEP_ALLOWANCE;
     }
 }
 
@@ -132,6 +155,9 @@ impl Bucket {
         self.budget.free_until = STEP_ALLOWANCE;
         let result = run(self, &mut store);
         self.budget.end_step(&store);
+        if let DeferredCharge::Excess(excess) = std::mem::take(&mut self.budget.deferred) {
+            self.budget.charge(excess);
+        }
         self.budget.kind = None;
         result
     }

@@ -247,6 +247,17 @@ fn a_repeated_push_continues_where_it_has_stopped() {
 }
 
 #[test]
+fn predecessors_that_exceed_a_budget_are_read_once_for_a_whole_push() {
+    let mut shard = Replicas::new();
+    let after = shard.push("a", large(3 * MANY));
+
+    let outcomes =
+        shard.apply(&[create("a", vec![NewTask { after, ..NewTask::default() }; 10]), create("a", [])]);
+    let [Outcome::Created(made), Outcome::OverBudget] = &outcomes[..] else { panic!("{outcomes:?}") };
+    assert_eq!(handled(made), 10);
+}
+
+#[test]
 fn the_rest_of_an_offer_waits_instead_of_dying() {
     let mut shard = Replicas::new();
     shard.push("a", large(MANY));
