@@ -11,8 +11,8 @@ use z4_registry::RecoveryCommand;
 use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
-use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice};
-use z4_types::{BucketSet, ClusterVersion, Failure, ShardId};
+use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice, Standings, task_of};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, ShardId, TaskId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
@@ -143,7 +143,7 @@ impl Recovery<'_> {
         }
         let mut standings = BTreeMap::new();
         for (to, tasks) in awaited {
-            standings.insert(to, link(call, to, &tasks).await?);
+            standings.insert(to, self.link_around_bugs(to, tasks).await?);
         }
 
         // Prefer a stored notice, because its task may have been redriven or forgotten since.
@@ -157,10 +157,31 @@ impl Recovery<'_> {
                 vec![None; links.len()]
             };
             for (link, stored) in links.into_iter().zip(stored) {
-                ended.extend(stored.or_else(|| link.if_ended(standings[&link.to][&link.task])));
+                ended.extend(stored.or_else(|| link.if_ended(*standings[&link.to].get(&link.task)?)));
             }
         }
         Ok(ended)
+    }
+
+    /// Like [`link`], but leaves out the queues in which linking hits a bug. They must not keep the cluster closed.
+    async fn link_around_bugs(self, to: BucketId, tasks: BTreeSet<TaskId>) -> Result<Standings, Failure> {
+        match link(self.0, to, &tasks).await {
+            Err(failure) if failure.kind == Kind::Internal => {}
+            linked => return linked,
+        }
+
+        let mut standings = Standings::new();
+        for queue in BTreeSet::from_iter(tasks.iter().map(|task| task.queue())) {
+            let tasks = tasks.iter().copied().filter(|task| task.queue() == queue).collect();
+            match link(self.0, to, &tasks).await {
+                Err(failure) if failure.kind == Kind::Internal => {
+                    let tasks = Vec::from_iter(tasks.iter().map(|id| task_of(*id).to_string())).join(" ");
+                    tracing::warn!(tasks, "because of a bug, the dependents of these tasks may stay blocked");
+                }
+                linked => standings.extend(linked?),
+            }
+        }
+        Ok(standings)
     }
 
     /// Sends notices until all are handled or quarantined. One command handles only as many as its limits allow.

@@ -146,7 +146,8 @@ async fn early_push(programs: &Path) -> Result<()> {
     application.has_lost_nothing().await
 }
 
-/// A restore must end within one call, so it cannot afford a commit for each pair of queues.
+/// A restore must end within one call, so it cannot afford a commit for each pair of queues. Nor may a bug in one
+/// link stop it.
 async fn many_links(programs: &Path) -> Result<()> {
     const QUEUES: u64 = 30;
     let mut cluster = Cluster::start(programs, 1, &[]).await?;
@@ -158,13 +159,18 @@ async fn many_links(programs: &Path) -> Result<()> {
     for number in 0..QUEUES {
         client.create(&format!("second{number}"), NewTask::new("").after(awaited.clone())).await?;
     }
+    let bad = client.create("failpoint.link.check", NewTask::new("")).await?;
+    client.create("third", NewTask::new("").after([bad, awaited[0]])).await?;
     cluster.z4t("backup create saved").await?;
 
+    cluster.servers[0].set("Z4_FAILPOINTS", "true");
     cluster.lose_disks([0])?;
     cluster.settled().await?;
     cluster.z4t("restore saved --yes").await?;
     let entries: u64 = cluster.client()?.verify_shards(&[]).await?.iter().map(|shard| shard.index).sum();
     ensure!((1..QUEUES * QUEUES).contains(&entries), "the shards have {entries} entries after the restore");
+    let names_task = async || cluster.servers[0].log().contains(&bad.to_string());
+    WAIT.until("the log names the task without a link", names_task).await?;
     Ok(())
 }
 
