@@ -67,8 +67,8 @@ pub(crate) struct WorkBudget {
     deferred: DeferredCharge,
 }
 
-/// The first new task with predecessors reads them, and the others of its command reuse the result. If that step used
-/// up the budget, each entry would repeat the reads and create one task. So it is charged when the command ends.
+/// The first new task with large predecessors reads them, and the others of its command reuse the result. If that step
+/// used up the budget, each entry would repeat the reads and create one task. So it is charged when the command ends.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum DeferredCharge {
     #[default]
@@ -119,7 +119,7 @@ impl WorkBudget {
         let excess = work.saturating_sub(self.free_until);
         self.free_until = work + STEP_ALLOWANCE;
         if self.deferred == DeferredCharge::CurrentStep {
-            self.deferred = DeferredCharge::Excess(excess);
+            self.deferred = if excess == 0 { DeferredCharge::Unused } else { DeferredCharge::Excess(excess) };
         } else {
             self.charge(excess);
         }

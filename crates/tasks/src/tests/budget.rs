@@ -250,9 +250,10 @@ fn a_repeated_push_continues_where_it_has_stopped() {
 fn predecessors_that_exceed_a_budget_are_read_once_for_a_whole_push() {
     let mut shard = Replicas::new();
     let after = shard.push("a", large(3 * MANY));
+    let mut tasks = vec![NewTask { after, ..NewTask::default() }; 10];
+    tasks[0].after = shard.push("a", [NewTask::default()]);
 
-    let outcomes =
-        shard.apply(&[create("a", vec![NewTask { after, ..NewTask::default() }; 10]), create("a", [])]);
+    let outcomes = shard.apply(&[create("a", tasks), create("a", [])]);
     let [Outcome::Created(made), Outcome::OverBudget] = &outcomes[..] else { panic!("{outcomes:?}") };
     assert_eq!(handled(made), 10);
 }
