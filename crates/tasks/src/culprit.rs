@@ -208,6 +208,9 @@ impl Machine {
             Raw::Batch(id, _) => ("batch update", of_task(*id)),
 
             Raw::Advance { .. } => ("timer", None),
+            Raw::Link(LinkStep::Link(_, tasks)) if tasks.iter().all(|id| id.queue() == tasks[0].queue()) => {
+                ("dependency update", tasks.first().and_then(|id| of_task(*id)))
+            }
             Raw::Link(_) => ("dependency update", None),
             Raw::SetPolicies(_) => ("policy update", None),
             Raw::Move(_) => ("bucket move", None),

@@ -123,10 +123,11 @@ impl Recovery<'_> {
 
     pub(super) async fn link_again(self, shard: ShardId) -> Result<(), Failure> {
         let (call, mut next) = (self.0, Some(Vec::new()));
+        let mut failing_queues = BTreeSet::new();
         while let Some(from) = next {
             let notices;
             (notices, next) = call.run(call.route(shard, Repeat::Reads), &AWAITED, || from.clone()).await?;
-            let ended = self.renew_links(notices).await?;
+            let ended = self.renew_links(notices, &mut failing_queues).await?;
             if !ended.is_empty() {
                 self.notify_all(shard, ended).await?;
             }
@@ -135,7 +136,11 @@ impl Recovery<'_> {
     }
 
     /// Links dependents to their predecessors again. Returns the notices of those predecessors that have ended.
-    async fn renew_links(self, links: Vec<Notice>) -> Result<Vec<Notice>, Failure> {
+    async fn renew_links(
+        self,
+        links: Vec<Notice>,
+        failing_queues: &mut BTreeSet<u32>,
+    ) -> Result<Vec<Notice>, Failure> {
         let call = self.0;
         let mut awaited = BTreeMap::<_, BTreeSet<_>>::new();
         for link in &links {
@@ -143,7 +148,11 @@ impl Recovery<'_> {
         }
         let mut standings = BTreeMap::new();
         for (to, tasks) in awaited {
-            standings.insert(to, self.link_around_bugs(to, tasks).await?);
+            standings.insert(to, self.link_around_bugs(to, tasks, failing_queues).await?);
+        }
+        let unlinked = links.iter().filter(|link| !standings[&link.to].contains_key(&link.task));
+        for task in BTreeSet::from_iter(unlinked.map(|link| task_of(link.task))) {
+            tracing::warn!(%task, "because of a bug, the dependents of this task may stay blocked");
         }
 
         // Prefer a stored notice, because its task may have been redriven or forgotten since.
@@ -164,7 +173,14 @@ impl Recovery<'_> {
     }
 
     /// Like [`link`], but leaves out the queues in which linking hits a bug. They must not keep the cluster closed.
-    async fn link_around_bugs(self, to: BucketId, tasks: BTreeSet<TaskId>) -> Result<Standings, Failure> {
+    /// Each rejection pauses the shard, so `failing_queues` remembers them.
+    async fn link_around_bugs(
+        self,
+        to: BucketId,
+        mut tasks: BTreeSet<TaskId>,
+        failing_queues: &mut BTreeSet<u32>,
+    ) -> Result<Standings, Failure> {
+        tasks.retain(|task| !failing_queues.contains(&task.queue()));
         match link(self.0, to, &tasks).await {
             Err(failure) if failure.kind == Kind::Internal => {}
             linked => return linked,
@@ -174,10 +190,7 @@ impl Recovery<'_> {
         for queue in BTreeSet::from_iter(tasks.iter().map(|task| task.queue())) {
             let tasks = tasks.iter().copied().filter(|task| task.queue() == queue).collect();
             match link(self.0, to, &tasks).await {
-                Err(failure) if failure.kind == Kind::Internal => {
-                    let tasks = Vec::from_iter(tasks.iter().map(|id| task_of(*id).to_string())).join(" ");
-                    tracing::warn!(tasks, "because of a bug, the dependents of these tasks may stay blocked");
-                }
+                Err(failure) if failure.kind == Kind::Internal => _ = failing_queues.insert(queue),
                 linked => standings.extend(linked?),
             }
         }

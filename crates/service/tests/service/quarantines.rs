@@ -148,6 +148,8 @@ async fn a_failing_link_is_reported_as_a_bug_and_not_as_an_outage() {
 
         let made = session.call_until(deadline()).tasks().push(queue("next"), None, &[after(id)]).await;
         assert_eq!(made.expect_err("is rejected").kind, z4_types::Kind::Internal);
+        let bug = until("the bug is known", async || session.service().recent_bugs().pop()).await;
+        assert_eq!(bug.queue.as_deref(), Some("failpoint.link.check"));
     })
     .await;
 }
