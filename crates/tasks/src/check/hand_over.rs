@@ -42,8 +42,17 @@ impl Bucket {
         }
         for (row, value) in rows(store, b'e', self.id)? {
             let stored = BatchCounts { succeeded: 0, cancelled: 0, ..Part::from_row(&value)?.counts };
-            let counted = parts.remove(&key::read_by_queue(&row, 3)?).unwrap_or_default();
-            require(stored == counted, &format!("a part has {stored:?}, but its tasks are {counted:?}"))?;
+            let id = key::read_by_queue(&row, 3)?;
+            let counted = parts.remove(&id).unwrap_or_default();
+
+            // A late `OpenPart` can bring back the dropped part of a finished batch, without the tasks that had joined
+            // after its end. Those counts decide nothing. If the home is in another shard, we cannot tell.
+            let may_be_finished = crate::batch(store, id)?.is_none_or(|batch| batch.finished.is_some());
+            let is_reopened = may_be_finished && stored.open <= counted.open && stored.dead <= counted.dead;
+            require(
+                stored == counted || is_reopened,
+                &format!("a part has {stored:?}, but its tasks are {counted:?}"),
+            )?;
         }
 
         let mut counted = BTreeMap::<u32, QueueStats>::new();
@@ -57,5 +66,51 @@ impl Bucket {
             require(queue.stats == expected, "a queue has miscounted its outgoing rows or batches")?;
         }
         require(counted.is_empty(), "outgoing rows or batches have no queue")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_types::{Millis, QueueName, labels};
+
+    use crate::command::{Command, NewTask};
+    use crate::outcome::Outcome;
+    use crate::{BatchCounts, BatchStep, EntryBuilder, Machine, MemoryStore, OpenBatch};
+
+    #[test]
+    fn only_a_finished_batch_may_have_a_reopened_part() {
+        for is_finished in [true, false] {
+            let mut store = MemoryStore::new();
+            let mut machine = Machine::open(&store).expect("is empty");
+            let mut run = |command| {
+                let mut entry = EntryBuilder::new(Millis(1)).with_version(z4_types::ClusterVersion::NEWEST);
+                entry.push(&command);
+                machine.apply(&mut store, &entry.finish()).expect("applies").remove(0)
+            };
+
+            let queue = QueueName::new("a").expect("is valid");
+            let open = OpenBatch {
+                queue: queue.clone(),
+                request: None,
+                description: String::new(),
+                on_success: None,
+                on_end: None,
+                tasks: Vec::new(),
+                is_closed: true,
+            };
+            let Outcome::BatchOpened(Ok(id)) = run(Command::OpenBatch(Box::new(open))) else {
+                panic!("a batch")
+            };
+            if is_finished {
+                run(Command::Batch(id, BatchStep::Ended { revision: 1, counts: BatchCounts::default() }));
+            }
+
+            let late =
+                NewTask { metadata: vec![(labels::BATCH.into(), id.to_string())], ..NewTask::default() };
+            run(Command::Create { queue, request: None, tasks: vec![late] });
+            run(Command::Batch(id, BatchStep::DropPart(id.bucket())));
+            run(Command::Batch(id, BatchStep::OpenPart(id.bucket())));
+            assert_eq!(machine.check(&store).is_ok(), is_finished);
+        }
     }
 }
