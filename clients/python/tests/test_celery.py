@@ -225,7 +225,8 @@ def test_chains_groups_and_chords(shared: Site) -> None:
     assert chord((s("echo", number) for number in range(3)), s("echo")).delay().get(WITHIN) == [0, 1, 2]
     nested = chord([s("echo", 1) | s("add", 1), chord([s("echo", 3)], s("echo"))], s("echo"))
     assert nested.delay().get(WITHIN) == [2, [3]]
-    assert chord([s("recruit")], s("echo")).delay().get(WITHIN) == [1, 2]
+    # Celery gives an added task the index of the task that adds it, so their results come in the order of their ends.
+    assert sorted(chord([s("recruit")], s("echo")).delay().get(WITHIN)) == [1, 2]
     saved = group(s("echo", 1), s("echo", 2)).delay()
     saved.save()
     assert shared.app.GroupResult.restore(saved.id).get(WITHIN) == [1, 2]
