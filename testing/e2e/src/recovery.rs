@@ -123,6 +123,13 @@ impl Cluster {
         Vec::from_iter(self.servers.iter().map(|server| server.log_tail())).join("\n\n")
     }
 
+    /// Returns an unlabelled metric of the first host.
+    async fn metric(&self, name: &str) -> Option<f64> {
+        let (_, page) =
+            z4_testkit::http(&self.servers[0].metrics.address(), "GET /metrics", &[], "").await.ok()?;
+        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    }
+
     /// Waits until every shard has all its copies, and these agree.
     async fn settled(&self) -> Result<()> {
         let is_settled = async || {

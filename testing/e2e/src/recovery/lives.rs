@@ -167,8 +167,9 @@ async fn many_links(programs: &Path) -> Result<()> {
     cluster.lose_disks([0])?;
     cluster.settled().await?;
     cluster.z4t("restore saved --yes").await?;
-    let entries: u64 = cluster.client()?.verify_shards(&[]).await?.iter().map(|shard| shard.index).sum();
-    ensure!((1..QUEUES * QUEUES).contains(&entries), "the shards have {entries} entries after the restore");
+    let syncs = cluster.metric("z4_log_fsync_seconds_count").await.context("no count of syncs")?;
+    ensure!((syncs as u64) < QUEUES * QUEUES, "the restore has synced the log {syncs} times");
+
     let names_task = async || cluster.servers[0].log().contains(&bad.to_string());
     WAIT.until("the log names the task without a link", names_task).await?;
     Ok(())

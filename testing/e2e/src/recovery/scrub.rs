@@ -49,8 +49,5 @@ async fn seconds_to_push(cluster: &Cluster) -> Result<f64> {
 }
 
 async fn scrubbed(cluster: &Cluster) -> f64 {
-    let (_, page) = z4_testkit::http(&cluster.servers[0].metrics.address(), "GET /metrics", &[], "")
-        .await
-        .unwrap_or_default();
-    page.lines().find_map(|line| line.strip_prefix("z4_scrubbed_bytes_total ")?.parse().ok()).unwrap_or(0.0)
+    cluster.metric("z4_scrubbed_bytes_total").await.unwrap_or(0.0)
 }
