@@ -150,7 +150,7 @@ async fn early_push(programs: &Path) -> Result<()> {
 /// link stop it.
 async fn many_links(programs: &Path) -> Result<()> {
     const QUEUES: u64 = 30;
-    let mut cluster = Cluster::start(programs, 1, &[]).await?;
+    let cluster = Cluster::start(programs, 1, &[]).await?;
     let client = cluster.client()?;
     let mut awaited = Vec::new();
     for number in 0..QUEUES {
@@ -163,14 +163,12 @@ async fn many_links(programs: &Path) -> Result<()> {
     client.create("third", NewTask::new("").after([bad, awaited[0]])).await?;
     cluster.z4t("backup create saved").await?;
 
-    cluster.servers[0].set("Z4_FAILPOINTS", "true");
-    cluster.lose_disks([0])?;
-    cluster.settled().await?;
-    cluster.z4t("restore saved --yes").await?;
-    let syncs = cluster.metric("z4_log_fsync_seconds_count").await.context("no count of syncs")?;
+    let restored = Cluster::start(programs, 1, &[("Z4_FAILPOINTS", "true".into())]).await?;
+    restored.z4t(&format!("restore {} --yes", cluster.servers.folder().join("saved").display())).await?;
+    let syncs = restored.metric("z4_log_fsync_seconds_count").await.context("no count of syncs")?;
     ensure!((syncs as u64) < QUEUES * QUEUES, "the restore has synced the log {syncs} times");
 
-    let names_task = async || cluster.servers[0].log().contains(&bad.to_string());
+    let names_task = async || restored.servers[0].log().contains(&bad.to_string());
     WAIT.until("the log names the task without a link", names_task).await?;
     Ok(())
 }
