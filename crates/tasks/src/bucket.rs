@@ -193,7 +193,7 @@ pub(crate) struct Bucket {
     pub(crate) running: Option<WorkScope>,
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
-    /// Set during [`Bucket::finish`], and after that has failed.
+    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `culprit.rs` can find the bucket.
     pub(crate) is_finishing: bool,
 }
 

@@ -22,7 +22,7 @@ use crate::step::{Proposal, Step, outcome};
 
 /// How many links are renewed at a time.
 const PAGE: usize = 500;
-/// How long to ask a leader for its quarantines before sending it the notices again.
+/// The timeout for asking a leader which notices are quarantined. If it expires, we resend all unhandled ones.
 const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the buckets in use, and the number of queues.
@@ -135,7 +135,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Links dependents to their predecessors again. Returns the notices of those predecessors that have ended.
+    /// Relinks dependents to their predecessors. Returns a notice for each link whose predecessor has already ended.
     async fn renew_links(
         self,
         links: Vec<Notice>,
@@ -173,7 +173,7 @@ impl Recovery<'_> {
     }
 
     /// Like [`link`], but leaves out the queues in which linking hits a bug. They must not keep the cluster closed.
-    /// Each rejection pauses the shard, so `failing_queues` remembers them.
+    /// Each rejection pauses the shard, so we record such queues in `failing_queues` and do not retry them.
     async fn link_around_bugs(
         self,
         to: BucketId,

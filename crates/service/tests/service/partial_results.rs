@@ -8,9 +8,9 @@ use z4_types::RequestId;
 
 use super::{deadline, on_a_host, push, queue};
 
-/// Enough reads of one large task to need three work budgets.
+/// Reading a large task this many times takes three work budgets.
 const READS: usize = 400;
-/// Enough large tasks that cancelling them needs two work budgets.
+/// Cancelling this many large tasks takes two work budgets.
 const LARGE_TASKS: usize = 60;
 
 fn large(task: NewTask) -> NewTask {

@@ -86,8 +86,8 @@ impl<V> Leaf<V> {
         &mut self.rows[usize::from(self.order[at])].1
     }
 
-    /// Answers like `binary_search` if `key` is at the row `hint` or directly after it. That is true of most keys of a
-    /// batch, and takes at most two comparisons. The key need not be in the range of the leaf.
+    /// The fast path of [`Leaf::find`] for ascending keys: checks only row `hint` and the next one. Returns `None` if
+    /// the key belongs elsewhere, possibly in another leaf.
     #[inline]
     pub(super) fn find_near(&self, key: &Key, hint: usize) -> Option<Result<usize, usize>> {
         let hint = hint.min(self.len().checked_sub(1)?);
@@ -104,7 +104,7 @@ impl<V> Leaf<V> {
         }
     }
 
-    /// Answers like `binary_search` for a key in the range of the leaf.
+    /// Searches for a key in this leaf's range. The result is the same as that of `binary_search`.
     #[inline]
     pub(super) fn find(&self, key: &Key) -> Result<usize, usize> {
         // Counting all heads needs no branches, and the compiler does several at once.

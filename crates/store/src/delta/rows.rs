@@ -116,7 +116,7 @@ impl<V> Rows<V> {
         self.leaves.into_iter().flat_map(Leaf::into_rows)
     }
 
-    /// Like [`Rows::find`], for a key that is probably not next to its finger.
+    /// The slow path of [`Rows::find`]: locates the leaf, then searches it.
     #[inline(never)]
     fn search(&self, key: &Key) -> Result<Place, Place> {
         let finger = self.finger(key);

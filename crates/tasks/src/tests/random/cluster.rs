@@ -102,7 +102,7 @@ impl Shard {
         Self { leader: Replica::open(StrictStore::default()), follower, time: Time { wall, elapsed } }
     }
 
-    /// Relaxes those checks of the stores that do not hold for these commands.
+    /// Turns off the store assertions that these commands may legitimately violate.
     fn relax_checks(&mut self, commands: &[Command]) {
         for store in [&mut self.leader.store, &mut self.follower.store] {
             store.has_imports |=
