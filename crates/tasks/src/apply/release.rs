@@ -6,7 +6,7 @@
 //! If a lease never reached its consumer, or that has not begun the task, it is taken back in the same way. Then it
 //! does not count as a delivery either, and does not use up the rate limit.
 
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{ClusterVersion, Duration, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
@@ -45,7 +45,11 @@ impl Bucket {
         state: &State,
     ) -> Result<Settled, Fault> {
         self.refund(state)?;
-        let mut state = State { deliveries: state.deliveries.saturating_sub(1), ..*state };
+
+        // An imported count can be saturated, in which case the lease did not increment it.
+        let deliveries_min = if self.version >= ClusterVersion::THIRD { state.failures } else { 0 };
+        let deliveries = state.deliveries.saturating_sub(1).max(deliveries_min);
+        let mut state = State { deliveries, ..*state };
         state.history.undo_attempt(store, id)?;
         self.give_back(store, id, &state, Duration(0))
     }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::cell::Cell;
 
 use z4_types::limits::QUEUES_PER_SHARD_MAX;
-use z4_types::{Millis, QueueName, RequestId};
+use z4_types::{ClusterVersion, Millis, QueueName, RequestId};
 
-use crate::command::{Command, NewTask, Target};
+use crate::command::{Command, Import, NewTask, Settlement, Target, Verdict};
 use crate::outcome::{Outcome, Refusal};
 use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, Store, Visit, list};
 
@@ -153,4 +153,31 @@ fn an_imported_task_has_a_delivery_for_each_failure() {
     let line = crate::TaskLine { id, state: "waiting".into(), failures: 2, ..Default::default() };
     let (_, past) = line.into_task(z4_types::Millis(0)).expect("is valid");
     assert_eq!((past.deliveries, past.failures), (2, 2));
+}
+
+#[test]
+fn an_unsent_lease_keeps_a_delivery_for_each_failure_when_the_count_is_saturated() {
+    let queue = QueueName::new("mail").expect("a valid name");
+    let id = z4_types::TaskId(1).to_string();
+    let line = crate::TaskLine { id, state: "waiting".into(), failures: u32::MAX, ..Default::default() };
+    let tasks = vec![line.into_task(Millis(0)).expect("is valid")];
+    let import = Import { queue: queue.clone(), tasks, standings: [].into() };
+
+    for (version, expected) in [(ClusterVersion::SECOND, u32::MAX - 1), (ClusterVersion::THIRD, u32::MAX)] {
+        let mut rows = MemoryStore::default();
+        let mut machine = Machine::open(&rows).expect("an empty shard opens");
+        let mut run = |command| {
+            let mut entry = EntryBuilder::new(Millis(1_000)).with_version(version);
+            entry.push(&command);
+            machine.apply(&mut rows, &entry.finish()).expect("applies").remove(0)
+        };
+
+        run(Command::Import(Box::new(import.clone())));
+        let Outcome::Leased(leased) = run(super::moving::lease(&queue)) else { panic!("a lease") };
+        let pick = leased.picks[0];
+        run(Command::Settle(vec![Settlement::new(pick.id, pick.token, Verdict::Unsent)]));
+
+        let task = crate::get(&rows, pick.id).expect("reads").expect("exists");
+        assert_eq!((task.deliveries, task.failures), (expected, u32::MAX));
+    }
 }
