@@ -1,7 +1,7 @@
 //! Generates every command of the registry, with all options. Those about users are in `access.rs`.
 
 use z4_random::{TestCase, VariantGenerators, variants};
-use z4_types::{Index, Millis, Term};
+use z4_types::{Index, Millis, ShardId, Term};
 
 use super::Test;
 use super::access::ACCESS;
@@ -70,12 +70,9 @@ pub(super) const COMMANDS: VariantGenerators<Command, Test> = variants!(Command,
         let stop = case.maybe(2, |case| Stop { index: Index(number(case)), text: text(case, &["panic"]) });
         Command::SetStopped { shard, replica: replica(case, test, shard), stop }
     },
-    2 SetLoads => Command::SetLoads {
-        loads: case.up_to(4, |case| (shard(case, test), case.pick(&[0, 100, 3_000, u32::MAX]))),
-    },
-    2 Level => {
-        let any = VoterMove { shard: shard(case, test), from: host(case, test), to: host(case, test) };
-        Command::Level { step: test.registry.next_levelling().filter(|_| !case.one_in(3)).unwrap_or(any) }
+    4 SetLoads => Command::SetLoads { loads: loads(case, test) },
+    2 Level => Command::Level {
+        step: VoterMove { shard: shard(case, test), from: host(case, test), to: host(case, test) },
     },
 
     2 Buckets => Command::Buckets(BUCKETS.draw(case, test)),
@@ -120,7 +117,12 @@ pub(super) const UPGRADE: VariantGenerators<UpgradeCommand, Test> = variants!(Up
 
 /// Generates a command. Some seeds concentrate on one family, whose commands succeed only after each other.
 pub(super) fn draw(case: &mut TestCase, test: &Test) -> Command {
-    if case.one_in(5) {
+    // Levelling is rarely possible, so do not leave it to chance alone.
+    if case.one_in(3)
+        && let Some(step) = test.registry.next_levelling()
+    {
+        Command::Level { step }
+    } else if case.one_in(5) {
         Command::Access(ACCESS.draw(case, &()))
     } else if case.one_in(8) {
         Command::Buckets(BUCKETS.draw(case, test))
@@ -202,4 +204,14 @@ fn restore(case: &mut TestCase, test: &Test) -> RecoveryCommand {
     let mut registry = test.backup.encode();
     registry.truncate(case.weighted(&[(6, usize::MAX), (3, 0), (1, 20)]));
     RecoveryCommand::Restore { floor: floor(case, test, 1_000), shards, registry }
+}
+
+/// Generates loads for a few shards or for all. Levelling needs several busy shards on one host.
+fn loads(case: &mut TestCase, test: &Test) -> Vec<(ShardId, u32)> {
+    let shards: Vec<ShardId> = if case.one_in(2) {
+        test.registry.shards.iter().map(|shard| shard.id).collect()
+    } else {
+        case.up_to(4, |case| shard(case, test))
+    };
+    shards.into_iter().map(|shard| (shard, case.pick(&[0, 100, 3_000, 4_000, u32::MAX]))).collect()
 }
