@@ -10,15 +10,18 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::workspace::{self, cargo};
 
-/// What makes the compiler report to libFuzzer which code an input reaches, and what it is compared with.
-const COVERAGE: [&str; 6] = [
+/// Compiler flags that tell libFuzzer which code an input reaches.
+const COVERAGE: [&str; 5] = [
     "-Copt-level=1",
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
     "-Cllvm-args=-sanitizer-coverage-inline-8bit-counters",
     "-Cllvm-args=-sanitizer-coverage-pc-table",
-    "-Cllvm-args=-sanitizer-coverage-trace-compares",
 ];
+
+/// Lets libFuzzer guess the constants that a parser expects. It only slows down the state machine tests, whose input
+/// bytes are choices rather than values.
+const TRACE_COMPARES: &str = "-Cllvm-args=-sanitizer-coverage-trace-compares";
 
 /// The crates whose randomized test is also a fuzz target, without their prefix `z4-`.
 const STATE_MACHINES: [&str; 3] = ["tasks", "kv", "registry"];
@@ -46,7 +49,10 @@ pub(crate) fn run(Arguments { seconds, names }: &Arguments) -> Result<()> {
 
     // The parsers need the doors, which take long to compile.
     if names.is_empty() || !names.iter().all(is_machine) {
-        let program = build(&["--package", "z4-fuzz", "--features", "libfuzzer", "--bin", "z4-fuzz"])?;
+        let program = build(
+            &["--package", "z4-fuzz", "--features", "libfuzzer", "--bin", "z4-fuzz"],
+            &[TRACE_COMPARES],
+        )?;
         let parsers = workspace::output(&mut Command::new(&program))?;
         let known: Vec<&str> = parsers.lines().chain(STATE_MACHINES).collect();
         ensure!(names.iter().all(|name| known.contains(&&**name)), "the targets are: {}", known.join(", "));
@@ -73,10 +79,15 @@ fn fuzz_parser(program: &str, name: &str, seconds: u32) -> Result<()> {
 
 fn fuzz_state_machine(name: &str, seconds: u32) -> Result<()> {
     let package = format!("--package=z4-{name}");
-    let program = build(&[&package, "--lib", "--profile=test", "--features=z4-random/libfuzzer"])?;
+    let program = build(&[&package, "--lib", "--profile=test", "--features=z4-random/libfuzzer"], &[])?;
+
+    // The entropic power schedule is slow for a target with over 100,000 coverage features.
+    let mut arguments = prepare(name, seconds)?;
+    arguments.push("-entropic=0".into());
+
     let mut fuzzer = Command::new(program);
     fuzzer.args(["--exact", RANDOM_TEST, "--nocapture"]);
-    fuzzer.env("Z4_FUZZ_ARGUMENTS", prepare(name, seconds)?.join("\n"));
+    fuzzer.env("Z4_FUZZ_ARGUMENTS", arguments.join("\n"));
     ensure!(
         fuzzer.status()?.success(),
         "target {name} has found a bug (see above); to shrink it: Z4_RANDOM_INPUT=FILE cargo test {package} {RANDOM_TEST}"
@@ -85,13 +96,14 @@ fn fuzz_state_machine(name: &str, seconds: u32) -> Result<()> {
 }
 
 /// Builds a program with coverage counters in its own crate only, and returns its path.
-fn build(selection: &[&str]) -> Result<String> {
+fn build(selection: &[&str], extra_flags: &[&str]) -> Result<String> {
     let mut build = cargo();
     build
         .args(["rustc", "--message-format=json-render-diagnostics"])
         .args(selection)
         .arg("--")
-        .args(COVERAGE);
+        .args(COVERAGE)
+        .args(extra_flags);
     let messages =
         workspace::output(&mut build).context("cannot build the fuzzer; it needs a C++ compiler")?;
     let executable = |line: &str| {
