@@ -255,11 +255,15 @@ impl Registry {
         let place =
             |old: &Assignment| Assignment { holder: here(old.holder), wanted: here(old.wanted), since: 0 };
         let places = Arc::new(backup.buckets.places.iter().map(place).collect());
+
+        // A retiring shard without buckets may have no counterpart here. `Finish` must not delete another one for it.
         let retiring = backup
             .task_shards()
             .filter(|shard| backup.buckets.is_retiring(shard.id))
             .map(|shard| here(shard.id))
+            .filter(|id| self.has_task_shard(*id) || !self.has_version(ClusterVersion::THIRD))
             .collect();
+
         if backup.task_shards().next().is_some() {
             let finished = self.buckets.finished.max(backup.buckets.finished);
             self.buckets = Buckets { places, finished, retiring, ..Buckets::default() };

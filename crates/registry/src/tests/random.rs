@@ -118,6 +118,7 @@ impl Test {
 
         self.registry.check().unwrap_or_else(|why| panic!("{why}"));
         check_progress(&before, &self.registry);
+        check_retiring(&self.registry);
         self.check_reload(&before);
 
         // Hosts call these on every registry, so they must not panic either.
@@ -174,4 +175,11 @@ fn check_progress(before: &Registry, after: &Registry) {
     assert!(after.upgrade.current.covers(&before.upgrade.current));
     assert!(after.upgrade.wanted.covers(&after.upgrade.current));
     assert!(after.policies == before.policies || after.policies.version > before.policies.version);
+}
+
+/// Checks that only task shards are retiring. Any other shard has no buckets, and would be deleted with its data.
+fn check_retiring(registry: &Registry) {
+    for &shard in &registry.buckets.retiring {
+        assert!(registry.has_task_shard(shard), "shard {shard} is retiring, but is not a task shard");
+    }
 }

@@ -1,9 +1,9 @@
 //! Bugs that were fixed in cluster version 3. Version 2 must keep them, because it runs beside release 0.2.0.
 
 use z4_access::{Command as Access, Token, User};
-use z4_types::{Millis, ShardKind};
+use z4_types::{BucketId, Millis, ShardId, ShardKind};
 
-use super::registry;
+use super::{LOCKS, registry};
 use crate::{Command, Placement, RecoveryCommand, Refill, Registry};
 
 fn with_version(mut registry: Registry, number: u32) -> Registry {
@@ -61,5 +61,29 @@ fn a_restore_that_changes_the_user_table_changes_its_version() {
         assert_eq!(registry.apply(&Command::Recovery(restore)), Ok(true));
         assert_ne!(registry.access.last_used, before.last_used);
         assert_eq!(registry.access.version != before.version, is_stored);
+    }
+}
+
+#[test]
+fn a_restore_does_not_delete_another_shard_in_place_of_a_retiring_one() {
+    // The second task shard has lost all its buckets, but has not been removed yet.
+    let mut backup = registry(2);
+    assert_eq!(backup.apply(&Command::DeleteShard { shard: ShardId(2) }), Ok(true));
+    let holders = vec![(ShardId(1), BucketId::all().collect())];
+    assert_eq!(backup.apply(&Command::Recovery(RecoveryCommand::Settle { floor: 0, holders })), Ok(true));
+    let name = backup.shards[ShardId(2)].name.clone();
+
+    // The restored cluster has no shard with that name, or one of another kind.
+    let namesake = Refill { kind: LOCKS, name, placement: Placement::new() };
+    for (shards, victim) in [(vec![], ShardId(0)), (vec![namesake], ShardId(2))] {
+        let restore =
+            Command::Recovery(RecoveryCommand::Restore { floor: 1, shards, registry: backup.encode() });
+        let is_retiring = [2, 3].map(|version| {
+            let mut registry = with_version(registry(1), version);
+            registry.hosts[0].kinds.insert(LOCKS);
+            assert_eq!(registry.apply(&restore), Ok(true));
+            registry.buckets.is_retiring(victim)
+        });
+        assert_eq!(is_retiring, [true, false]);
     }
 }
