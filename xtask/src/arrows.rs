@@ -142,8 +142,9 @@ const ARROWS: &[(&str, Allowed)] = &[
         "z4-dashboard",
         Only(&["z4db-types", "z4-cron", "z4-filter", "z4-kv", "z4-net", "z4-proto", "z4-port", "z4-service"]),
     ),
-    // It knows servers only from outside, so that xtask does not have to compile one.
-    ("z4-testkit", Only(&["z4-env", "z4-proto", "z4-client"])),
+    // These only start servers, so their users do not have to compile one.
+    ("z4-local-cluster", Only(&["z4-env", "z4-proto", "z4-client"])),
+    ("z4-testkit", Only(&["z4-client", "z4-local-cluster"])),
     ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
     ("z4-golden", Only(&["z4db-types", "z4-machine"])),
     ("z4-random", Only(&[])),
@@ -193,8 +194,7 @@ const WITHOUT_TOKIO: &[&str] = &[
 /// # Errors
 /// If a crate depends on another one that it must not depend on. The message has one line for each such dependency.
 pub(crate) fn check(crates: &[Crate]) -> Result<()> {
-    let names: Vec<&str> = crates.iter().map(|each| each.name.as_str()).collect();
-    let wrong: Vec<String> = crates.iter().flat_map(|each| violations(each, &names)).collect();
+    let wrong: Vec<String> = crates.iter().flat_map(|each| violations(each, crates)).collect();
     if wrong.is_empty() {
         return Ok(());
     }
@@ -205,7 +205,7 @@ pub(crate) fn check(crates: &[Crate]) -> Result<()> {
     )
 }
 
-fn violations(each: &Crate, workspace: &[&str]) -> Vec<String> {
+fn violations(each: &Crate, workspace: &[Crate]) -> Vec<String> {
     let name = each.name.as_str();
     let Some((_, allowed)) = ARROWS.iter().find(|(row, _)| *row == name) else {
         return vec![format!(
@@ -219,7 +219,11 @@ fn violations(each: &Crate, workspace: &[&str]) -> Vec<String> {
             Only(list) => list.contains(&dependency),
             AnythingBut(list) => !list.contains(&dependency),
         };
-        if workspace.contains(&dependency) && *purpose != Use::Test && !is_allowed {
+        let linked = workspace.iter().find(|other| other.name == dependency && *purpose != Use::Test);
+        if linked.is_some_and(is_test_support) && !is_test_support(each) {
+            wrong.push(format!("{name} → {dependency}: crates in testing/ may only be dev-dependencies"));
+        }
+        if linked.is_some() && !is_allowed {
             wrong.push(match allowed {
                 Only([]) => format!("{name} → {dependency}: {name} may not depend on any other crate of z4"),
                 Only(list) => format!("{name} → {dependency}: {name} may depend only on {}", list.join(", ")),
@@ -238,6 +242,10 @@ fn violations(each: &Crate, workspace: &[&str]) -> Vec<String> {
         }
     }
     wrong
+}
+
+fn is_test_support(each: &Crate) -> bool {
+    each.folder.starts_with("testing")
 }
 
 #[cfg(test)]
@@ -290,6 +298,13 @@ mod tests {
         );
         assert!(complaint(with("z4-tasks", &[("tokio", Use::Normal)])).contains("must not use async code"));
         assert_eq!(complaint(with("z4-tasks", &[("z4-env", Use::Test), ("tokio", Use::Test)])), "");
+    }
+
+    #[test]
+    fn shipped_crates_use_test_support_only_in_their_tests() {
+        let testkit = || Crate { folder: "testing/testkit".into(), ..with("z4-testkit", &[]) };
+        assert!(check(&[testkit(), with("z4", &[("z4-testkit", Use::Normal)])]).is_err());
+        assert!(check(&[testkit(), with("z4", &[("z4-testkit", Use::Test)])]).is_ok());
     }
 
     #[test]

@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::sleep;
-use z4_testkit::{Process, Servers, Wait};
+use z4_local_cluster::{Process, Servers, Wait};
 
 use crate::Plan;
 use crate::cgroup::Cgroup;

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::time::sleep;
-use z4_testkit::{Port, Process};
+use z4_local_cluster::{Port, Process};
 
 use crate::Plan;
 use crate::report::{SERVER_CPU, Sample, micros};

@@ -52,7 +52,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
-use z4_testkit::{run_until_signal, say};
+use z4_local_cluster::{run_until_signal, say};
 use z4_types::limits::BATCH_BYTES_MAX;
 
 use cloud_disk::CloudDisk;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
-use z4_testkit::{Port, Process, TIMEOUT, Wait};
+use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
 
 use crate::sync::Caller;
 use crate::usage;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use tokio::time::{sleep, timeout};
 use z4_client::{Client, ListTasks};
-use z4_testkit::Servers;
+use z4_local_cluster::Servers;
 use z4_types::{BUCKETS, BucketId};
 
 use crate::Plan;

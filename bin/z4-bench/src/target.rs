@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use z4_client::Client;
-use z4_testkit::{Server, Servers, TIMEOUT, leads};
+use z4_local_cluster::{Server, Servers, TIMEOUT, leads};
 
 use crate::cgroup::Cgroup;
 use crate::link::{Channel, connect_as};

@@ -24,7 +24,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use z4_client::{Client, Info, NewTask, Producer, ReplicaRole, ShardPlacement};
-use z4_testkit::{Servers, Wait};
+use z4_local_cluster::{Servers, Wait};
 
 use crate::Plan;
 use crate::report::{Micros, Sample, micros, record};

@@ -11,7 +11,7 @@
 //! again.
 //!
 //! # Not here
-//! - The load, and the check that nothing was lost: [`z4_testkit::crash`]. This module decides when to kill, and shows
+//! - The load, and the check that nothing was lost: [`z4_local_cluster::crash`]. This module decides when to kill, and shows
 //!   what happens.
 //! - The other demo, which leaves its hosts running for the dashboard: [`stay`].
 //! # Caveats
@@ -26,8 +26,8 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use z4_testkit::crash::{Counts, CrashTest, Load, Report, Violation};
-use z4_testkit::{Servers, TIMEOUT, run_until_signal, say};
+use z4_local_cluster::crash::{Counts, CrashTest, Load, Report, Violation};
+use z4_local_cluster::{Servers, TIMEOUT, run_until_signal, say};
 use z4_types::values;
 
 use screen::{Phase, Screen};

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use z4_testkit::say;
+use z4_local_cluster::say;
 
 use crate::config::{Error, Flags, Raw, Resolved, Settings, Short, parse_file, parse_members, resolve};
 pub(crate) use backups::Backups;

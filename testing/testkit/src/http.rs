@@ -4,8 +4,7 @@ use anyhow::{Context as _, Result};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use z4_client::ClientTls;
-
-use crate::wait::TIMEOUT;
+use z4_local_cluster::TIMEOUT;
 
 /// Sends `request`, such as `GET /readyz`, with `headers` such as `Accept: */*`. Returns the status and the body.
 ///

@@ -1,4 +1,4 @@
-//! Starts real programs, waits for them and kills them: for tests, benchmarks, `cargo xtask` and `z4 demo`.
+//! Helpers for tests with real programs. It re-exports `z4-local-cluster`, which the shipped programs use too.
 //!
 //! Tests with real hosts tend to fail by chance for the same few reasons. Another test takes a port while its owner
 //! restarts, a fixed pause is too short on a busy machine, or a process outlives a test that has failed. This crate
@@ -18,18 +18,7 @@
 //!   users do not have to compile one.
 //! - Faults of disks and networks: `z4-sim`.
 
-pub mod crash;
 mod http;
-mod port;
-mod process;
-mod say;
-mod servers;
-mod wait;
 
 pub use http::{http, https};
-pub use port::Port;
-pub use process::{Process, run_until_signal};
-pub use rustix::process::Signal;
-pub use say::line;
-pub use servers::{Server, Servers, isolate, leads};
-pub use wait::{Condition, TIMEOUT, Wait, until, until_blocking};
+pub use z4_local_cluster::*;

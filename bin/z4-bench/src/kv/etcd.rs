@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use tempfile::TempDir;
-use z4_testkit::{Port, Process};
+use z4_local_cluster::{Port, Process};
 
 const QUOTA_BYTES: u64 = 8 << 30;
 

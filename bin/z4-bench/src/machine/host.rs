@@ -16,7 +16,7 @@ use z4_embed::{
 };
 
 use crate::report::{Micros, micros, record};
-use z4_testkit::say;
+use z4_local_cluster::say;
 
 /// The command that adds one.
 const ONE: &[u8] = &1_u64.to_le_bytes();

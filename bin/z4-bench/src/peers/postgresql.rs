@@ -14,8 +14,8 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio_postgres::{NoTls, Statement};
+use z4_local_cluster::{Port, Process, Signal, TIMEOUT, Wait};
 use z4_proto::v1::NewTask;
-use z4_testkit::{Port, Process, Signal, TIMEOUT, Wait};
 
 use super::{Broker, fresh_name};
 use crate::shape::Shape;

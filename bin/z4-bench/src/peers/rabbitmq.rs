@@ -17,8 +17,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
 use z4_proto::v1::NewTask;
-use z4_testkit::{Port, Process, TIMEOUT, Wait};
 
 use super::{Broker, fresh_name};
 use crate::shape::Shape;

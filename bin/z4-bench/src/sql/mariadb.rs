@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use z4_local_cluster::{Port, Process, TIMEOUT, Wait};
 use z4_mysql::client::Client;
-use z4_testkit::{Port, Process, TIMEOUT, Wait};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TABLE: &str = "CREATE TABLE z4.tasks (

@@ -5,8 +5,8 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use z4_testkit::crash::Counts;
-use z4_testkit::say;
+use z4_local_cluster::crash::Counts;
+use z4_local_cluster::say;
 use z4_types::values::count;
 
 /// Time between two lines if the output is not a terminal.

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use z4_client::Client;
-use z4_testkit::{Port, Server, Servers, TIMEOUT, run_until_signal, say};
+use z4_local_cluster::{Port, Server, Servers, TIMEOUT, run_until_signal, say};
 
 use super::shop;
 use crate::server::Signals;

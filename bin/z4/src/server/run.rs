@@ -16,9 +16,9 @@ use tokio::time::timeout;
 use z4_host::{Host, Network};
 use z4_multiraft::Fault;
 
+use z4_local_cluster::say;
 use z4_net::Listener;
 use z4_service::Service;
-use z4_testkit::say;
 use z4_types::Kind;
 
 use super::doors::{self, Doors};
