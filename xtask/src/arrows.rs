@@ -163,9 +163,12 @@ const ARROWS: &[(&str, Allowed)] = &[
     ("locks", Only(&["z4-embed", "z4-api"])),
     // No protobuf.
     ("line-door", Only(&["z4db-types", "z4-net", "z4-tasks", "z4-service"])),
-    ("xtask", Only(&["z4-e2e", "z4-workspace-hack", "z4-testkit"])),
+    ("xtask", Only(&[])),
     ("z4-conformance", Only(&["z4-client", "z4-proto", "z4-testkit"])),
-    ("z4-e2e", Only(&["z4db-types", "z4-client", "z4-env", "z4-workspace-hack", "z4-proto", "z4-testkit"])),
+    (
+        "z4-e2e",
+        Only(&["xtask", "z4db-types", "z4-client", "z4-env", "z4-workspace-hack", "z4-proto", "z4-testkit"]),
+    ),
 ];
 
 /// External crates that only one crate of the workspace may depend on. For each: its name, and the one crate that

@@ -59,6 +59,13 @@ pub(crate) fn affected<'a>(crates: &'a [Crate], files: &[PathBuf]) -> Vec<&'a Cr
     {
         rebuilt.insert(&next.name);
     }
+
+    // The guide's examples are a test of `z4-e2e`, which starts the programs without depending on them.
+    let is_guide_changed = files.iter().any(|file| file.starts_with("docs/guide"));
+    if is_guide_changed || rebuilt.contains("z4") || rebuilt.contains("z4t") {
+        tested.insert("z4-e2e");
+    }
+
     tested.extend(&rebuilt);
     crates.iter().filter(|each| tested.contains(&*each.name) || uses(each, &rebuilt, true)).collect()
 }
@@ -83,8 +90,8 @@ mod tests {
 
     #[test]
     fn a_change_affects_the_crates_that_are_built_from_it() {
-        assert_eq!(affected_by("crates/doors/etcd/src/kv.rs"), "z4 z4-etcd");
-        assert_eq!(affected_by("crates/sql/src/lib.rs"), "z4 z4-bench z4-mysql z4-sql");
+        assert_eq!(affected_by("crates/doors/etcd/src/kv.rs"), "z4 z4-e2e z4-etcd");
+        assert_eq!(affected_by("crates/sql/src/lib.rs"), "z4 z4-bench z4-e2e z4-mysql z4-sql");
         assert_eq!(affected_by("Cargo.lock"), "all");
         assert_eq!(affected_by("CHANGELOG.md"), "");
     }

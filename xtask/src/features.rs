@@ -11,20 +11,19 @@ use anyhow::{Result, ensure};
 
 use crate::workspace::{self, Crate, cargo};
 
-/// Checks the tests of each crate, and xtask itself.
+/// Checks the tests of each crate.
 ///
 /// # Errors
 /// If a dependency would be compiled twice. The message says which, and for whose tests.
-pub(crate) fn check(crates: &[&Crate]) -> Result<()> {
+pub(crate) fn check(crates: &[Crate]) -> Result<()> {
     // Without a target, `cargo tree` mixes up the dependencies of build scripts with those of the crates.
     let target = workspace::output(Command::new("rustc").args(["--print", "host-tuple"]))?;
     let builds = |selection: &[&str]| builds(target.trim(), selection);
     let all = builds(&["--workspace"])?;
     let mut differing: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for each in crates {
-        // `cargo xtask` builds without the dependencies of tests.
-        let edges = if each.name == "xtask" { "no-dev" } else { "normal,build,dev" };
-        for build in builds(&["--package", &each.name, "--edges", edges])?.difference(&all) {
+    // xtask compiles its few dependencies a second time, rather than wait for all the others.
+    for each in crates.iter().filter(|each| each.name != "xtask") {
+        for build in builds(&["--package", &each.name])?.difference(&all) {
             differing.entry(build.clone()).or_default().push(&each.name);
         }
     }

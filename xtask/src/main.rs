@@ -1,13 +1,14 @@
 //! Development tasks of the project, as Rust programs.
 //!
-//! `check` runs everything that must pass before a change is shared; `arrows`, `essays`, `circles` and `guide` are
-//! parts of it. `repeat` and `bugs` are longer tests that it leaves out, and `fuzz` and `e2e` need
-//! other programs.
+//! This crate depends on no product crate, so it builds in seconds. Tasks that need the client library are delegated to
+//! the program `z4-e2e`.
 
-use std::process::ExitCode;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 
+use anyhow::Context as _;
 use clap::{Parser, Subcommand};
-use z4_e2e::previous_release;
 
 mod arrows;
 mod bugs;
@@ -17,7 +18,6 @@ mod circles;
 mod essays;
 mod features;
 mod fuzz;
-mod guide;
 mod repeat;
 mod workspace;
 mod wrap;
@@ -32,9 +32,9 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run all checks that must pass before a change is shared: format, clippy, tests, the guide, a short simulation.
-    ///
-    /// Between commits, `cargo xtask check --changed` is quicker.
+    /// Check formatting, dependencies between crates, module comments, clippy's lints and the API documentation.
+    Lint(check::Arguments),
+    /// Run `cargo xtask lint` and `cargo test`. Between commits, `cargo xtask check --changed` is quicker.
     Check(check::Arguments),
     /// Check that each crate depends only on the crates that docs/ARCHITECTURE.md allows.
     Arrows,
@@ -45,23 +45,15 @@ enum Task {
     /// Wrap prose and comments at 120 columns.
     Wrap,
     /// Run the examples in docs/guide against a real server and compare their output.
-    Guide(guide::Arguments),
+    Guide(Delegated),
     /// Run libFuzzer on the parsers that come before a login, and on the state machines. Needs a C++ compiler.
     ///
     /// Example: cargo xtask fuzz --seconds 600 mysql
     Fuzz(fuzz::Arguments),
     /// List or run the end-to-end tests, which use real processes and install other programs.
-    ///
-    /// Example: cargo xtask e2e patroni
-    E2e(z4_e2e::Arguments),
+    E2e(Delegated),
     /// Print the folder with the programs of the previous release. The first time, build them from the history.
-    ///
-    /// Example: z4-bench --against "$(cargo xtask previous-release --optimised)/z4"
-    PreviousRelease {
-        /// Build with the profile dist, and also build z4-bench. Default: a debug build, for tests.
-        #[arg(long)]
-        optimised: bool,
-    },
+    PreviousRelease(Delegated),
     /// Run the tests with real hosts many times, to find those that fail by chance.
     ///
     /// Example: cargo xtask repeat --busy
@@ -76,21 +68,23 @@ enum Task {
     },
 }
 
+/// The arguments of a task that `z4-e2e` runs. That program parses them, including `--help`.
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+struct Delegated {
+    /// See --help.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    _arguments: Vec<OsString>,
+}
+
 fn main() -> ExitCode {
-    match run(Arguments::parse().task) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // Prints the causes but no backtrace, even if the environment asks for one: a failed check is explained by
-            // its text.
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    xtask::exit_code(run(Arguments::parse().task))
 }
 
 fn run(task: Task) -> anyhow::Result<()> {
     match task {
-        Task::Check(arguments) => check::run(&arguments),
+        Task::Lint(arguments) => check::lint(&arguments),
+        Task::Check(arguments) => check::lint(&arguments).and_then(|()| check::test(&arguments)),
         Task::Arrows => {
             arrows::check(&workspace::load()?)?;
             println!("arrows: every dependency points inward");
@@ -105,13 +99,10 @@ fn run(task: Task) -> anyhow::Result<()> {
             Ok(())
         }
         Task::Wrap => wrap::run(),
-        Task::Guide(arguments) => guide::run(&arguments),
         Task::Fuzz(arguments) => fuzz::run(&arguments),
-        Task::E2e(arguments) => z4_e2e::run(&arguments),
-        Task::PreviousRelease { optimised } => {
-            let build = if optimised { previous_release::OPTIMISED } else { previous_release::DEBUG };
-            println!("{}", build.folder()?.display());
-            Ok(())
+        Task::E2e(_) | Task::Guide(_) | Task::PreviousRelease(_) => {
+            let program = workspace::build(&["z4-e2e"])?.join("z4-e2e");
+            Err(Command::new(program).args(std::env::args_os().skip(1)).exec()).context("cannot run z4-e2e")
         }
         Task::Repeat(arguments) => repeat::run(&arguments),
         Task::Bugs { names } => bugs::run(&names),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-pub(crate) use z4_e2e::workspace::*;
+pub(crate) use xtask::*;
 
 /// Why a crate depends on another one: for the program itself, to build it, or for its tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

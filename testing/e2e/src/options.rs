@@ -10,7 +10,7 @@ use crate::workspace::Programs;
 
 /// Options of `e2e`.
 #[derive(clap::Args)]
-pub struct Arguments {
+pub(crate) struct Arguments {
     /// The tests to run. Without any, all tests are listed.
     #[arg(hide_possible_values = true)]
     tests: Vec<Test>,

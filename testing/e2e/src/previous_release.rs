@@ -19,7 +19,7 @@ const COMMIT: &str = "c07a5b7bf44b2496ea52f7b0843a2aae3c46cce8";
 const COUNTER: &str = "examples/counter/src/main.rs";
 
 /// A way to build the release.
-pub struct Build {
+pub(crate) struct Build {
     profile: &'static str,
     /// Cargo's folder for that profile.
     output: &'static str,
@@ -27,16 +27,18 @@ pub struct Build {
 }
 
 /// The build for tests.
-pub const DEBUG: Build = Build { profile: "dev", output: "debug", programs: &["z4", "z4t", "counter"] };
+pub(crate) const DEBUG: Build =
+    Build { profile: "dev", output: "debug", programs: &["z4", "z4t", "counter"] };
 /// The build for benchmarks.
-pub const OPTIMISED: Build = Build { profile: "dist", output: "dist", programs: &["z4", "z4t", "z4-bench"] };
+pub(crate) const OPTIMISED: Build =
+    Build { profile: "dist", output: "dist", programs: &["z4", "z4t", "z4-bench"] };
 
 impl Build {
     /// Returns the folder with the programs. Builds them if they are not there, and prints only to stderr.
     ///
     /// # Errors
     /// If the repository does not have the commit of the release, or if the build fails.
-    pub fn folder(&self) -> Result<PathBuf> {
+    pub(crate) fn folder(&self) -> Result<PathBuf> {
         let home = tools::cache()?.join("releases").join(VERSION);
         let folder = home.join(self.output);
         fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;

@@ -18,7 +18,7 @@ use crate::{
 ///
 /// # Errors
 /// If a test has failed.
-pub fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let tests = arguments.tests()?;
     if tests.is_empty() {
         catalog::list();

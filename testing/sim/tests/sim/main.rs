@@ -2,6 +2,7 @@
 
 mod clocks;
 mod forming;
+mod scenarios;
 mod seeds;
 mod shares;
 mod shrinking;

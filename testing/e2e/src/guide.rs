@@ -50,7 +50,7 @@ use crate::workspace::{self, Programs};
 const PAGES_AT_ONCE: usize = 4;
 
 /// Options of `guide`.
-#[derive(clap::Args, Default)]
+#[derive(clap::Args)]
 pub(crate) struct Arguments {
     /// Pages whose examples to run, by name without `.md`. Default: all pages.
     pages: Vec<String>,
