@@ -23,12 +23,13 @@ def hosts(tmp_path_factory):
 
 
 @pytest.fixture
-def sqs(hosts):
+def sqs(hosts, pytestconfig):
     """A client whose tries go to random hosts, as behind a load balancer."""
+    rng = random.Random(None if pytestconfig.option.long else 1)
 
     def balance(request, **_):
         request.headers["Host"] = hosts.servers[0].address
-        request.url = f"http://{random.choice(hosts.servers).address}/"
+        request.url = f"http://{rng.choice(hosts.servers).address}/"
 
     client = connect(f"http://{hosts.servers[0].address}", tries=30)
     client.meta.events.register("before-send", balance)

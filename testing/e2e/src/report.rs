@@ -42,8 +42,11 @@ struct Tally {
     exits: usize,
 }
 
-pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool) -> Result<()> {
-    let (seed, mut servers) = (workspace::seed_or_random(None)?, faults::start(programs, skips_fsync).await?);
+pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool, seed: Option<u64>) -> Result<()> {
+    let seed = workspace::seed_or_random(seed)?;
+    eprintln!("report: seed {seed}");
+
+    let mut servers = faults::start(programs, skips_fsync).await?;
     let (mut rng, began, history) = (SeededRng::new(seed), Instant::now(), keys::History::default());
     let (end, mut workers, mut tally) =
         (began + Duration::from_secs(60 * minutes), JoinSet::new(), Tally::default());

@@ -67,7 +67,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Starts => cluster::starts::run(programs, rounds.get(), seed),
         Test::Salvage => block_on(recovery::salvage(programs)),
         Test::Containment => block_on(recovery::containment(programs, long)),
-        Test::Damage => block_on(recovery::damage(programs, long)),
+        Test::Damage => block_on(recovery::damage(programs, long, seed)),
         Test::Mistakes => block_on(recovery::mistakes(programs)),
         Test::Disasters => block_on(recovery::disasters(programs)),
         Test::Backup => block_on(recovery::backup(programs, long)),
@@ -96,7 +96,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         }
         Test::Stalls => block_on(report::stalls::run(programs, long, more)),
         Test::Helm => block_on(helm::run(programs)),
-        Test::Report => block_on(report::run(programs, arguments.minutes, arguments.skip_fsync)),
+        Test::Report => block_on(report::run(programs, arguments.minutes, arguments.skip_fsync, seed)),
 
         // These are written in other languages.
         Test::Conformance if long => {

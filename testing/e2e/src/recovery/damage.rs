@@ -12,11 +12,15 @@ use z4_env::{Rng as _, SeededRng};
 use z4_testkit::say;
 
 use super::{Cluster, QUEUES, flip, places, push};
+use crate::workspace::seed_or_random;
 
-pub(crate) async fn damage(programs: &Path, is_long: bool) -> Result<()> {
+pub(crate) async fn damage(programs: &Path, is_long: bool, seed: Option<u64>) -> Result<()> {
+    let seed = seed_or_random(seed)?;
+    say!("damage: seed {seed}");
+    let mut rng = SeededRng::new(seed);
+
     let sizes = [("Z4_CHECKPOINT_BYTES", "1MiB".into()), ("Z4_LOG_SEGMENT_BYTES", "16MiB".into())];
-    let (mut cluster, mut rng) =
-        (Cluster::start(programs, 3, &sizes).await?, SeededRng::new(std::process::id().into()));
+    let mut cluster = Cluster::start(programs, 3, &sizes).await?;
     let (client, mut confirmed) = (cluster.client()?, Vec::new());
     for _ in 0..5 {
         confirmed.extend(push(&client, 1_000).await?);
