@@ -21,19 +21,21 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 use z4_client::{Client, HandlerError, Millis, NewTask, PurgeState, QueuePatch, SchedulePatch, Task};
 use z4_env::{Clock as _, RealClock};
-use z4_testkit::say;
+use z4_testkit::{checks_latency, say};
 
 use super::store::WAIT;
 use crate::slow_calls::{FOR_EVER, SlowCall};
 use crate::workspace;
 use hosts::{Disk, Hosts};
-use prometheus::Prometheus;
+use prometheus::{HOST_BUSY, Prometheus};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// For how long the healthy cluster is watched: longer than any alert needs to fire.
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
 /// The pause between two pushes of the load.
 const PUSH_EVERY: Duration = Duration::from_millis(50);
+/// The delay of each sync on the slow disk. With a much longer one, the host would count as impaired.
+const SLOW_SYNC: Duration = Duration::from_millis(40);
 /// The pace of the pushes that keep the slow disk busy, and how many may be in flight.
 const FLOOD_EVERY: Duration = Duration::from_millis(5);
 const FLOOD_CALLS_MAX: usize = 64;
@@ -71,7 +73,8 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
         () = push(&client, "uploads", DAY) => {}
     }
     // Those of the outbox need PostgreSQL, so `outbox --long` makes their faults.
-    let is_tried = |alert: &str| prometheus.has_fired(alert) || alert.starts_with("Z4Outbox");
+    let has_own_test = |alert: &str| alert.starts_with("Z4Outbox") || alert == HOST_BUSY;
+    let is_tried = |alert: &str| prometheus.has_fired(alert) || has_own_test(alert);
     let untried = Vec::from_iter(alerts()?.into_iter().filter(|alert| !is_tried(alert)));
     ensure!(untried.is_empty(), "no step makes the fault of {untried:?}; add one");
     hosts.servers.check()
@@ -177,23 +180,7 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
     hosts.fill_disk(Disk::Empty)?;
     prometheus.expect("there is room again", &[]).await?;
 
-    // With a slower disk, the host would count as impaired.
-    SlowCall::Fsync.set(&hosts.servers, 0, Duration::from_millis(40))?;
-    // A push does not wait for the earlier ones, so that the log always has something to write.
-    let flood = (0..).map(|number| format!("tomorrow/{}", number % 21));
-    let flood = stream::iter(flood)
-        .then(async |queue| {
-            tokio::time::sleep(FLOOD_EVERY).await;
-            queue
-        })
-        .for_each_concurrent(FLOOD_CALLS_MAX, async |queue| {
-            drop(hosts.admin.create(&queue, NewTask::new("later").delay(DAY)).await);
-        });
-    tokio::select! {
-        fired = prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]) => fired?,
-        () = flood => {}
-    }
-
+    slow_disk(hosts, prometheus).await?;
     SlowCall::Fsync.set(&hosts.servers, 0, FOR_EVER)?;
     prometheus.expect("a disk hangs", &["Z4HostImpaired peer1", "Z4ShardsDegraded"]).await?;
 
@@ -233,6 +220,37 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
             &["Z4BackupOverdue", "Z4BugHit mail", "Z4DamageFound peer1", "Z4StandbyBehind"],
         )
         .await
+}
+
+/// Checks that a slow disk shows in the metrics of [`HOST_BUSY`], and on a quiet machine that the alert fires.
+async fn slow_disk(hosts: &Hosts, prometheus: &mut Prometheus) -> Result<()> {
+    SlowCall::Fsync.set(&hosts.servers, 0, SLOW_SYNC)?;
+
+    // Load on the machine can only increase the busy time per sync.
+    let host = hosts.servers[0].metrics.address();
+    let busy = format!(r#"rate(z4_thread_busy_seconds_total{{thread="log",instance="{host}"}}[6s])"#);
+    let syncs = "rate(z4_log_fsync_seconds_count[6s])";
+    let is_slow = format!("{busy} / ignoring (thread) {syncs} >= {}", SLOW_SYNC.as_secs_f64());
+    prometheus.until_it_has_data(&is_slow).await?;
+    if !checks_latency() {
+        return Ok(());
+    }
+
+    // A push does not wait for the earlier ones, so that the log always has something to write.
+    let flood = (0..).map(|number| format!("tomorrow/{}", number % 21));
+    let flood = stream::iter(flood)
+        .then(async |queue| {
+            tokio::time::sleep(FLOOD_EVERY).await;
+            queue
+        })
+        .for_each_concurrent(FLOOD_CALLS_MAX, async |queue| {
+            drop(hosts.admin.create(&queue, NewTask::new("later").delay(DAY)).await);
+        });
+    tokio::select! {
+        fired = prometheus.expect("a disk cannot keep up", &["Z4HostBusy peer1"]) => fired?,
+        () = flood => {}
+    }
+    Ok(())
 }
 
 /// Returns the text of a file in `deploy/`.

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use z4_client::{NewUser, UserRole};
-use z4_testkit::{Port, Process, Signal, http, https, say};
+use z4_testkit::{Port, Process, Signal, checks_latency, http, https, say};
 
 use super::deployed;
 use super::hosts::Hosts;
@@ -21,9 +21,9 @@ use crate::tools;
 const FOR: &str = "8s";
 /// The range of every rule: three scrapes.
 const RANGE: &str = "6s";
-/// The real threshold for a busy log, and our lower one. On a loaded machine, the log thread waits for a core between
-/// two writes: we saw 0.5 to 0.75 on the slow disk then, and at most 0.15 on the others.
-const LOG_IS_BUSY: (&str, &str) = (r#""log"}[5m]) > 0.9"#, r#""log"}[5m]) > 0.5"#);
+/// Whether this alert fires depends on how much CPU time the hosts get. A starved driver looks busy, and a starved log
+/// thread looks idle. So it is watched only when latencies are checked; `busy_hosts.yml` always tests its rule.
+pub(super) const HOST_BUSY: &str = "Z4HostBusy";
 /// The targets in `prometheus.yml`.
 const EXAMPLE_TARGETS: &str = "[peer1:2112, peer2:2112, peer3:2112]";
 
@@ -110,6 +110,9 @@ impl Prometheus {
         };
         promtool("check config prometheus.yml").await?;
         promtool("check rules --lint-fatal alerts.yml").await?;
+        std::fs::write(originals.join("busy_hosts.yml"), include_str!("busy_hosts.yml"))?;
+        promtool("test rules busy_hosts.yml").await?;
+
         let rules = deployed("prometheus/alerts.yml")?;
         for (host, address) in &self.targets {
             let (status, page) = https(&hosts.tls, address, "GET /metrics", &[], "").await?;
@@ -146,6 +149,7 @@ impl Prometheus {
                 let labels = samples
                     .iter()
                     .map(|sample| &sample["metric"])
+                    .filter(|labels| checks_latency() || labels["alertname"] != HOST_BUSY)
                     .filter(|labels| labels["alertstate"] == state);
                 BTreeSet::from_iter(labels.map(|labels| describe(labels, &self.targets)))
             });
@@ -215,5 +219,5 @@ fn shortened(rules: &str) -> String {
         });
         String::from_iter(parts) + "\n"
     };
-    rules.replace(LOG_IS_BUSY.0, LOG_IS_BUSY.1).lines().map(line).collect()
+    rules.lines().map(line).collect()
 }
