@@ -208,7 +208,7 @@ async fn failures_of_hosts(hosts: &mut Hosts, prometheus: &mut Prometheus) -> Re
         )
         .await?;
 
-    // This alert ends by itself, so it cannot wait for others.
+    // This alert lasts for an hour, so it comes last.
     super::recovery::flip(&(
         super::recovery::files(&hosts.servers.folder().join("peer1"), "wal").pop().context("no log")?,
         100,

@@ -1,6 +1,6 @@
 //! A Prometheus with the settings and rules from `deploy/`, changed only so that a test need not wait for hours.
 //!
-//! Every `for:` becomes eight seconds, and every range six. The rules keep their thresholds and everything else.
+//! Every `for:` becomes eight seconds, and every range below an hour six. The rules keep their thresholds.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -214,6 +214,8 @@ fn shortened(rules: &str) -> String {
             return format!("{indent}for: {FOR}\n");
         }
         let parts = line.split('[').map(|part| match part.split_once(']') {
+            // Damage is counted once. With a short range, its alert could come and go during a stall.
+            Some(("1h", _)) => format!("[{part}"),
             Some((_, rest)) => format!("[{RANGE}]{rest}"),
             None => part.to_owned(),
         });
