@@ -55,9 +55,9 @@ struct Arguments {
     /// Print the names of the cases.
     #[arg(long)]
     list: bool,
-    /// How many cases run at the same time.
-    #[arg(long, default_value = "3")]
-    jobs: NonZeroUsize,
+    /// How many cases run at the same time. Default: 3, or 1 with `CHECK_LATENCY=1`.
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
     /// The server. Default: the z4 beside this program.
     #[arg(long, value_name = "FILE")]
     z4: Option<PathBuf>,
@@ -108,8 +108,9 @@ fn main() -> Result<()> {
 
 async fn run_all(cases: &[Case], tools: &Tools, arguments: &Arguments) -> Result<()> {
     let began = Instant::now();
+    let jobs = arguments.jobs.map_or(if z4_testkit::checks_latency() { 1 } else { 3 }, NonZeroUsize::get);
     let running = stream::iter(cases).map(|case| run_case(case, tools, arguments));
-    let failed = running.buffer_unordered(arguments.jobs.get()).concat().await;
+    let failed = running.buffer_unordered(jobs).concat().await;
     ensure!(failed.is_empty(), "these have failed:\n  {}", failed.join("\n  "));
 
     let clients = Vec::from_iter(arguments.clients.iter().map(Language::to_string)).join(", ");

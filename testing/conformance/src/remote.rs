@@ -14,10 +14,10 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{ChildStdin, ChildStdout};
 use tokio::sync::Semaphore;
 use z4_client::TaskId;
-use z4_testkit::{Process, Signal, Wait};
+use z4_testkit::{Process, Signal, TIMEOUT, Wait};
 
 /// How long a case waits for anything. That is longer than the timeout of the programs' calls.
-pub(crate) const WAIT: Wait = Wait::at_most(Duration::from_secs(50)).every(Duration::from_millis(50));
+pub(crate) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(50));
 
 /// An interpreter needs a whole core to start. Many at once would make the running cases miss their timeouts.
 static STARTING: Semaphore = Semaphore::const_new(2);

@@ -159,6 +159,15 @@ impl<'a> Trial<'a> {
         WAIT.until(what, look).await
     }
 
+    /// Checks a latency limit if `CHECK_LATENCY=1`. It returns an error, because a panic would end all other cases.
+    pub(crate) fn check_latency(&self, what: &str, elapsed: Duration, limit: Duration) -> Result<()> {
+        ensure!(
+            !z4_testkit::checks_latency() || elapsed < limit,
+            "{what} took {elapsed:.1?}; the limit is {limit:?}"
+        );
+        Ok(())
+    }
+
     /// Returns the path for a file of this trial.
     pub(crate) fn file(&self, ending: &str) -> PathBuf {
         self.cluster.folder.join(format!("{}.{ending}", self.language))

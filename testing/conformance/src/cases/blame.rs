@@ -91,7 +91,7 @@ pub(super) async fn isolation_does_not_hold_up_an_urgent_task(trial: &Trial<'_>)
     worker.begins_all(&[trial.admin.create(&other, urgent.clone()).await?, trial.add(urgent).await?]).await?;
     let waited = pushed_at.elapsed();
     say!("  {}: urgent tasks have waited {waited:.1?} beside suspects", trial.language);
-    ensure!(waited < Duration::from_secs(10), "urgent tasks have waited {waited:?}");
+    trial.check_latency("starting the urgent tasks", waited, Duration::from_secs(10))?;
 
     let is_explained =
         async || trial.admin.explain(suspects[0]).await.map(|why| why.because.contains("alone"));

@@ -59,7 +59,7 @@ pub(super) async fn an_ack_or_its_answer_is_lost(trial: &Trial<'_>) -> Result<()
         trial.serves(&worker).await?;
         trial.done_once(&worker, &ids).await?;
         let took = worker.terminate().await?;
-        ensure!(took < Duration::from_secs(8), "it has needed {took:?} to stop");
+        trial.check_latency("stopping the worker", took, Duration::from_secs(8))?;
     }
     Ok(())
 }
@@ -69,16 +69,9 @@ pub(super) async fn silent_addresses_are_passed_over(trial: &Trial<'_>) -> Resul
     const FIRST_ANSWER_MAX: Duration = Duration::from_secs(4);
 
     for role in ["producer", "worker"] {
-        let mut took = Duration::MAX;
-        // A busy machine can spoil one attempt.
-        for _ in 0..3 {
-            took = time_to_first_answer(trial, role == "worker").await?;
-            if took < FIRST_ANSWER_MAX {
-                break;
-            }
-        }
+        let took = time_to_first_answer(trial, role == "worker").await?;
         say!("  {}: a {role} has passed three silent addresses in {took:.1?}", trial.language);
-        ensure!(took < FIRST_ANSWER_MAX, "a new {role} has needed {took:?}");
+        trial.check_latency("the first answer", took, FIRST_ANSWER_MAX)?;
     }
     Ok(())
 }
@@ -136,7 +129,7 @@ pub(super) async fn a_name_gets_a_new_ip_address(trial: &Trial<'_>) -> Result<()
     let took = began.elapsed();
     say!("  {}: has found the new IP address in {took:.1?}", trial.language);
     // Go reads the file only every five seconds.
-    ensure!(took < Duration::from_secs(15), "it has needed {took:?}");
+    trial.check_latency("finding the new address", took, Duration::from_secs(15))?;
     Ok(())
 }
 
@@ -169,9 +162,9 @@ pub(super) async fn sigterm_ends_a_worker_during_an_outage(trial: &Trial<'_>) ->
         "  {}: SIGTERM in an outage takes {idle:.1?}, and {busy:.1?} with an unconfirmed ack",
         trial.language
     );
-    ensure!(idle < Duration::from_secs(8), "an idle worker has needed {idle:?}");
+    trial.check_latency("stopping an idle worker", idle, Duration::from_secs(8))?;
     ensure!(busy > Duration::from_secs(5), "a worker has given up its ack after only {busy:?}");
-    ensure!(busy < Duration::from_secs(20), "a worker with an unconfirmed ack has needed {busy:?}");
+    trial.check_latency("stopping with an unconfirmed ack", busy, Duration::from_secs(20))?;
     Ok(())
 }
 

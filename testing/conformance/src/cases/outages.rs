@@ -129,9 +129,9 @@ async fn begin_two(trial: &Trial<'_>, worker: &mut Remote) -> Result<Vec<TaskId>
 async fn finish(trial: &Trial<'_>, mut worker: Remote, ids: &[TaskId]) -> Result<()> {
     let began = Instant::now();
     let new = worker.push(&trial.queue, empty()).await?;
-    ensure!(began.elapsed() < RECOVERY_MAX, "a push has taken {:?}", began.elapsed());
+    trial.check_latency("the first push", began.elapsed(), RECOVERY_MAX)?;
     worker.begins(new).await?;
-    ensure!(began.elapsed() < RECOVERY_MAX, "the worker was away for {:?}", began.elapsed());
+    trial.check_latency("the first delivery", began.elapsed(), RECOVERY_MAX)?;
 
     worker.open_gate().await?;
     for id in ids {

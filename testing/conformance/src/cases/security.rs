@@ -46,7 +46,7 @@ pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &Trial<'_>) -> Result<
         let mut program = log_in(trial, &trial.cluster.addresses[0], token, secret).await?;
         let began = Instant::now();
         check_error(trial, &program.refusal(push_order(&trial.queue, empty())).await?, token)?;
-        ensure!(began.elapsed() < Duration::from_secs(20), "it has kept trying after a refusal");
+        trial.check_latency("giving up after a refusal", began.elapsed(), Duration::from_secs(20))?;
 
         // It may end before it answers.
         drop(program.work(trial.handler(1)).await);
@@ -120,7 +120,10 @@ fn own_secret<'a>(trial: &Trial<'a>) -> Result<&'a Secret> {
 
 /// Starts a program that trusts the CA of `secret`.
 async fn log_in(trial: &Trial<'_>, address: &str, token: &str, secret: &Secret) -> Result<Remote> {
-    trial.start(trial.command(&format!("{token}@{address}?ca={}", secret.ca_hash()))).await
+    let mut command = trial.command(&format!("{token}@{address}?ca={}", secret.ca_hash()));
+    // With this timeout, a client that retries after a refusal never answers, which fails the case.
+    command.env(TIMEOUT_VARIABLE, "600000");
+    trial.start(command).await
 }
 
 fn check_error(trial: &Trial<'_>, error: &Value, token: &str) -> Result<()> {
