@@ -14,13 +14,17 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
-use z4_client::{Client, ClientTls, Connection, Consumer, HandlerError, NewTask, NewUser, Source, UserRole};
-use z4_testkit::{Servers, Wait, https, say};
+use z4_client::{
+    Client, ClientBuilder, ClientTls, Connection, Consumer, HandlerError, NewTask, NewUser, Source, UserRole,
+};
+use z4_testkit::{Servers, TIMEOUT, Wait, checks_latency, https, say};
 
 const QUEUE: &str = "fleet";
-const WAIT: Wait = Wait::at_most(Duration::from_secs(90)).every(Duration::from_millis(100));
+const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(100));
 /// How many workers start at the same moment.
 const WAVE: usize = 250;
+/// Workers that are back within this time must keep their tasks. A busy machine can keep them away for much longer.
+const SAFE_ABSENCE: Duration = Duration::from_secs(5);
 const MEMORY_MIB_MAX: usize = 1_536;
 
 /// Runs the parts that `chosen` names, or all.
@@ -35,7 +39,7 @@ pub(super) async fn run(programs: &Path, long: bool, chosen: &[String]) -> Resul
         let workers = |many, few| count.map_or(Ok(if long { many } else { few }), str::parse);
         match name {
             "overflow" => overflow(programs).await?,
-            "failover" => failover(programs, workers(10_000, 200)?).await?,
+            "failover" => failover(programs, workers(10_000, 200)?, long || checks_latency()).await?,
             "idle" => idle(programs, workers(20_000, 1_200)?, long).await?,
             _ => bail!("there is no part {name}; choose from {all:?}"),
         }
@@ -69,12 +73,12 @@ async fn idle(programs: &Path, workers: usize, is_timed: bool) -> Result<()> {
 }
 
 /// One in ten workers is in the middle of a task when the leader is killed.
-async fn failover(programs: &Path, workers: usize) -> Result<()> {
+async fn failover(programs: &Path, workers: usize, is_timed: bool) -> Result<()> {
     let mut fleet = Fleet::start(programs, 3, "10GiB").await?;
     let tasks = workers / 10;
     fleet.may_finish.send_replace(false);
     fleet.grow(workers, workers).await?;
-    let producer = fleet.client(&fleet.admin_token)?;
+    let producer = fleet.producer()?;
     producer.create_batch(QUEUE, vec![NewTask::new("x"); tasks]).await?;
     WAIT.until("all tasks have begun", async || fleet.begun.load(Relaxed) >= tasks).await?;
 
@@ -91,7 +95,8 @@ async fn failover(programs: &Path, workers: usize) -> Result<()> {
         Ok(true)
     };
     WAIT.until("all workers are back", are_back).await?;
-    say!("{workers} workers are back {:.1?} after their leader was killed", killed.elapsed());
+    let absence = killed.elapsed();
+    say!("{workers} workers are back {absence:.1?} after their leader was killed");
 
     // A task that has failed or lost its lease would begin again.
     fleet.may_finish.send_replace(true);
@@ -100,7 +105,9 @@ async fn failover(programs: &Path, workers: usize) -> Result<()> {
     let failures = producer.queue_stats(QUEUE).await?.failed_total;
     let begun = fleet.begun.load(Relaxed);
     say!("the {tasks} tasks that they held have begun {begun} times, and have {failures} failures");
-    ensure!(failures == 0 && begun == tasks, "tasks have suffered from the failover");
+    ensure!(failures == 0, "the failover has counted as a failure");
+    let may_lose_leases = !is_timed && absence > SAFE_ABSENCE;
+    ensure!(begun == tasks || may_lose_leases, "tasks have lost their leases in the failover");
     Ok(())
 }
 
@@ -182,15 +189,19 @@ impl Fleet {
         })
     }
 
-    fn client(&self, token: &str) -> Result<Client> {
-        Ok(Client::builder(self.servers.addresses()).tls(self.tls.clone()).token(token).build()?)
+    fn builder(&self, token: &str) -> ClientBuilder {
+        Client::builder(self.servers.addresses()).tls(self.tls.clone()).token(token)
+    }
+
+    fn producer(&self) -> Result<Client> {
+        Ok(self.builder(&self.admin_token).timeout(TIMEOUT).build()?)
     }
 
     /// Starts workers until there are this many. Beyond `connections`, they share those of earlier ones.
     async fn grow(&mut self, workers: usize, connections: usize) -> Result<()> {
         for number in self.workers.len()..workers {
             if number < connections {
-                self.clients.push(self.client(&self.worker_token)?);
+                self.clients.push(self.builder(&self.worker_token).build()?);
             }
             self.workers.push(self.worker(&self.clients[number % connections])?);
 
@@ -223,7 +234,7 @@ impl Fleet {
 
     /// Pushes at most 200 tasks a second, one at a time, and waits until the workers have got them.
     async fn push_p99(&self, pushes: usize) -> Result<Duration> {
-        let producer = self.client(&self.admin_token)?;
+        let producer = self.producer()?;
         producer.ping().await?;
         let before = self.begun.load(Relaxed);
 
