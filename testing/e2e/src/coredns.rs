@@ -9,16 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tokio::net::UdpSocket;
-use z4_testkit::{Port, Process, Wait, say};
+use z4_testkit::{Port, Process, say};
 
-use super::store::Store;
+use super::store::{Store, WAIT};
 use super::tools::{self, etcdctl};
 
 /// The name that we ask for, and the key in which CoreDNS looks it up.
 const NAME: &str = "web.z4.test";
 const KEY: &str = "/skydns/test/z4/web";
-/// CoreDNS starts in a moment and has no cache here, so this only has to cover an election on a busy machine.
-const WAIT: Wait = Wait::at_most(Duration::from_secs(30)).every(Duration::from_millis(250));
 /// How long we wait for the answer to one query. CoreDNS gives up on the store after five seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The response code of DNS for a name that does not exist.

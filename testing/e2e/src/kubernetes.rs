@@ -66,7 +66,8 @@ pub(super) async fn migrate(programs: &std::path::Path) -> Result<()> {
             stores[from].folder().join("snapshot").display().to_string(),
         );
         apiserver.kill()?;
-        tools::etcdctl(&stores[from].urls()[..1], &["snapshot", "save", &file]).await?;
+        tools::etcdctl(&stores[from].urls()[..1], &["--command-timeout=2m", "snapshot", "save", &file])
+            .await?;
         let z4 = Store::z4(programs, false).await?;
         let mut import = Command::new(programs.join("z4t"));
         z4_testkit::isolate(&mut import).args(["-t", &z4.addresses[0], "kv", "import", &file]);

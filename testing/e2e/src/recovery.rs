@@ -39,6 +39,9 @@ pub(super) use scrub::scrub;
 pub(super) use standby::standby;
 
 const QUEUES: [&str; 3] = ["alpha", "bravo", "charlie"];
+/// The commands of `z4t` that get more than its default timeout, which an election on a busy machine can exceed.
+/// Commands about hosts keep their default, because they may spend all of it on a host that the test has cut off.
+const DATA_COMMANDS: [&str; 6] = ["task", "queue", "schedule", "kv", "user", "audit"];
 
 struct Cluster {
     /// The hosts that a supervisor keeps running, by their names. They end before their folder is removed.
@@ -95,13 +98,19 @@ impl Cluster {
         command
     }
 
+    /// Runs a command that should succeed, and returns its output.
     async fn z4t(&self, words: &str) -> Result<String> {
-        tools::output(self.command(words)).await
+        let mut command = self.command(words);
+        let noun = words.split(' ').next().unwrap_or_default();
+        if DATA_COMMANDS.contains(&noun) && !words.contains("--timeout") {
+            command.arg("--timeout=60s");
+        }
+        tools::output(command).await
     }
 
     /// Checks that a command fails, and that its error contains `text`. Returns the error.
     async fn refuses(&self, words: &str, text: &str) -> Result<String> {
-        let error = match self.z4t(words).await {
+        let error = match tools::output(self.command(words)).await {
             Ok(printed) => bail!("`z4t {words}` has succeeded: {printed}"),
             Err(error) => error.to_string(),
         };
@@ -113,7 +122,7 @@ impl Cluster {
     /// Repeats a command until its output or its error contains `text`, and returns that.
     async fn says(&self, words: &str, text: &str) -> Result<String> {
         let says = async || {
-            let said = self.z4t(words).await.unwrap_or_else(|error| error.to_string());
+            let said = tools::output(self.command(words)).await.unwrap_or_else(|error| error.to_string());
             if said.contains(text) { Ok(Some(said)) } else { Err(said) }
         };
         WAIT.until(&format!("`z4t {words}` says {text:?}"), says).await.with_context(|| self.logs())

@@ -115,9 +115,6 @@ impl Store {
     /// Returns a command for `etcdctl` that uses all hosts and trusts them, but does not log in.
     pub(super) fn etcdctl(&self, arguments: &[&str]) -> Result<Command> {
         let mut command = tools::etcdctl_command(&self.urls(), arguments)?;
-        // The default is two seconds. That includes the slow hash of a password, which can take longer on a busy
-        // machine.
-        command.args(["--dial-timeout=30s", "--command-timeout=30s"]);
         command.args(self.is_secured().then(|| format!("--cacert={}", self.ca_file())));
         Ok(command)
     }

@@ -11,6 +11,9 @@ use z4_testkit::TIMEOUT;
 
 use crate::workspace;
 
+/// Flags for `etcdctl`. Its default timeouts of two and five seconds are too short for a busy machine.
+pub(super) const ETCDCTL_TIMEOUTS: [&str; 2] = ["--dial-timeout=30s", "--command-timeout=30s"];
+
 /// Returns the folder with the scripts of the tests.
 pub(super) fn scripts() -> PathBuf {
     workspace::root().join("testing/e2e/real-programs")
@@ -52,7 +55,8 @@ pub(super) async fn etcdctl(endpoints: &[String], arguments: &[&str]) -> Result<
 /// Returns a command for Debian's `etcdctl`.
 pub(super) fn etcdctl_command(endpoints: &[String], arguments: &[&str]) -> Result<Command> {
     let mut command = Command::new(install("etcdctl")?.join("etcdctl"));
-    command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]).args(arguments);
+    command.env_clear().env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.join(",")]);
+    command.args(ETCDCTL_TIMEOUTS).args(arguments);
     Ok(command)
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use z4_client::{Client, NewTask};
 use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{Server, Servers, TIMEOUT, say};
+use z4_testkit::{Server, Servers, TIMEOUT, checks_latency, say};
 
 use super::pushers::Pushers;
 use super::recovery::{places, upgrade_retired_directories};
@@ -64,7 +64,17 @@ pub(super) async fn run(programs: &Path, route: Route) -> Result<()> {
     }
 
     let first_version = cluster_version(&servers[0]).await?;
-    let pushers = Pushers::start(Client::connect(servers.addresses())?, old_z4t);
+
+    // That the default timeouts cover a restart is a latency limit.
+    let pushers = if route != Route::Restart || checks_latency() {
+        Pushers::start(Client::connect(servers.addresses())?, old_z4t)
+    } else {
+        Pushers::start(Client::builder(servers.addresses()).timeout(TIMEOUT).build()?, move || {
+            let mut command = old_z4t();
+            command.arg("--timeout=60s");
+            command
+        })
+    };
     let mut test = CrashTest::start(&mut servers, Load::light(1))?;
 
     for (what, program) in &stages {
@@ -152,9 +162,10 @@ async fn check_restore(programs: &Path, backup: &str) -> Result<()> {
 
 /// Checks that every host shows a new task with this colour. The patch adds that field, and shows it as metadata.
 async fn check_new_field(servers: &Servers, expected: Option<&str>) -> Result<()> {
-    let id = servers[0].admin().create("coloured", NewTask::new("x")).await?;
+    let id =
+        servers[0].admin_builder().timeout(TIMEOUT).build()?.create("coloured", NewTask::new("x")).await?;
     for server in servers.iter() {
-        let task = server.admin().get(id).await?;
+        let task = server.admin_builder().timeout(TIMEOUT).build()?.get(id).await?;
         let colour = task.metadata.get("colour").map(String::as_str);
         ensure!(colour == expected, "{} shows the colour {colour:?}, not {expected:?}", server.id);
     }

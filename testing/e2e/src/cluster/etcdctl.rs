@@ -18,6 +18,7 @@ use z4_testkit::Process;
 
 use super::fleet::{Fleet, FleetExt};
 use super::processes::Processes;
+use crate::tools::ETCDCTL_TIMEOUTS;
 
 /// The number of hosts that are members of the cluster during the whole test.
 const HOSTS: usize = 3;
@@ -64,7 +65,8 @@ struct Etcdctl {
 impl Etcdctl {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
-        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", self.endpoints)).args(arguments);
+        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", self.endpoints));
+        command.args(ETCDCTL_TIMEOUTS).args(arguments);
         command.current_dir(&self.folder).stdin(Stdio::null());
         command
     }

@@ -163,8 +163,8 @@ async fn beside_a_worker(cluster: &Cluster) -> Result<()> {
     let race = "
         z4t queue create busy --rate 300/s --burst 1
         z4t task push busy x --repeat 12000 > pushed
-        z4t consume busy --idle 2s > worked &
-        until [ -s worked ]; do z4t ping; done
+        z4t consume busy --idle 10s > worked &
+        until [ -s worked ]; do sleep 0.1; done
         z4t queue purge busy --yes
         wait";
     undo(cluster, &shell(cluster, race).await?).await?;

@@ -16,12 +16,12 @@ mod operator;
 mod probes;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use z4_testkit::crash::{CrashTest, Load};
-use z4_testkit::{Servers, TIMEOUT, Wait, http, say};
+use z4_testkit::{Servers, TIMEOUT, Wait, assert_latency, http, say};
 
 use super::{PROBE, keep_logs};
 use crate::store::WAIT;
@@ -38,8 +38,11 @@ const KILL_MAX: Duration = Duration::from_millis(480);
 /// The limit for faults that only a client's own timeouts can find.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a fault goes on if service does not come back.
-const FAULT_MAX: Duration = Duration::from_secs(30);
+/// How long a fault goes on if service does not come back. The watchdog must not thaw a disk before that.
+const FAULT_MAX: Duration = Duration::from_secs(60);
+
+/// How soon service must be back, and an impaired host named, even with unoptimized servers.
+const REACTION_MAX: Duration = Duration::from_secs(30);
 
 /// The rounds of the short form.
 const QUICK: [&str; 3] = ["frozen-disk:leader", "packets:leader", "hung-reads:leader"];
@@ -103,12 +106,14 @@ async fn judge(programs: &Path, row: &Row, role: &str, is_long: bool) -> Result<
         _ if row.is_silent() => SILENCE_MAX,
         _ => 2 * KILL_MAX,
     };
-    let is_slow = pauses.push.max(pauses.put).max(pauses.timer) > limit;
+    let longest = pauses.push.max(pauses.put).max(pauses.timer);
+    let is_slow = longest > limit;
     if is_slow || outcome.is_err() {
         keep_logs(&stage.servers, &format!("{}-{role}", row.name))?;
     }
 
     let verdict = outcome.and_then(|()| {
+        assert_latency("the interruption", longest, REACTION_MAX);
         ensure!(!(is_long && is_slow), "service was interrupted for more than {limit:?}");
         Ok(())
     });
@@ -160,7 +165,7 @@ async fn round(
         ensure!(found.status.contains(&test.servers[victim].id), "status does not name the host");
     }
     if row.restarts() {
-        test.servers[victim].serving(FAULT_MAX).await?;
+        test.servers[victim].serving(REACTION_MAX).await?;
     }
 
     test.stop_pushing();
@@ -216,7 +221,10 @@ async fn until_named(programs: &Path, servers: &Servers, victim: usize, witness:
         }
         Ok(Some(said))
     };
-    Wait::at_most(FAULT_MAX).until("the host is named", is_named).await
+    let began = Instant::now();
+    let said = WAIT.until("the host is named", is_named).await?;
+    assert_latency("naming the impaired host", began.elapsed(), REACTION_MAX);
+    Ok(said)
 }
 
 /// Returns what `z4t status` says about hosts, in one line.

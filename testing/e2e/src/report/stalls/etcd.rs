@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use tokio::time::{sleep, timeout};
 
-use super::FAULT_MAX;
+use super::REACTION_MAX;
 use super::disks::Disk;
 use super::probes::{INTERVAL, WINDOW};
 use crate::store::{HOSTS, Store};
@@ -30,7 +30,7 @@ pub(super) async fn longest_put() -> Result<Duration> {
     while frozen_at.elapsed() < WINDOW {
         let began = Instant::now();
         let put = || store.call((leader + 1) % HOSTS, "kv/put", r#"{"key":"YQ==","value":"YQ=="}"#);
-        while began.elapsed() < FAULT_MAX && !matches!(timeout(ATTEMPT_MAX, put()).await, Ok(Ok(_))) {}
+        while began.elapsed() < REACTION_MAX && !matches!(timeout(ATTEMPT_MAX, put()).await, Ok(Ok(_))) {}
         longest = longest.max(began.elapsed());
         sleep(INTERVAL).await;
     }
