@@ -17,10 +17,12 @@ WITHIN = 30.0
 
 def until(condition: Callable[[], object], what: str, within: float = WITHIN) -> None:
     """Asks until the condition holds."""
-    end = time.monotonic() + within
+    began = time.monotonic()
     while not condition():
-        assert time.monotonic() < end, f"still waiting for: {what}"
-        time.sleep(0.02)
+        waited = time.monotonic() - began
+        assert waited < within, f"still waiting for: {what}"
+        # Many conditions start a program or a client, so long waits poll less often.
+        time.sleep(min(0.02 + waited / 10, 0.25))
 
 
 class Server:

@@ -52,19 +52,26 @@ impl<C: Condition, E: Display> Condition for Result<C, E> {
 pub struct Wait {
     limit: Duration,
     pause: Duration,
+    first_pause: Duration,
 }
 
 impl Wait {
     /// Waits for at most `limit`, with up to 20 ms between two checks.
     #[must_use]
     pub const fn at_most(limit: Duration) -> Self {
-        Self { limit, pause: Duration::from_millis(20) }
+        Self { limit, pause: Duration::from_millis(20), first_pause: Duration::from_millis(1) }
     }
 
     /// Sets the longest pause between two checks.
     #[must_use]
     pub const fn every(self, pause: Duration) -> Self {
         Self { pause, ..self }
+    }
+
+    /// Sets the first pause, for checks that are too expensive to repeat after a millisecond.
+    #[must_use]
+    pub const fn first_pause(self, first_pause: Duration) -> Self {
+        Self { first_pause, ..self }
     }
 
     /// Waits until `check` holds, and returns its value. A check that hangs is cancelled when the time is up.
@@ -106,7 +113,7 @@ impl Wait {
 
     /// The first pauses are short, because most conditions hold soon. Later ones are longer, to save CPU time.
     fn pause_since(self, begin: Instant) -> Duration {
-        self.pause.min(Duration::from_millis(1) + begin.elapsed() / 16)
+        self.pause.min(self.first_pause + begin.elapsed() / 16)
     }
 
     fn timed_out(self, what: &str, reason: &str) -> Error {

@@ -18,7 +18,8 @@ use super::tools;
 /// The number of hosts.
 pub(super) const HOSTS: usize = 3;
 /// How the tests wait. Many of their checks start a program, so they should not be repeated too often.
-pub(super) const WAIT: Wait = Wait::at_most(TIMEOUT).every(Duration::from_millis(250));
+pub(super) const WAIT: Wait =
+    Wait::at_most(TIMEOUT).first_pause(Duration::from_millis(150)).every(Duration::from_millis(500));
 /// The name of the file with the CA of a secured cluster.
 const CA_FILE: &str = "ca.pem";
 
