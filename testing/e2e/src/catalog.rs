@@ -64,7 +64,7 @@ pub(crate) enum Test {
     Clients,
     /// Use old Go clients: CoreDNS 1.8.4 and Debian's etcdctl.
     Coredns,
-    /// Kill a host at random moments under load, and check that no task is lost.
+    /// Kill a host at random moments under load, and check that no task is lost. With --long: five times the load.
     Crash,
     /// Connect 1,200 workers, fill a host, and kill their leader. With --long: 20,000, and a release build.
     Fleet,

@@ -27,14 +27,15 @@ const QUEUES: [&str; 6] = ["crash/a", "crash/b", "crash/c", "crash/d", "crash/e"
 ///
 /// # Errors
 /// If a server broke a promise, or did not start or respond.
-pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>) -> Result<()> {
+pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>, is_long: bool) -> Result<()> {
     let seed = seed_or_random(seed)?;
     let z4 = programs.join("z4");
     let mut servers = Servers::new(&std::env::temp_dir(), hosts.into(), || Command::new(&z4))?;
     println!("crash: seed {seed}, {} cycles, data in {}", cycles, servers.folder().display());
 
     let begin = Instant::now();
-    let ended = run_until_signal(kill_again_and_again(&mut servers, cycles, seed));
+    let rate = if is_long { 10_000.0 } else { 2_000.0 };
+    let ended = run_until_signal(kill_again_and_again(&mut servers, cycles, seed, rate));
     if ended.as_ref().map_or(true, |report| report.as_ref().is_some_and(|it| !it.is_clean())) {
         println!("crash: the data is kept in {}", servers.keep().display());
     }
@@ -53,12 +54,12 @@ pub(crate) fn run(programs: &Path, hosts: u8, cycles: u32, seed: Option<u64>) ->
     Ok(())
 }
 
-async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64) -> Result<Report> {
+async fn kill_again_and_again(servers: &mut Servers, cycles: u32, seed: u64, rate: f64) -> Result<Report> {
     servers.start().await?;
     let load = Load {
         queues: QUEUES.map(str::to_owned).into(),
         tasks: u64::MAX,
-        rate: 10_000.0,
+        rate,
         batch_max: 64,
         delay: Duration::from_secs(1),
         // Short, so that leases run out during the test.

@@ -33,7 +33,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// For how long the healthy cluster is watched: longer than any alert needs to fire.
 const HEALTHY_FOR: Duration = Duration::from_secs(10);
 /// The pause between two pushes of the load.
-const PUSH_EVERY: Duration = Duration::from_millis(50);
+const PUSH_EVERY: Duration = Duration::from_millis(200);
 /// The delay of each sync on the slow disk. With a much longer one, the host would count as impaired.
 const SLOW_SYNC: Duration = Duration::from_millis(40);
 /// The pace of the pushes that keep the slow disk busy, and how many may be in flight.

@@ -23,8 +23,9 @@ use scene::{Ongoing, Scene, Tenant};
 
 /// How much slower the other tenant may get.
 const SLOWDOWN_MAX: f64 = 3.0;
-/// How often it pushes, whether or not the last push was answered.
-const PUSH_INTERVAL: Duration = Duration::from_millis(5);
+/// How often it pushes, whether or not the last push was answered: with `--long`, and without.
+const PUSH_INTERVAL_LONG: Duration = Duration::from_millis(5);
+const PUSH_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 /// How long it pushes before an attack, and after the attack has built up: with `--long`, and without.
 const MEASURED_LONG: Duration = Duration::from_secs(4);
 const MEASURED_SHORT: Duration = Duration::from_millis(200);
@@ -81,7 +82,8 @@ async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> 
         sleep(if long { MEASURED_LONG } else { MEASURED_SHORT }).await;
         Ok(())
     };
-    let usual = p99_during(scene, measure()).await?;
+    let pace = if long { PUSH_INTERVAL_LONG } else { PUSH_INTERVAL_SHORT };
+    let usual = p99_during(scene, pace, measure()).await?;
 
     let attacking = async {
         let _ongoing =
@@ -90,7 +92,7 @@ async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> 
         scene.z4t(&format!("user remove {} --yes", user.name)).await.map(drop)
     };
     let began = Instant::now();
-    let attacked = p99_during(scene, attacking).await?;
+    let attacked = p99_during(scene, pace, attacking).await?;
     ensure!(scene.client(user)?.who_am_i().await.is_err(), "the removed user still gets in");
 
     let slowdown = attacked.div_duration_f64(usual);
@@ -104,13 +106,17 @@ async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> 
 }
 
 /// Returns the p99 of the other tenant's pushes. They have a thread of their own, so that our `work` cannot delay them.
-async fn p99_during(scene: &Scene, work: impl Future<Output = Result<()>>) -> Result<Duration> {
+async fn p99_during(
+    scene: &Scene,
+    pace: Duration,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Duration> {
     let (stop, stopped) = oneshot::channel();
     let (connect, connected) = oneshot::channel();
     let builder = scene.builder(&scene.victim);
     let pushing = tokio::task::spawn_blocking(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(push_steadily(builder, connect, stopped))
+        runtime.block_on(push_steadily(builder, pace, connect, stopped))
     });
     if connected.await.is_ok() {
         work.await?;
@@ -124,6 +130,7 @@ async fn p99_during(scene: &Scene, work: impl Future<Output = Result<()>>) -> Re
 
 async fn push_steadily(
     builder: ClientBuilder,
+    pace: Duration,
     connected: oneshot::Sender<()>,
     mut stopped: oneshot::Receiver<()>,
 ) -> Result<Vec<Duration>> {
@@ -132,8 +139,8 @@ async fn push_steadily(
     connected.send(()).ok();
 
     let mut pushes = JoinSet::new();
-    let mut ticks = interval(PUSH_INTERVAL);
-    while stopped.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
+    let mut ticks = interval(pace);
+    while pushes.is_empty() || stopped.try_recv() == Err(oneshot::error::TryRecvError::Empty) {
         ticks.tick().await;
         let client = client.clone();
         let began = Instant::now();

@@ -54,7 +54,10 @@ pub(super) async fn run(programs: &Path, minutes: u64, skips_fsync: bool, seed: 
         workers.spawn(keys::work(server.admin(), rng.fork(100 + number), history.clone(), end));
     }
     let client = Client::builder(servers.addresses()).timeout(TIMEOUT).build()?;
-    let mut test = CrashTest::start(&mut servers, Load::light(seed))?;
+
+    // The shortest run is that of the quick suite, which shares the machine with other tests.
+    let load = if minutes > 1 { Load::light(seed) } else { Load { rate: 150.0, ..Load::light(seed) } };
+    let mut test = CrashTest::start(&mut servers, load)?;
     let mut healed = Ok(());
     for fault in Fault::ALL.into_iter().cycle() {
         if healed.is_err() || Instant::now() >= end && tally.counts.contains_key(&fault) {

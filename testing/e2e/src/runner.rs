@@ -58,7 +58,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::EtcdClients => cluster::clients::libraries(programs, more),
 
         // Faults and operations.
-        Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed),
+        Test::Crash => crash::run(programs, hosts.unwrap_or(1), rounds.get(), seed, long),
         Test::Batch => block_on(batch::run(programs, long, more)),
         Test::Fleet => block_on(fleet::run(programs, long, more)),
         Test::Costs => block_on(costs::run(programs, long, arguments.minutes, seed)),

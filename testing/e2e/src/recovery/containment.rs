@@ -23,17 +23,19 @@ const PRIVATE: &str = "private-data";
 /// How long a queue on the affected shard may pause.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The interval between pushes to each queue. It only limits the load; no check depends on it.
-const PUSH_EVERY: Duration = Duration::from_millis(10);
+const PUSH_EVERY_LONG: Duration = Duration::from_millis(10);
+const PUSH_EVERY_SHORT: Duration = Duration::from_millis(100);
 
 pub(crate) async fn containment(programs: &Path, is_long: bool) -> Result<()> {
+    let push_every = if is_long { PUSH_EVERY_LONG } else { PUSH_EVERY_SHORT };
     for hosts in [3, 1] {
         let mut cluster = start(programs, hosts, hosts).await?;
-        let (confirmed, slowest) = under_load(&cluster, inject_all(&cluster)).await?;
+        let (confirmed, slowest) = under_load(&cluster, push_every, inject_all(&cluster)).await?;
         ensure!(!is_long || slowest < PAUSE_MAX, "a push has taken {slowest:.1?}");
         say!("{hosts} of {hosts} hosts had the bugs, and kept running");
         outlast(&mut cluster, &confirmed).await?;
     }
-    local_failure(programs).await?;
+    local_failure(programs, push_every).await?;
     crash_loop(programs).await
 }
 
@@ -55,6 +57,7 @@ async fn start(programs: &Path, hosts: usize, buggy: usize) -> Result<Cluster> {
 /// Pushes to healthy queues while `faults` runs, and lets no push fail. Returns their ids, and the longest wait.
 async fn under_load(
     cluster: &Cluster,
+    push_every: Duration,
     faults: impl Future<Output = Result<()>>,
 ) -> Result<(Vec<String>, Duration)> {
     let client = cluster.client()?;
@@ -70,7 +73,7 @@ async fn under_load(
                 ids.push(id?.to_string());
             }
             longest = longest.max(began.elapsed());
-            tokio::time::sleep(PUSH_EVERY).await;
+            tokio::time::sleep(push_every).await;
         }
         let shard = client.get_queue(queue).await?.shard;
         say!("{queue} on shard {shard}: {} tasks, and the slowest push took {longest:.0?}", ids.len());
@@ -222,7 +225,7 @@ async fn outlast(cluster: &mut Cluster, confirmed: &[String]) -> Result<()> {
 }
 
 /// Only `peer1` has the bug, first as the leader, and then as a follower.
-async fn local_failure(programs: &Path) -> Result<()> {
+async fn local_failure(programs: &Path, push_every: Duration) -> Result<()> {
     let mut cluster = start(programs, 3, 1).await?;
     let client = cluster.client()?;
     let faults = async {
@@ -241,7 +244,7 @@ async fn local_failure(programs: &Path) -> Result<()> {
         cluster.z4t("host tag peer2 note=failpoint.registry.check").await.map(drop)
     };
 
-    let (confirmed, _) = under_load(&cluster, faults).await?;
+    let (confirmed, _) = under_load(&cluster, push_every, faults).await?;
     cluster.settled().await?;
     cluster.has(&confirmed).await?;
     cluster.says("status", "the replica on host peer1 failed. Nothing was rejected").await?;
