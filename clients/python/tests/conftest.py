@@ -15,7 +15,7 @@ from typing import Iterator, List
 import pytest
 from celery_site import Site
 from hosts import Hosts
-from servers import REPOSITORY, Server
+from servers import REPOSITORY, WITHIN, Server
 
 from z4 import Client
 
@@ -60,7 +60,7 @@ def cluster(program: Path, tmp_path: Path) -> Iterator[List[Server]]:
 @pytest.fixture
 def client(server: Server) -> Iterator[Client]:
     """A client of the shared server."""
-    with Client(server.address) as client:
+    with Client(server.address, timeout=WITHIN) as client:
         yield client
 
 

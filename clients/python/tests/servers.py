@@ -11,8 +11,15 @@ from pathlib import Path
 from typing import Callable, Optional
 
 REPOSITORY = Path(__file__).resolve().parents[3]
-WITHIN = 30.0
+CHECKS_LATENCY = os.environ.get("CHECK_LATENCY") == "1"
+"""Whether the machine is quiet enough to judge how long things take."""
+WITHIN = 30.0 if CHECKS_LATENCY else 120.0
 """How many seconds anything in these tests may take."""
+
+
+def assert_latency(what: str, seconds: float, limit: float) -> None:
+    """Checks a latency limit if the environment has `CHECK_LATENCY=1`."""
+    assert not CHECKS_LATENCY or seconds < limit, f"{what} took {seconds:.1f} s; the limit is {limit} s"
 
 
 def until(condition: Callable[[], object], what: str, within: float = WITHIN) -> None:

@@ -78,7 +78,7 @@ def test_work_that_is_still_to_be_done_is_never_acknowledged(server: Server, laz
 
 def test_a_dictionary_talks_only_to_the_cluster_that_it_met_first(program: Path, tmp_path: Path) -> None:
     first = Server(program, tmp_path / "first", "a")
-    d = DistributedDict(first.address, timeout=3)
+    d = DistributedDict(first.address)
     try:
         DistributedDict(first.address, timeout=WITHIN)["key"] = 1
         assert d["key"] == 1

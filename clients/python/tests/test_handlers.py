@@ -105,7 +105,7 @@ def test_whatever_a_function_raises_fails_its_task(client: Client, server: Serve
         assert text in task.last_error
         if seconds is not None:
             assert task.next_try
-            assert abs((task.next_try - datetime.now(timezone.utc)).total_seconds() - (seconds or YEAR)) < WITHIN, text
+            assert abs((task.next_try - datetime.now(timezone.utc)).total_seconds() - (seconds or YEAR)) < 30, text
 
 
 @both_clients

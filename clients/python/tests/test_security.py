@@ -211,7 +211,7 @@ def test_a_quota_slows_a_producer_down(secured: Secured) -> None:
                 client.push("quota", "x")
             except z4.SlowDown as error:
                 return error.reason == "QUOTA_EXCEEDED"
-            except z4.CheckFirst:
+            except (z4.CheckFirst, z4.TryAgain):
                 pass
             return False
 

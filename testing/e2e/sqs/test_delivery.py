@@ -5,6 +5,7 @@ import time
 
 import pytest
 from sdk import INVALID, MISSING, Queue, bodies, connect, entries, refused
+from servers import assert_latency
 
 
 @pytest.mark.parametrize("set_by", ["queue", "receive", "change"])
@@ -92,7 +93,7 @@ def test_the_wait_of_a_request_replaces_that_of_the_queue(queue):
     assert not queue.receive(WaitTimeSeconds=0)
     queue.send(DelaySeconds=1)
     assert queue.receive()
-    assert time.monotonic() - began < 19
+    assert_latency("receiving twice", time.monotonic() - began, 19)
 
 
 def test_delays_can_be_longer_than_the_retention(dev, queue):

@@ -125,6 +125,6 @@ def test_a_move_goes_on_under_a_new_leader(hosts, sqs):
     dead.start_move(DestinationArn=target.arn, MaxNumberOfMessagesPerSecond=50)
     until(lambda: dead.last_move()["ApproximateNumberOfMessagesMoved"], "the first messages")
     kill_leader(hosts, dead)
-    until(lambda: dead.last_move()["Status"] == "COMPLETED", "the end of the move", 60)
+    until(lambda: dead.last_move()["Status"] == "COMPLETED", "the end of the move", STEP)
     assert sorted(message["Body"] for batch in iter(target.receive, []) for message in batch) == sent
     assert dead.counts() == (0, 0, 0)

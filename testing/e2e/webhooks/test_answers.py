@@ -8,7 +8,7 @@ from http import HTTPStatus
 import pytest
 from hooks import OWN_URL
 from receivers import OK, Receiver, drip, flood, hang, hang_up, reply
-from servers import WITHIN, until
+from servers import until
 from z4 import NewTask, StoredTask
 
 HOUR, RESULT_BYTES_MAX = 3600, 64 * 1024
@@ -18,7 +18,7 @@ ZIPPED = gzip.compress(bytes(1_000_000))
 
 def assert_waits(task: StoredTask, seconds: int = HOUR) -> None:
     assert task.next_try, task
-    assert (task.next_try - task.created_at).total_seconds() == pytest.approx(seconds, abs=WITHIN)
+    assert (task.next_try - task.created_at).total_seconds() == pytest.approx(seconds, abs=30)
 
 
 SUCCESSES = {
@@ -121,7 +121,7 @@ def test_each_attempt_shows_its_status_its_duration_and_the_answer(create):
 
 def test_the_timeout_is_for_the_whole_exchange(create):
     receivers = [Receiver(answer) for answer in [drip(IN_BODY), hang, drip(IN_HEAD), drip(IN_ERROR)]]
-    hook = create(receivers[0].url(), webhook_hosts="*", webhook_timeout="2s", lease="500ms")
+    hook = create(receivers[0].url(), webhook_hosts="*", webhook_timeout="8s", lease="500ms")
     done, *failed = map(hook.after, [hook.push(to=each.url()) for each in receivers])
     assert done.state == "done"
     for task in failed:

@@ -114,12 +114,12 @@ def test_the_request_ends_with_its_attempt(create, cause):
 def test_waiting_for_a_place_does_not_use_up_the_time_limit(create):
     def slowly(connection):
         # This delay is the input of the test: one request fits into the time limit, but eight in a row do not.
-        time.sleep(0.5)
+        time.sleep(1.5)
         OK(connection)
 
     # All are leased at once, but their receiver gets only one of the places.
     hook = create(Receiver(slowly).url(), webhook_hosts="*", concurrency=8, max_attempts=1)
-    hook.client.push_many(hook.queue, [NewTask(number, time_limit=3) for number in range(8)])
+    hook.client.push_many(hook.queue, [NewTask(number, time_limit=9) for number in range(8)])
     hook.drain()
 
 

@@ -21,7 +21,7 @@ from clusters import WITHIN, Cluster
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, sync_playwright
 from visitors import chromium
 
-expect.set_options(timeout=WITHIN * 500)
+expect.set_options(timeout=WITHIN * 1_000)
 # The Python client must not find the login of whoever runs the tests.
 for _name in ("URL", "TARGET", "TOKEN", "TOKEN_FILE", "CA_FILE", "CERT_FILE", "KEY_FILE", "SECRET_FILE", "CONTEXT"):
     os.environ.pop(f"Z4_{_name}", None)

@@ -148,7 +148,7 @@ def test_workers_keep_their_tasks_while_their_token_is_replaced(
     issued = []
 
     def renewed() -> bool:
-        issued.append(issuer.sign(exp=time.time() + 5))
+        issued.append(issuer.sign(exp=time.time() + 15))
         (tmp_path / "next").write_text(issued[-1])
         return bool((tmp_path / "next").replace(file))
 
