@@ -1,6 +1,8 @@
 """Which calls are repeated, and where. No server is needed."""
 
 from concurrent.futures import Future
+from itertools import count
+from types import SimpleNamespace
 from typing import Any, List, Optional, Tuple
 
 import grpc
@@ -22,6 +24,14 @@ CREATE = Method("/z4.v1.Tasks/CreateTask", pb.CreateTaskResponse)
 DONE = pb.CreateTaskResponse(id="7")
 HOUR = 3600
 ABOUT_AN_HOUR = pytest.approx(HOUR, rel=0.1)
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Advances time by 0.1 ms at each reading, so that a busy machine cannot use up a timeout."""
+    readings = count(1_000, 0.0001)
+    for module in ("_calls", "_endpoints"):
+        monkeypatch.setattr(f"z4.{module}.time", SimpleNamespace(monotonic=lambda: next(readings)))
 
 
 class Refusal(grpc.RpcError):  # type: ignore[misc]
