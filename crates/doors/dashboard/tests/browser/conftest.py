@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Callable
 
 import pytest
@@ -33,15 +34,15 @@ def browser() -> Iterator[Browser]:
         yield chromium(playwright)
 
 
-@pytest.fixture
-def visitor(browser: Browser) -> Iterator[Callable[..., Page]]:
+@contextmanager
+def watched_visitors(browser: Browser) -> Iterator[Callable[..., Page]]:
     """Opens a tab of a new visitor, with Playwright's options for a context. What goes wrong there fails the test."""
     contexts, wrong = [], []
 
     def on_console(message: ConsoleMessage) -> None:
         # This is where violations of the policy are reported. A status such as 403 is for the test to judge.
         if message.type == "error" and not message.text.startswith("Failed to load resource"):
-            wrong.append(message.text)
+            wrong.append(f"{message.location['url']}: {message.text}")
 
     def on_request(request: Request) -> None:
         origin = "/".join(request.frame.url.split("/")[:3])
@@ -62,6 +63,19 @@ def visitor(browser: Browser) -> Iterator[Callable[..., Page]]:
     for context in contexts:
         context.close()
     assert not wrong
+
+
+@pytest.fixture
+def visitor(browser: Browser) -> Iterator[Callable[..., Page]]:
+    with watched_visitors(browser) as open:
+        yield open
+
+
+@pytest.fixture(scope="class")
+def shared_page(browser: Browser) -> Iterator[Page]:
+    """One tab for a class of tests that change nothing. Each new visitor would start another renderer process."""
+    with watched_visitors(browser) as open:
+        yield open()
 
 
 @pytest.fixture

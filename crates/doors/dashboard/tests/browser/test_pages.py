@@ -86,6 +86,8 @@ STATUS = {"tasks-mistake": 400, "not-found": 404}
 
 #: The name, the colours, the width and the height.
 LOOKS = [("light", "light", 1280, 800), ("dark", "dark", 1280, 800), ("telephone", "light", 390, 844)]
+#: The dark look differs from the light one only in its colours, and only these rules of axe-core depend on them.
+COLOUR_RULES = ["color-contrast", "link-in-text-block"]
 
 
 @dataclass
@@ -160,7 +162,10 @@ def check(page: Page, name: str) -> None:
         page.evaluate("document.getAnimations().filter(it => it instanceof CSSTransition).forEach(it => it.finish())")
         if folder := os.environ.get("Z4_SCREENSHOTS"):
             page.screenshot(path=Path(folder) / f"{name}-{look}.png", full_page=True, caret="initial")
-        for violation in page.evaluate("axe.run({resultTypes: ['violations']}).then(it => it.violations)"):
+        options = {"resultTypes": ["violations"]}
+        if look == "dark" and not folder:
+            options["runOnly"] = COLOUR_RULES
+        for violation in page.evaluate("options => axe.run(options).then(it => it.violations)", options):
             node = violation["nodes"][0]
             found.append(f"{look}: {violation['id']} at {node['html'][:200]}: {node['failureSummary']}")
         if (wide := page.evaluate("document.documentElement.scrollWidth")) > width:
@@ -172,10 +177,13 @@ def test_no_page_is_left_out() -> None:
     assert names_in("pages.rs") | ACTIONS <= {name_of(url) for _, url in PAGES + STEP_PAGES} | {"login", "logout"}
 
 
-@pytest.mark.parametrize(("name", "url"), PAGES, ids=[name for name, _ in PAGES])
-def test_page(page: Page, demo: Demo, name: str, url: str) -> None:
-    assert page.goto(demo.url + url.format(**demo.ids)).status == STATUS.get(name, 200)
-    check(page, name)
+class TestDemoPages:
+    @pytest.mark.parametrize(("name", "url"), PAGES, ids=[name for name, _ in PAGES])
+    def test_page(self, shared_page: Page, demo: Demo, name: str, url: str) -> None:
+        # The previous test has left the narrowest look.
+        shared_page.set_viewport_size({"width": 1280, "height": 800})
+        assert shared_page.goto(demo.url + url.format(**demo.ids)).status == STATUS.get(name, 200)
+        check(shared_page, name)
 
 
 def test_pages_of_steps(page: Page, cluster: Cluster, steps: dict[str, str]) -> None:
