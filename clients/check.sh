@@ -18,7 +18,8 @@ lint() {
 test() {
   node --test --test-timeout=120000 --test-reporter=dot typescript/test/*.test.ts
   # The race detector needs a C compiler. Go's cache does not know that the server has changed.
-  CGO_ENABLED=1 CC=gcc go -C go test -race -count=1 -timeout=5m ./...
+  # With the same CC as the conformance suite, both share their compiled packages. `lint` runs vet.
+  CGO_ENABLED=1 CC=cc go -C go test -race -vet=off -count=1 -timeout=5m ./...
 }
 
 # Builds the packages, and follows the guide with them.
