@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder
 # PROGRAMS. It consumes a task with each package. The kinds are the functions below; the default is all of them.
+# FAST_COMPRESSION=1 makes larger files in much less time, for tests.
 set -euo pipefail
 umask 022
 mkdir -p "$2"
@@ -14,6 +15,7 @@ name=z4-$version-linux-$(uname -m)
 tree=$work/$name
 glibc=$(objdump -T "$programs"/{z4,z4t} | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -1)
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
+fast=${FAST_COMPRESSION:-}
 # A server would take it for a misspelt setting.
 unset Z4_TOOLS
 
@@ -59,7 +61,8 @@ END
 }
 
 archive() {
-  tar czf "$out/$name.tar.gz" --transform s/vendor-completions/site-functions/ --owner 0 --group 0 -C "$work" "$name"
+  tar cf - --transform s/vendor-completions/site-functions/ --owner 0 --group 0 -C "$work" "$name" |
+    gzip ${fast:+-1} >"$out/$name.tar.gz"
   try "$tree/bin"
 }
 
@@ -84,7 +87,7 @@ Priority: optional
 Description: distributed database for tasks
  z4 stores tasks on a majority of disks, and delivers them to workers on time.
 END
-  dpkg-deb --root-owner-group -z1 --build "$root" "$out" >/dev/null
+  dpkg-deb --root-owner-group -z1 ${fast:+-Znone} --build "$root" "$out" >/dev/null
   dpkg-deb --extract "$out/z4_${version}_$architecture.deb" "$work/unpacked"
   try "$work/unpacked/usr/bin"
   "$work/unpacked/usr/bin/z4" server --config "$work/unpacked/etc/z4/z4.toml" --check-config >/dev/null
@@ -97,15 +100,17 @@ wheel() {
   local bin=$work/venv/bin root=$work/z4db-$version
   python3 -m venv "$work/venv"
   cp -r clients/python "$work"
-  "$bin/pip" install wheel pytest
+  "$bin/pip" install --no-compile wheel pytest
   "$bin/pip" wheel --no-deps --wheel-dir "$out" "$work/python"
   "$bin/wheel" unpack --dest "$work" "$out/z4db-$version-py3-none-any.whl" >/dev/null
   install -D -t "$root/z4db-$version.data/scripts" "$tree"/bin/*
   cp "$tree/share/doc/z4/copyright" "$root/z4db-$version.dist-info/LICENSE"
   install -Dm644 -t "$root/z4db-$version.dist-info/sboms" "$tree/share/doc/z4/z4.cdx.json"
   sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
-  "$bin/wheel" pack --dest-dir "$out" "$root" >/dev/null
-  "$bin/pip" install "$out/z4db-$version-"*manylinux*.whl
+  # `wheel pack` has no option for the compression level.
+  "$bin/python" -c "import runpy, zlib; ${fast:+zlib.Z_DEFAULT_COMPRESSION = 0;} runpy.run_module('wheel', run_name='__main__')" \
+    pack --dest-dir "$out" "$root" >/dev/null
+  "$bin/pip" install --no-compile "$out/z4db-$version-"*manylinux*.whl
   "$bin/python" -c 'import sys, z4; assert "z4_kombu" in sys.modules, "the wheel lacks z4_kombu.pth"'
   # Many projects make warnings errors, and our plugin must not fail their tests.
   echo 'def test_nothing(): pass' >"$work/test_nothing.py"

@@ -40,7 +40,7 @@ pub(crate) enum Test {
     Containment,
     /// Back up to MinIO beside pushes and a split, and restore into one host and into five.
     Backup,
-    /// Make the archive, the .deb, the wheels, the chart and the site, and try them.
+    /// Make the archive, the .deb, the wheels, the chart and the site, and try them. With --long: fully compressed.
     Packages,
     /// Run every command of etcdctl.
     Etcdctl,
