@@ -18,6 +18,7 @@ use z4_testkit::Process;
 
 use super::fleet::{Fleet, FleetExt};
 use super::processes::Processes;
+use crate::store::WAIT;
 use crate::tools::ETCDCTL_TIMEOUTS;
 
 /// The number of hosts that are members of the cluster during the whole test.
@@ -228,7 +229,11 @@ fn mirror(etcdctl: &Etcdctl, fleet: &Processes) -> Result<()> {
 /// Kills the leader while some clients of etcd are active: one holds a lock, one waits for it, one has won an
 /// election, and one watches keys.
 fn lose_leader(etcdctl: &Etcdctl, fleet: &mut Processes) -> Result<()> {
-    let watch = etcdctl.start("watch", &["watch", "--prefix", "seen/"])?;
+    // The watcher may connect after the first put, so it starts from the current revision.
+    let current: Value = serde_json::from_str(&etcdctl.run(&["get", "a", "-w", "json"])?)?;
+    let from = format!("--rev={}", current["header"]["revision"]);
+    let watch = etcdctl.start("watch", &["watch", &from, "--prefix", "seen/"])?;
+
     let held = etcdctl.start("held", &["lock", "jobs"])?;
     fleet.wait("the first client has the lock", TIMEOUT, |_| Ok(held.log().contains("jobs/")))?;
     let waiting = etcdctl.start("waiting", &["lock", "jobs"])?;
@@ -245,9 +250,11 @@ fn lose_leader(etcdctl: &Etcdctl, fleet: &mut Processes) -> Result<()> {
     for number in 0..PUTS / 2 {
         put(number)?;
     }
-    let status = etcdctl.status()?;
+
     let is_leader = |host: &Value| host["Status"]["leader"] == host["Status"]["header"]["member_id"];
-    let leader = status.iter().position(is_leader).context("the store has a leader")?;
+    let leader = WAIT.until_blocking("the store has a leader", || {
+        etcdctl.status().map(|hosts| hosts.iter().position(is_leader))
+    })?;
     fleet.servers[leader].kill()?;
     for number in PUTS / 2..PUTS {
         // etcdctl does not repeat a put whose outcome is unknown.
