@@ -8,6 +8,7 @@
 //! |---|---|
 //! | a port that stays yours | [`Port`] |
 //! | to wait for a condition | [`until`], [`until_blocking`]; [`Wait`] for an error instead of a panic |
+//! | a latency limit | [`assert_latency`], [`checks_latency`] |
 //! | any program as a child process | [`Process`] |
 //! | `z4 server`, once or as a cluster | [`Servers`] |
 //! | a command that ignores the user's own settings | [`isolate`] |
@@ -19,6 +20,8 @@
 //! - Faults of disks and networks: `z4-sim`.
 
 mod http;
+mod latency;
 
 pub use http::{http, https};
+pub use latency::{assert_latency, checks_latency};
 pub use z4_local_cluster::*;
