@@ -9,6 +9,7 @@
 //! | a port that stays yours | [`Port`] |
 //! | to wait for a condition | [`until`], [`until_blocking`]; [`Wait`] for an error instead of a panic |
 //! | a latency limit | [`assert_latency`], [`checks_latency`] |
+//! | a time limit for a test, or to run it alone | [`begin_test`], [`begin_exclusive_test`] |
 //! | any program as a child process | [`Process`] |
 //! | `z4 server`, once or as a cluster | [`Servers`] |
 //! | a command that ignores the user's own settings | [`isolate`] |
@@ -21,7 +22,9 @@
 
 mod http;
 mod latency;
+mod supervision;
 
 pub use http::{http, https};
 pub use latency::{assert_latency, checks_latency};
+pub use supervision::{begin_exclusive_test, begin_test};
 pub use z4_local_cluster::*;
