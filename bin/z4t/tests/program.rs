@@ -24,6 +24,7 @@ use z4_proto::{reason, v1};
 use z4_types::{Failure, Kind, TaskId};
 
 fn z4t() -> Command {
+    z4_testkit::begin_test();
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_z4t"));
     z4_testkit::isolate(&mut command);
     command.into()

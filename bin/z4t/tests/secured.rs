@@ -23,6 +23,7 @@ struct Cluster(Servers);
 
 impl Cluster {
     async fn start() -> Self {
+        z4_testkit::begin_test();
         let z4 = Path::new(env!("CARGO_BIN_EXE_z4t")).with_file_name("z4");
         assert!(z4.exists(), "run `cargo build -p z4` first");
         let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(&z4)).expect("a folder");

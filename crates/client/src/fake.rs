@@ -74,6 +74,7 @@ struct Service {
 
 impl Fake {
     pub(crate) async fn start() -> Self {
+        z4_testkit::begin_test();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback");
         let address = listener.local_addr().expect("bound").to_string();
         let (pushes_in, pushes) = mpsc::unbounded_channel();

@@ -282,6 +282,8 @@ impl<D> Hosts<D> {
     /// Prepares `count` hosts with two task shards and small log files. None is started, and none would form a cluster.
     /// `open` is called at each start of a host.
     pub fn with_doors(count: usize, open: impl Fn(Door) -> D + Send + Sync + 'static) -> Self {
+        z4_testkit::begin_test();
+
         // The log is shown if a test fails. Another test of this process may have set this up already.
         let _ = tracing_subscriber::fmt().with_test_writer().try_init();
         let (folder, open) = (Arc::new(tempfile::tempdir().expect("a folder")), Arc::new(open));

@@ -10,6 +10,7 @@ use z4_testkit::{Process, Signal, TIMEOUT, Wait, until};
 
 #[test]
 fn the_demo_loses_nothing_and_leaves_nothing_behind() {
+    z4_testkit::begin_exclusive_test();
     let dir = tempfile::tempdir().expect("a folder");
     let demo = Command::new(crate::Z4)
         .args(["demo", "--tasks", "2000", "--data"])
@@ -42,6 +43,7 @@ struct Staying {
 
 impl Staying {
     async fn start() -> Self {
+        z4_testkit::begin_exclusive_test();
         let [data, log] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let mut command = Command::new(crate::Z4);
         command.args(["demo", "--stay", "--free-ports", "--data"]).arg(data.path());

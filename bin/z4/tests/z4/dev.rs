@@ -17,6 +17,7 @@ const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
 
 pub(crate) async fn start() -> (DevServer, Client) {
+    z4_testkit::begin_test();
     let server = DevServer::start_program(crate::Z4).await.expect("starts");
     let client = Client::builder([server.address()]).timeout(TIMEOUT).build().expect("an address");
     (server, client)
@@ -89,6 +90,7 @@ async fn an_ordinary_server_refuses_to_move_its_clock() {
 
 #[test]
 fn it_ignores_variables_writes_no_file_and_ends_with_its_input() {
+    z4_testkit::begin_test();
     let dir = tempfile::tempdir().expect("a folder");
     let mut server = Command::new(crate::Z4)
         .args(["dev", "--port", "0", "--print-ports", "--exit-with-stdin"])

@@ -18,6 +18,7 @@ async fn post(server: &Server, path: &str, request: impl ToString) -> Value {
 /// Only one of the two hosts has a replica of the store.
 #[tokio::test]
 async fn every_host_answers_json_with_the_real_term_also_right_after_its_start() {
+    z4_testkit::begin_test();
     let mut servers = Servers::new(&std::env::temp_dir(), 2, || Command::new(crate::Z4)).expect("a folder");
     servers.iter_mut().for_each(|server| server.set("Z4_REPLICATION", "1"));
     servers.start().await.expect("starts");

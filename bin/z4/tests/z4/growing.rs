@@ -7,6 +7,7 @@ use z4_client::{Client, NewTask, ReplicaRole};
 use z4_testkit::{Servers, TIMEOUT, http, until};
 
 fn five(formed_together: bool) -> Servers {
+    z4_testkit::begin_test();
     let prepare = if formed_together { Servers::new } else { Servers::unformed };
     let mut servers = prepare(&std::env::temp_dir(), 5, || Command::new(crate::Z4)).expect("a folder");
     servers.iter_mut().for_each(|server| server.set("Z4_TASK_SHARDS", "1"));

@@ -22,6 +22,7 @@ const Z4: &str = env!("CARGO_BIN_EXE_z4");
 
 /// Prepares one server that is started through the command `through`, such as `env` or `nohup`.
 fn server(through: &str) -> Servers {
+    z4_testkit::begin_test();
     let program = || {
         let mut command = Command::new(through);
         command.arg(Z4);

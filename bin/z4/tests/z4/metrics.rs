@@ -88,6 +88,7 @@ impl Scrape {
 }
 
 async fn start(always: Option<&str>) -> Result<(Servers, Client)> {
+    z4_testkit::begin_test();
     let mut servers = Servers::new(&std::env::temp_dir(), 3, || Command::new(crate::Z4))?;
     servers.iter_mut().for_each(|server| server.set("Z4_METRICS_QUEUES", always.unwrap_or_default()));
     servers.start().await?;
@@ -202,6 +203,7 @@ async fn one_stuck_task_shows_among_larger_queues_and_counts_once_whoever_leads(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_queues_add_up_and_the_important_ones_keep_their_names() -> Result<()> {
+    z4_testkit::begin_exclusive_test();
     let (servers, client) = start(Some("vip, not yet")).await?;
     let (later, ago) =
         (|seconds| NewTask::new("").delay(Duration::from_secs(seconds)), |ms| Millis(now().0 - ms));

@@ -21,6 +21,7 @@ use z4_net::{ClientTls, Secret, Source};
 use z4_testkit::{Servers, TIMEOUT, http, https, until};
 
 fn secured(count: usize) -> Servers {
+    z4_testkit::begin_test();
     let mut servers =
         Servers::new(&std::env::temp_dir(), count, || Command::new(crate::Z4)).expect("a folder");
     servers.secure().expect("writes the secret");
@@ -342,6 +343,7 @@ async fn the_secret_is_replaced_host_by_host_without_a_failed_push() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_their_ca_are_replaced_without_a_failed_push() {
+    z4_testkit::begin_test();
     let new_ca = |name: &str| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -409,6 +411,7 @@ async fn certificates_and_their_ca_are_replaced_without_a_failed_push() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_client_nothing() {
+    z4_testkit::begin_exclusive_test();
     let mut servers = secured(1);
     servers.start().await.expect("starts");
     let (token, tls) = (

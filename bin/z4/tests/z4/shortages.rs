@@ -7,6 +7,7 @@ use z4_testkit::{Servers, TIMEOUT, until};
 
 /// Starts a server from a shell that has run `preparation`.
 async fn start_after(preparation: &str) -> Servers {
+    z4_testkit::begin_test();
     let program = || {
         let mut command = Command::new("sh");
         command.args(["-ec", &format!("{preparation}; exec \"$0\" \"$@\""), crate::Z4]);

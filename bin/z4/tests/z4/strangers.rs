@@ -36,6 +36,7 @@ async fn web_pages_of_other_origins_get_nothing_from_any_route() {
 /// The second cluster even has the same id, because it is formed from the same list of peers.
 #[tokio::test]
 async fn a_client_does_nothing_on_another_cluster_at_the_same_address() {
+    z4_testkit::begin_test();
     let mut servers =
         Servers::unformed(&std::env::temp_dir(), 1, || Command::new(crate::Z4)).expect("a folder");
     let peers = format!("peer1={}", servers[0].peer.address());
@@ -77,6 +78,7 @@ async fn a_client_does_nothing_on_another_cluster_at_the_same_address() {
 
 #[tokio::test]
 async fn a_host_that_was_tried_alone_does_not_pass_for_a_member_of_a_larger_cluster() {
+    z4_testkit::begin_test();
     let mut servers = Servers::new(&std::env::temp_dir(), 1, || Command::new(crate::Z4)).expect("a folder");
     servers.start().await.expect("starts");
     let server = &mut servers[0];

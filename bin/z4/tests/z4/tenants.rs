@@ -23,6 +23,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(hosts: usize) -> Result<Self> {
+        z4_testkit::begin_test();
         let mut servers = Servers::new(&std::env::temp_dir(), hosts, || Command::new(crate::Z4))?;
         let tls = ClientTls { hashes: vec![servers.secure()?.ca_hash()], ..ClientTls::default() };
         servers.start().await?;

@@ -17,6 +17,7 @@ const ADVICE: &str =
 
 #[tokio::test]
 async fn commands_for_developers_print_the_released_keys() {
+    z4_testkit::begin_test();
     let server = DevServer::start_program(Path::new(Z4T).with_file_name("z4")).await.expect("starts");
     let folder = tempfile::tempdir().expect("a folder");
     let keys = run(include_str!("developers.txt"), folder.path(), &format!("-t {}", server.address()));
@@ -25,6 +26,7 @@ async fn commands_for_developers_print_the_released_keys() {
 
 #[tokio::test]
 async fn commands_for_operators_print_the_released_keys() {
+    z4_testkit::begin_test();
     let z4 = || Command::new(Path::new(Z4T).with_file_name("z4"));
     let mut servers = Servers::new(&std::env::temp_dir(), 2, z4).expect("a folder");
     servers.secure().expect("a secret");

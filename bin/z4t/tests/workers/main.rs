@@ -28,6 +28,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start(hosts: usize) -> Self {
+        z4_testkit::begin_test();
         let z4 = Path::new(env!("CARGO_BIN_EXE_z4t")).with_file_name("z4");
         assert!(z4.exists(), "run `cargo build -p z4` first");
         let mut servers = Servers::new(&std::env::temp_dir(), hosts, || Command::new(&z4)).expect("a folder");

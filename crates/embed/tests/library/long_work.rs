@@ -28,6 +28,7 @@ impl Endless {
     }
 
     async fn start(&self) -> (TempDir, Host) {
+        z4_testkit::begin_test();
         let dir = tempfile::tempdir().expect("a directory");
         let [inline, threaded] = [self.clone(), self.clone()];
         let machines = Machines::new()

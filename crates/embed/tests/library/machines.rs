@@ -48,6 +48,7 @@ async fn start(
     kinds: &[&'static str],
     trouble: impl Fn() + Clone + Send + Sync + 'static,
 ) -> Host {
+    z4_testkit::begin_test();
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
     let machines = kinds.iter().chain(&["healthy"]).fold(Machines::new(), |machines, &kind| {
         let trouble = trouble.clone();
@@ -156,6 +157,7 @@ impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_command() {
+    z4_testkit::begin_test();
     let dir = tempfile::tempdir().expect("a directory");
     let old = Machines::new().with("adder", |_| z4_embed::Json(Adder::<u8>(std::marker::PhantomData)));
     let host =

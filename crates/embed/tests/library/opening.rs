@@ -24,6 +24,7 @@ impl Apply for Unreadable {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_cannot_be_opened_delays_no_other_and_is_tried_again() {
+    z4_testkit::begin_test();
     let (dir, failures) = (tempfile::tempdir().expect("a directory"), watch::Sender::new(Some(0)));
     let counted = failures.clone();
     let machines = Machines::new()

@@ -75,6 +75,7 @@ async fn match_the_registry(machines: &Machines, shard: ShardId) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn six_hosts_keep_one_voter_a_zone_when_a_host_is_lost_and_comes_back() {
+    z4_testkit::begin_exclusive_test();
     let (mut machines, shard) = with_note(&[1, 1, 2, 2, 3, 3]).await;
     let handle = machines.all[5].handle();
     operator(&handle).set_grace(Duration::from_secs(1)).await.expect("is set");

@@ -18,6 +18,7 @@ fn queue(name: &str) -> QueueName {
 
 /// Returns the configuration of a host that touches no file.
 fn in_memory() -> Config {
+    z4_testkit::begin_test();
     let mut config = with_tasks(Config::new("a", "/nowhere/z4", "127.0.0.1:0"), 1);
     (config.disk, config.sizes.segment_bytes) = (std::sync::Arc::new(MemoryDisk::default()), 1 << 20);
     config

@@ -71,6 +71,7 @@ pub(crate) fn host(name: &str) -> HostId {
 
 /// The default settings, except for short pauses before connecting again and long time limits.
 pub(crate) fn config(name: &str) -> Config {
+    z4_testkit::begin_test();
     let identity = Identity {
         cluster: ClusterId(1),
         cluster_name: "test".into(),

@@ -155,6 +155,7 @@ async fn nonsense_is_refused_as_etcd_refuses_it_and_harms_nobody() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_range_of_any_size_reaches_the_client_of_a_follower_and_other_large_answers_are_explained() {
+    z4_testkit::begin_exclusive_test();
     let cluster = Cluster::start(3).await;
     let client = Client::new(&cluster.members[(cluster.leader().await + 1) % 3].address());
     for number in 10..23 {

@@ -26,6 +26,9 @@ static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 #[test]
 fn damaged_packets_cause_no_panic_and_leave_nothing_behind() {
+    // The panic hook would also see the panics of other tests.
+    z4_testkit::begin_exclusive_test();
+
     // A panic in a connection or a statement would otherwise end only that one.
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -66,6 +66,7 @@ impl Machine {
 /// Starts a cluster of the hosts `a`, `b`, and so on. `ahead_ms` has one item for each host: by how many
 /// milliseconds its clock is ahead.
 async fn cluster(dir: &Path, ahead_ms: &[i64]) -> Vec<Machine> {
+    z4_testkit::begin_test();
     let (mut configs, mut listeners) = (Vec::new(), Vec::new());
     for name in ["a", "b", "c"].into_iter().take(ahead_ms.len()) {
         let listener = Listener::bind("127.0.0.1:0").await.expect("a port");

@@ -305,6 +305,7 @@ async fn p9_calls_wait_for_a_leader_as_long_as_their_deadline_allows_and_no_long
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_wait_for_other_hosts_use_no_more_memory_than_others() {
+    z4_testkit::begin_exclusive_test();
     const BYTES_MAX: u64 = 48 << 20;
     let [a, b, c] = cluster().await;
     let _frozen = [b.freeze().await, c.freeze().await];
@@ -380,6 +381,7 @@ async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_that_do_not_read_hold_up_nobody_else_on_their_follower() {
+    z4_testkit::begin_exclusive_test();
     let [a, b, _c] = cluster().await;
     let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };
     let mut stalled = Vec::new();

@@ -125,6 +125,7 @@ async fn a_malformed_message_is_reported_as_the_callers_mistake() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_does_not_read_its_answers_is_disconnected_and_others_are_served() {
+    z4_testkit::begin_exclusive_test();
     const CALLS: usize = 300;
     let z4 = Served::start().await;
     let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };

@@ -40,6 +40,7 @@ async fn a_message_that_is_too_large_is_refused_with_a_reason_in_calls_and_strea
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_large_batches_are_accepted_or_refused_and_use_limited_memory() {
+    z4_testkit::begin_exclusive_test();
     const CALLS: usize = 64;
     const HELD_MAX: u64 = 48 << 20;
     let z4 = Served::start().await;

@@ -125,6 +125,7 @@ async fn a_purge_deletes_only_tasks_that_existed_before_and_have_the_given_state
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
+    z4_testkit::begin_exclusive_test();
     let z4 = Served::start().await;
     let usual = client(&z4);
     for _ in 0..3 {
