@@ -80,7 +80,8 @@ mod tests {
     async fn a_port_stays_reserved_while_nobody_listens() {
         let port = Port::reserve();
         for _ in 0..2 {
-            assert!(TcpStream::connect(port.address()).await.is_err(), "nobody listens yet");
+            // A process that another test is spawning keeps our previous listener open until its `exec`.
+            crate::until("nobody listens", async || TcpStream::connect(port.address()).await.is_err()).await;
             let _listener = port.listen();
             TcpStream::connect(port.address()).await.expect("connects");
         }

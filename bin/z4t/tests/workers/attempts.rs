@@ -27,6 +27,8 @@ impl Cluster {
 
 #[tokio::test]
 async fn handlers_are_chosen_by_type_and_their_failures_name_the_line() {
+    let _turn = PROCESS.lock().await;
+
     async fn parse(task: Task) -> Result<String, HandlerError> {
         for number in 0..10_000 {
             task.attempt.log(number);

@@ -8,9 +8,6 @@ use z4_client::{HandlerError, QueuePatch, Stop, Task};
 
 use super::*;
 
-/// The consumers of one process wait for each other, so these tests take turns.
-static PROCESS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 #[tokio::test]
 async fn whatever_a_handler_does_its_task_is_settled() {
     let _turn = PROCESS.lock().await;

@@ -20,6 +20,9 @@ const QUEUE: &str = "jobs";
 /// A command that notes its task in the file `begun`, and runs until there is a file `go`.
 const GATED: &str = "echo $Z4_TASK_ID >> begun; until [ -e go ]; do sleep 0.05; done";
 
+/// The consumers of one process wait for each other, so tests that run handlers take turns.
+static PROCESS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Some hosts and a client. Workers run in the folder of the hosts.
 struct Cluster {
     servers: Servers,

@@ -9,7 +9,7 @@ use z4_client::{
 use z4_testkit::until;
 use z4_types::{labels, reason};
 
-use crate::{Cluster, QUEUE, once};
+use crate::{Cluster, PROCESS, QUEUE, once};
 
 impl Cluster {
     /// Waits for the next task of a queue, and leases it.
@@ -111,6 +111,7 @@ async fn only_the_ack_that_counts_creates_its_follow_up() {
 #[tokio::test]
 async fn bad_follow_ups_fail_their_attempt_and_no_other() {
     static WARNINGS: parking_lot::Mutex<String> = parking_lot::Mutex::new(String::new());
+    let _turn = PROCESS.lock().await;
     let z4 = Cluster::start(1).await;
     let batch = z4.client.open_batch(NewBatch::new("other")).await.expect("a batch");
     let ids = z4.push_all(QUEUE, ["good", "after", "batch", "large", "huge"].map(once)).await;
