@@ -145,7 +145,10 @@ const ARROWS: &[(&str, Allowed)] = &[
     // These only start servers, so their users do not have to compile one.
     ("z4-local-cluster", Only(&["z4-env", "z4-proto", "z4-client"])),
     ("z4-testkit", Only(&["z4-client", "z4-local-cluster"])),
-    ("z4-testkit-hosts", Only(&["z4db-types", "z4-access", "z4-net", "z4-host", "z4-service", "z4-testkit"])),
+    (
+        "z4-testkit-hosts",
+        Only(&["z4db-types", "z4-access", "z4-env", "z4-net", "z4-host", "z4-service", "z4-testkit"]),
+    ),
     ("z4-golden", Only(&["z4db-types", "z4-machine"])),
     ("z4-random", Only(&[])),
     ("z4-workspace-hack", Only(&[])),

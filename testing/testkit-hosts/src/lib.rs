@@ -1,4 +1,4 @@
-//! Real hosts inside the process of a test, with real sockets and disks, so that the test can look into them.
+//! Real hosts inside the process of a test, with real sockets and files, so that the test can look into them.
 //!
 //! Each host has a runtime of its own for all its sockets. If that runtime ends, all connections close without a word,
 //! as if the machine had lost power. A host keeps its data and its ports when it is started again.
@@ -11,6 +11,8 @@
 //! # Not here
 //! - Doors. The test opens those that it needs, so that the tests of one door do not have to compile the others.
 //! - Hosts as processes, ports, and waiting: `z4-testkit`.
+
+mod disk;
 
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -290,6 +292,7 @@ impl<D> Hosts<D> {
         let host = |name: char| {
             let dir = folder.path().join(name.to_string());
             let mut config = Config::single(&name.to_string(), &dir);
+            config.disk = Arc::new(disk::UnsyncedDisk);
             (config.bootstrap, config.task_shards, config.sizes.segment_bytes) = (false, 2, 1 << 20);
             let (peer, service, open, folder) =
                 (Port::reserve(), Port::reserve(), open.clone(), folder.clone());
