@@ -18,6 +18,7 @@ fn ask(address: &str, line: &str) -> String {
 fn a_follower_pushes_and_leases_also_after_the_leader_has_died() {
     let open = |Door { service, listener }| drop(tokio::spawn(line_door::serve(service, listener.into())));
     let mut hosts = Hosts::with_doors(3, open).configure(|config| config.task_shards = 1).form();
+    hosts.wait_for_preferred_leaders();
     let leader = || hosts.iter().position(|host| host.host().leads(ShardId(1)));
     let leader = until_blocking("the task shard has a leader", leader);
     let [first, second] = [1, 2].map(|step| hosts[(leader + step) % 3].address());

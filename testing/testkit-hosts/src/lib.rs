@@ -354,6 +354,23 @@ impl<D> Hosts<D> {
         hosts
     }
 
+    /// Blocks until every shard of a new, healthy cluster is led by its preferred leader, and its voters know that.
+    ///
+    /// On a busy machine, another voter may win the first election. It hands over five seconds later, which would be in
+    /// the middle of the test.
+    pub fn wait_for_preferred_leaders(&self) {
+        until_blocking("each shard has its preferred leader", || {
+            let registry = self[0].host().registry();
+            registry.shards.iter().all(|shard| {
+                // Shards take turns among their voters, in the order of the host names.
+                let is_voter = |host: &&TestHost<D>| shard.voters().any(|voter| voter.host == host.id());
+                let voters: Vec<_> = self.iter().filter(is_voter).collect();
+                let preferred = voters.iter().cycle().nth(shard.id.0 as usize).map(|host| host.id());
+                voters.iter().all(|host| host.host().leader(shard.id) == preferred)
+            })
+        });
+    }
+
     /// Returns the handles of the hosts that are alive.
     #[must_use]
     pub fn running(&self) -> Vec<Handle> {

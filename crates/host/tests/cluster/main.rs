@@ -132,7 +132,9 @@ fn queue(name: &str) -> QueueName {
 
 /// Starts three hosts, and waits until they have formed a cluster.
 async fn formed() -> Machines {
-    formed_with(|_| {}).await
+    let machines = formed_with(|_| {}).await;
+    machines.all.wait_for_preferred_leaders();
+    machines
 }
 
 async fn formed_with(change: impl Fn(&mut Config)) -> Machines {

@@ -44,6 +44,7 @@ impl Cluster {
             this.members.iter().all(|member| leader_of(member).is_some())
         })
         .await;
+        this.members.wait_for_preferred_leaders();
         this
     }
 

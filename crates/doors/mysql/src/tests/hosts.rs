@@ -57,6 +57,7 @@ pub(super) fn prepare(count: usize, limits: Config) -> WithDoors {
 
 pub(super) fn form<const N: usize>(hosts: WithDoors) -> [Member; N] {
     let mut hosts = hosts.form();
+    hosts.wait_for_preferred_leaders();
     std::array::from_fn(|_| {
         let host = hosts.remove(0);
         let mut api = z4_client::Client::builder([host.address()]).timeout(TIMEOUT);

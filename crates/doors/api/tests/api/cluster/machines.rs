@@ -34,6 +34,7 @@ impl Cluster {
         let machines =
             Hosts::with_doors(NAMES.len(), open).configure(|config| config.replication = replication);
         let this = Self { machines: machines.form(), old_ports: Vec::new() };
+        this.machines.wait_for_preferred_leaders();
         until("every door names every leader", async || {
             for at in 0..NAMES.len() {
                 let shards = this.client(at).list_shards().await.ok()?;

@@ -27,6 +27,7 @@ impl Secured {
             tokio::spawn(port.serve(listener));
         };
         let hosts = Hosts::with_doors(count, open).secured().form();
+        hosts.wait_for_preferred_leaders();
         let admin = client(&hosts, 0, &hosts[0].add_user("boss", &["admin"], &[]).await);
         Self { hosts, admin }
     }

@@ -22,6 +22,7 @@ async fn cluster() -> [Served; 3] {
     let mut hosts = Served::hosts(3)
         .configure(|config| (config.task_shards, config.sizes.segment_bytes) = (1, 16 << 20))
         .form();
+    hosts.wait_for_preferred_leaders();
     let (session, b) = (hosts[0].session(), hosts[1].id());
     hosts[0].host().wait_until_settled(ShardId(1), z4_testkit::TIMEOUT).await.expect("is placed");
     until("b leads", async || session.call().cluster().transfer_leader(ShardId(1), b.clone()).await.is_ok())
