@@ -39,7 +39,7 @@ use z4_proto::v1::queues_client::QueuesClient;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::v1::{self, pull_reply, pull_request};
-use z4_testkit::until;
+use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Door, Hosts, TestHost};
 use z4_types::Failure;
 
@@ -173,7 +173,7 @@ fn items(errors: Vec<v1::ItemError>) -> Vec<(u32, Failure)> {
 }
 
 fn client(z4: &Served) -> Client {
-    Client::connect([z4.address.as_str()]).expect("an address")
+    Client::builder([z4.address.as_str()]).timeout(TIMEOUT).build().expect("an address")
 }
 
 #[track_caller]

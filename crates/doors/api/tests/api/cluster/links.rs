@@ -109,7 +109,8 @@ async fn a_task_waits_for_thousands_in_other_shards_of_which_some_are_done_alrea
     ack(&client, &next(&client, QUEUES[0]).await).await;
     let sum = client.create(QUEUES[2], NewTask::new("sum").after(parts)).await.expect("created");
     assert_eq!(blockers(&client, sum).await, 9_999);
-    let last = next(&client, QUEUES[1]).await;
+    let long_lease = Lease { lease: Some(10 * TIMEOUT), ..Lease::one(QUEUES[1]) };
+    let last = client.lease(long_lease).await.expect("leases").remove(0);
     for queue in &QUEUES[..2] {
         for _ in 0..5 {
             let tasks = client.lease(Lease { max_tasks: 1_000, ..Lease::one(*queue) }).await.expect("leases");

@@ -78,8 +78,8 @@ async fn read_until(watch: &mut ClusterWatch, kind: &str) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_of_the_cluster_has_no_gap_when_its_host_dies() {
     let mut cluster = Cluster::start().await;
-    let client =
-        Client::connect(cluster.machines.iter().map(|machine| machine.address())).expect("addresses");
+    let addresses = cluster.machines.iter().map(|machine| machine.address());
+    let client = Client::builder(addresses).timeout(TIMEOUT / 4).build().expect("addresses");
     let asked = client.ping().await.expect("answers").server_id;
     tag(&client, "b", "rack", "1").await;
     let mut watch = client.watch_cluster(Some(0));

@@ -1,15 +1,15 @@
 //! Tasks that have to run after others.
 
 use tonic::Code;
-use z4_client::{Client, Kind, ListTasks, NewTask, OnFailure, TaskId, TaskState, Verdict};
+use z4_client::{Kind, ListTasks, NewTask, OnFailure, TaskId, TaskState, Verdict};
 use z4_proto::{reason, v1};
 
-use super::{Served, refused, task};
+use super::{Served, client, refused, task};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_is_delivered_when_the_tasks_it_waits_for_have_ended() {
     let z4 = Served::start().await;
-    let client = Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let cut = client.create("video", NewTask::new("cut")).await.expect("created");
     let other = client.create("video", NewTask::new("subtitles")).await.expect("created");
     let after = NewTask::new("publish").after([cut, other]);
@@ -38,7 +38,7 @@ async fn a_task_is_delivered_when_the_tasks_it_waits_for_have_ended() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_a_task_fails_the_tasks_that_wait_for_it_are_cancelled_or_run() {
     let z4 = Served::start().await;
-    let client = Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let build = client.create("deploy", NewTask::new("build")).await.expect("created");
     let out = client.create("deploy", NewTask::new("out").after([build])).await.expect("created");
     let behind = client.create("deploy", NewTask::new("tell").after([out])).await.expect("created");

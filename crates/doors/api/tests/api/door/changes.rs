@@ -8,8 +8,8 @@ use z4_client::{
 };
 use z4_proto::reason;
 
-use super::Served;
-use super::queues::{client, fails};
+use super::queues::fails;
+use super::{Served, client};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -168,9 +168,7 @@ async fn a_list_shows_the_tasks_that_match_its_filter() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_tasks_that_match_a_filter_are_changed_once_and_counted() {
     let z4 = Served::start().await;
-    // A call stops after half of its time, and a busy machine is slow.
-    let patient = z4_client::Client::builder([z4.address.as_str()]).timeout(Duration::from_secs(60));
-    let client = patient.build().expect("an address");
+    let client = client(&z4);
     let tasks: Vec<NewTask> =
         (0..5_000_u32).map(|n| NewTask::new("x").metadata("odd", (n % 2).to_string())).collect();
     client.create_batch("mail", tasks).await.expect("created");

@@ -8,8 +8,8 @@ use z4_client::{
 };
 use z4_proto::reason;
 
-use super::Served;
-use super::queues::{client, fails};
+use super::queues::fails;
+use super::{Served, client};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 

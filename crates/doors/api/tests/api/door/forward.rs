@@ -360,7 +360,7 @@ async fn calls_to_a_frozen_leader_are_repeated_at_the_next_one_if_that_is_safe()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_call_that_waits_for_events_from_now_misses_none_when_it_is_repeated() {
     let [a, b, _c] = cluster().await;
-    let client = z4_client::Client::connect([b.address.as_str()]).expect("an address");
+    let client = client(&b);
     client.create_queue("mail", z4_client::QueuePatch::new().events_kept(10)).await.expect("made");
     b.create("mail", task("before")).await.expect("created");
     let request = v1::ListEventsRequest {

@@ -274,7 +274,7 @@ async fn a_pattern_is_refused_unless_a_queue_has_that_name() {
         let answer = z4.ask2(&format!("POST /z4.v1.{method}"), &[JSON], r#"{"queue": "js/*"}"#).await;
         assert_says(&answer, status, "not a pattern");
     }
-    let client = z4_client::Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let refused = client.pull(z4_client::Pull::new("js/*")).await.expect_err("a pattern");
     assert_eq!(refused.reason(), reason::QUEUE_NAME_INVALID);
 

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use tonic::Code;
-use z4_client::{Client, Error, KeyPolicy, Kind, NewTask, Obstacle};
+use z4_client::{Error, KeyPolicy, Kind, NewTask, Obstacle};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::{reason, v1};
 
-use super::{Served, ack, refused, task};
+use super::{Served, ack, client, refused, task};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_one_open_task_has_a_key_and_the_policy_of_the_next_one_decides() {
     let z4 = Served::start().await;
-    let client = Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let with = |policy| NewTask::new("two").key("k", policy).delay(2 * MINUTE);
     let first = client.make("mail", NewTask::new("one").key("k", KeyPolicy::Fail).delay(MINUTE)).await;
     let first = first.expect("the key is free");
@@ -51,7 +51,7 @@ async fn only_one_open_task_has_a_key_and_the_policy_of_the_next_one_decides() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn with_coalesce_one_task_runs_and_one_waits() {
     let z4 = Served::start().await;
-    let client = Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let push = async |text: &str| {
         let task = NewTask::new(text.to_owned()).key("doc", KeyPolicy::Coalesce);
         client.make("index", task).await.expect("is never refused")
@@ -76,7 +76,7 @@ async fn with_coalesce_one_task_runs_and_one_waits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_can_be_explained_run_and_redriven_by_key() {
     let z4 = Served::start().await;
-    let client = Client::connect([z4.address.as_str()]).expect("an address");
+    let client = client(&z4);
     let keyed = NewTask::new("x").key("k", KeyPolicy::Fail).delay(MINUTE);
     let id = client.create("mail", keyed).await.expect("the key is free");
     let explained = async || client.explain_by_key("mail", "k").await.expect("is there");

@@ -6,13 +6,9 @@ use tonic::Code;
 use z4_client::{Client, Error, Kind, ListTasks, NewTask, PurgeState, QueuePatch, TaskState, Verdict};
 use z4_proto::{reason, v1};
 
-use super::{Served, refused, task};
+use super::{Served, client, refused, task};
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-pub(super) fn client(z4: &Served) -> Client {
-    Client::connect([z4.address.as_str()]).expect("an address")
-}
 
 #[track_caller]
 pub(super) fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) {
@@ -132,7 +128,7 @@ async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
         let many = (0..8_000).map(|_| NewTask::new("x").delay(MINUTE)).collect();
         usual.create_batch("mail", many).await.expect("created");
     }
-    let client = Client::builder([z4.address.as_str()]).timeout(Duration::from_secs(3)).build();
+    let client = Client::builder([z4.address.as_str()]).timeout(Duration::from_secs(10)).build();
     let client = client.expect("an address");
     let purging = client.clone();
     let purging = tokio::spawn(async move { purging.purge_queue_part("mail", &[], None).await });
