@@ -88,7 +88,7 @@ async fn every_host_answers_every_call() {
         .transfer_leader(shard.0, NAMES[to])
         .await
         .expect("a third host can be asked to hand over the shard");
-    assert_eq!(cluster.leader("mail").await, to);
+    until("the new leader is known", async || cluster.leader("mail").await == to).await;
     let unknown = other.transfer_leader(shard.0, "nobody").await.expect_err("refused");
     assert_eq!(unknown.kind(), Kind::NotFound, "{unknown}");
     let unknown = other.remove_peer("nobody").await.expect_err("refused");

@@ -130,6 +130,11 @@ impl Served {
         until("this many calls are running", async || self.number("calls").await == count + 1).await;
     }
 
+    /// Waits until the host has released the memory of all messages. A response can arrive just before that.
+    async fn until_memory_is_released(&self) {
+        until("the message memory is released", async || self.number("message_bytes").await == 0).await;
+    }
+
     /// Waits until the host knows of a consumer that is waiting for tasks of the queue.
     async fn until_hungry(&self, client: &z4_client::Client, queue: &str) {
         let hungry = async || client.explain_queue(queue).await.expect("is there").waiting_consumers > 0;
@@ -220,9 +225,14 @@ async fn a_long_poll_gets_a_task_that_becomes_due_and_cancel_ends_tasks() {
         schedule: Some(Schedule::Delay(PbDuration { seconds: 0, nanos: 300_000_000 })),
         ..task("later")
     };
+    let begun = std::time::Instant::now();
     let id = z4.create("mail", later).await.expect("created");
-    assert!(z4.lease("mail", 1, 0).await.expect("leases").is_empty(), "not due yet");
-    let leased = z4.lease("mail", 1, 10).await.expect("leases");
+    let mut leased = z4.lease("mail", 1, 0).await.expect("leases");
+    if leased.is_empty() {
+        leased = z4.lease("mail", 1, 60).await.expect("leases");
+    } else {
+        assert!(begun.elapsed() >= Duration::from_millis(300), "not due yet");
+    }
     assert_eq!(leased[0].id, id);
     let request = v1::CancelTasksRequest { ids: vec![id.clone(), "nonsense".into()], ..Default::default() };
     let errors = items(z4.tasks().cancel_tasks(request).await.expect("cancels").into_inner().errors);

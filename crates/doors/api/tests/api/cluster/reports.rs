@@ -50,6 +50,6 @@ async fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
     assert_eq!(without_b.await, ["a", "c"]);
     cluster.kill(1);
     cluster.kill(2);
-    assert_eq!(reporting(&client).await, ["a"]);
+    until("only the last host reports", async || reporting(&client).await == ["a"]).await;
     cluster.stop();
 }

@@ -445,7 +445,7 @@ async fn quotas_hold_over_all_hosts() {
     assert!(second.who_am_i().await.is_err());
     cluster.push("mail/c").await;
     drop(calls);
-    second.who_am_i().await.expect("has a place again");
+    until("a call has a slot again", async || second.who_am_i().await.map(Some)).await;
 }
 
 fn encrypted() -> z4_net::Remote {

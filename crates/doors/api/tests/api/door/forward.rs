@@ -104,7 +104,7 @@ async fn every_unary_call_is_answered_by_the_leader_and_the_reply_names_it() {
         .expect_err("no task has this key");
     assert_eq!(refused.code(), Code::NotFound, "refusals are passed on to the caller: {refused:?}");
     for z4 in [&a, &b] {
-        assert_eq!(z4.number("message_bytes").await, 0, "the memory is released");
+        z4.until_memory_is_released().await;
     }
     a.stop().await;
     b.stop().await;
@@ -328,7 +328,7 @@ async fn requests_that_wait_for_other_hosts_use_no_more_memory_than_others() {
         }
     }
     assert!((1..32).contains(&refused), "{refused} had no room");
-    assert_eq!(a.number("message_bytes").await, 0, "all memory is released");
+    a.until_memory_is_released().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

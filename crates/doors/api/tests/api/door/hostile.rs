@@ -59,7 +59,7 @@ async fn messages_that_are_announced_but_not_sent_use_no_memory() {
         attack.spawn(async move { send(&z4, CREATE, body).await });
     }
     // If the announced lengths counted, three of these calls would use up all memory.
-    while z4.number("calls").await < 10 {}
+    until("the calls have arrived", async || z4.number("calls").await >= 10).await;
     let large = v1::NewTask { payload: vec![7; 1 << 20].into(), ..Default::default() };
     let request =
         v1::BatchCreateTasksRequest { queue: "mail".into(), tasks: vec![large; 7], ..Default::default() };
@@ -69,7 +69,7 @@ async fn messages_that_are_announced_but_not_sent_use_no_memory() {
         let failure = Failure::from_status(&ended.expect("no panic"));
         assert_eq!(failure.reason, reason::DEADLINE_EXCEEDED, "{failure}");
     }
-    assert_eq!(z4.number("message_bytes").await, 0);
+    z4.until_memory_is_released().await;
     std::sync::Arc::into_inner(z4).expect("nobody else has it").stop().await;
 }
 

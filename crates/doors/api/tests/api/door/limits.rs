@@ -34,7 +34,7 @@ async fn a_message_that_is_too_large_is_refused_with_a_reason_in_calls_and_strea
     let settlements = vec![v1::Settlement { verdict: Some(Verdict::Nack(nack)), ..ack("any", 1) }];
     puller.say(pull_request::Message::Settle(pull_request::Settle { seq: 1, settlements })).await;
     too_large(&puller.replies.message().await.expect_err("the stream ends with the reason"));
-    assert_eq!(z4.number("message_bytes").await, 0, "refused messages use no memory");
+    z4.until_memory_is_released().await;
     z4.stop().await;
 }
 
@@ -71,7 +71,7 @@ async fn many_large_batches_are_accepted_or_refused_and_use_limited_memory() {
     }
     assert!(taken > 0, "some requests are refused, but others succeed");
     z4.until_calls(0).await;
-    assert_eq!(z4.number("message_bytes").await, 0);
+    z4.until_memory_is_released().await;
     z4.create("mail", task("after")).await.expect("is taken again");
     let queue = z4.tasks().get_queue(v1::GetQueueRequest { queue: "mail".into() }).await.expect("known");
     assert_eq!(queue.into_inner().queue.expect("a queue").waiting, taken + 1, "all accepted tasks exist");

@@ -88,10 +88,15 @@ async fn an_invalid_schedule_is_refused_with_its_field_and_a_suggestion() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_task_of_a_schedule_names_its_slot_and_a_paused_schedule_can_be_run_by_hand() {
-    let z4 = Served::start().await;
+    let clock = z4_env::MovableClock::default();
+    let hosts = Served::hosts(1).configure(|config| config.clock = std::sync::Arc::new(clock.clone()));
+    let z4 = Served::new(hosts.form().remove(0));
     let client = client(&z4);
-    let ticks = SchedulePatch::new().cron("@every 1s").payload("tick").overlap(OverlapPolicy::BufferOne);
+
+    // Only one slot may pass, or the next one would fill the buffer before the manual run does.
+    let ticks = SchedulePatch::new().cron("@every 10m").payload("tick").overlap(OverlapPolicy::BufferOne);
     client.create_schedule("ticks", "tick", ticks).await.expect("made");
+    client.advance_clock(Duration::from_secs(600)).await.expect("moves");
     let first = z4.lease("ticks", 1, 20).await.expect("leases").remove(0);
     assert_eq!((&first.payload[..], first.metadata["z4.schedule"].as_str()), (&b"tick"[..], "tick"));
     let status = client.schedule("ticks", "tick").await.expect("is there");
