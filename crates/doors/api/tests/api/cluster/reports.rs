@@ -1,9 +1,9 @@
 //! Hosts report about themselves, and one that does not answer delays nobody for long.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use z4_client::Client;
-use z4_testkit::until;
+use z4_testkit::{assert_latency, until};
 
 use super::machines::{Cluster, NAMES};
 
@@ -44,7 +44,10 @@ async fn hosts_that_hang_or_are_dead_are_left_out_and_no_majority_is_needed() {
         cluster.machines[1].handle().router().offer(&name, |_, _, _| std::future::pending());
     }
     let without_b = until("the others answer in time", async || {
-        let answer = tokio::time::timeout(Duration::from_secs(5), reporting(&client)).await;
+        // The deadline of the call is 30 s.
+        let begun = Instant::now();
+        let answer = tokio::time::timeout(Duration::from_secs(25), reporting(&client)).await;
+        assert_latency("collecting the reports", begun.elapsed(), Duration::from_secs(5));
         Some(answer.expect("nobody waits for the deadline of the call")).filter(|hosts| hosts.len() > 1)
     });
     assert_eq!(without_b.await, ["a", "c"]);

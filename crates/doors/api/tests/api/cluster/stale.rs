@@ -10,7 +10,7 @@ use z4_client::{Error, ListTasks, NewTask, TaskId};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
-use z4_testkit::{TIMEOUT, until};
+use z4_testkit::{TIMEOUT, assert_latency, until};
 use z4_types::{Failure, Kind, QueueName};
 
 use super::machines::{Cluster, NAMES, QUEUES};
@@ -101,7 +101,7 @@ async fn any_host_answers_stale_reads_by_itself_and_the_leader_answers_normal_on
     let begun = Instant::now();
     let refused = failure(list(&cluster, 1, v1::ListTasksRequest { page_token: ahead, ..wish(true) }).await);
     assert_eq!((refused.kind, &*refused.reason), (Kind::Unavailable, reason::NO_REPLICA), "{refused:?}");
-    assert!(begun.elapsed() < 2 * CALL_DEFAULT);
+    assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
 
     let gone = failure(get(&cluster, 1, TaskId(ids[0].0 ^ 1 << 20), true).await);
     assert_eq!((gone.kind, &*gone.reason), (Kind::NotFound, reason::TASK_NOT_FOUND));
@@ -164,7 +164,7 @@ async fn a_host_without_a_majority_answers_only_stale_reads() {
         }
         let page = list(&cluster, alone, wish(true)).await.expect("answers");
         assert_eq!((page.tasks.len(), page.next_page_token.as_str()), (1, ""));
-        assert!(begun.elapsed() < CALL_DEFAULT, "it asks nobody");
+        assert_latency("reading the local replicas", begun.elapsed(), CALL_DEFAULT);
 
         let begun = Instant::now();
         // Both shards at the same time.
@@ -176,7 +176,7 @@ async fn a_host_without_a_majority_answers_only_stale_reads() {
         for refused in [failure(mail), failure(other), failure(page)] {
             assert_eq!(refused.kind, Kind::Unavailable, "{refused:?}");
         }
-        assert!(begun.elapsed() < 2 * CALL_DEFAULT, "within its deadline");
+        assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
     }
 
     let client = cluster.client(alone);
@@ -231,7 +231,7 @@ async fn a_host_without_a_replica_asks_the_hosts_that_have_one_until_one_answers
     let begun = Instant::now();
     let refused = failure(get(&cluster, outside, id, true).await);
     assert_eq!((refused.kind, &*refused.reason), (Kind::Unavailable, reason::NO_REPLICA), "{refused:?}");
-    assert!(begun.elapsed() < 2 * CALL_DEFAULT, "within its deadline");
+    assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
     let client = z4_client::Client::builder([cluster.machines[outside].address()]);
     let client = client.timeout(Duration::from_secs(2)).build().expect("address");
     let error: Error = client.get_stale(id).await.expect_err("nobody has it");
