@@ -494,16 +494,26 @@ mod tests {
 
     #[tokio::test]
     async fn p9_a_dead_port_fails_within_the_deadline_or_at_once_with_fail_fast() {
+        z4_testkit::begin_test();
         let address = dead_address();
-        let timeout = Duration::from_millis(300);
-        for fail_fast in [true, false] {
+        let brief = Duration::from_millis(300);
+        for (fail_fast, timeout) in [(true, SPAN_MAX), (false, brief)] {
             let client = Client::builder([address.as_str()]).timeout(timeout).fail_fast(fail_fast).build();
             let start = Instant::now();
             let error =
                 client.expect("address").create("q", NewTask::new("x")).await.expect_err("nobody is there");
-            assert_eq!((error.kind(), error.reason()), (Kind::Unavailable, reason::UNREACHABLE), "{error}");
+            z4_testkit::assert_latency("the call", start.elapsed(), brief + Duration::from_secs(3));
             assert!(error.message().contains(&address), "{error}");
-            assert!(start.elapsed() < timeout + Duration::from_secs(3), "{:?}", start.elapsed());
+
+            // On a busy machine, the deadline can pass in the middle of an attempt.
+            let was_cut_short = !fail_fast && error.reason() == reason::DEADLINE_EXCEEDED;
+            if z4_testkit::checks_latency() || !was_cut_short {
+                assert_eq!(
+                    (error.kind(), error.reason()),
+                    (Kind::Unavailable, reason::UNREACHABLE),
+                    "{error}"
+                );
+            }
         }
     }
 

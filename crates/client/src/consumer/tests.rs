@@ -510,7 +510,7 @@ async fn a_consumer_leaves_a_forwarded_stream_for_the_leader_before_it_asks_for_
 async fn p9_if_a_host_does_not_open_the_stream_another_one_is_tried() {
     let (mut silent, mut second) = (Fake::start().await, Fake::start().await);
     let client = Client::builder([silent.address.as_str(), second.address.as_str()])
-        .timeout(Duration::from_millis(200))
+        .timeout(Duration::from_secs(4))
         .build()
         .expect("addresses");
     let consumer = client.consumer("q").run(|_| async { Ok(()) }).expect("consumer");

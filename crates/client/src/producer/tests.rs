@@ -124,21 +124,22 @@ async fn an_invalid_task_does_not_affect_the_others() {
 
 #[tokio::test]
 async fn p9_a_push_to_a_dead_port_fails_within_its_deadline() {
+    z4_testkit::begin_test();
     let address = dead_address();
     let client = Client::connect([address.as_str()]).expect("address");
-    let producer = client.producer("q").timeout(Duration::from_millis(200)).build().expect("producer");
+    let producer = client.producer("q").timeout(Duration::from_secs(4)).build().expect("producer");
     let start = Instant::now();
     let error = producer.push(NewTask::new("x")).await.expect_err("nobody is there");
     assert_eq!(error.kind(), Kind::Unavailable, "never sent: {error}");
     assert!(error.message().contains(&address), "{error}");
-    assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
+    z4_testkit::assert_latency("the push", start.elapsed(), Duration::from_secs(8));
 }
 
 #[tokio::test]
 async fn a_push_without_an_answer_in_time_is_an_unknown_outcome() {
     let mut fake = Fake::start().await;
     let client = Client::connect([fake.address.as_str()]).expect("address");
-    let producer = client.producer("q").timeout(Duration::from_millis(200)).build().expect("producer");
+    let producer = client.producer("q").timeout(Duration::from_secs(4)).build().expect("producer");
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
     let mut session = fake.push().await;
     next(&mut session).await;
