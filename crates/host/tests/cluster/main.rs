@@ -306,8 +306,8 @@ async fn policies_apply_on_every_shard_also_under_a_new_leader() {
     );
     machines.follow(&queues, 3).await;
 
-    let leader = machines.leader(&queues[0]);
-    machines.all[leader.expect("it is led")].stop();
+    let leader = until("the shard has a leader", async || machines.leader(&queues[0])).await;
+    machines.all[leader].stop();
     let left = machines.session();
     until("the policy can be changed without the old leader", || async {
         left.call().queues().set_policy("mail/*", Some(&set(7))).await.ok()
@@ -405,8 +405,8 @@ async fn a_host_with_a_full_disk_does_not_lead_while_others_have_space() {
     for name in ["p", "q", "r", "s"] {
         assert_ne!(machines.push(&queue(name)).await, 1, "tasks are accepted by a host with space");
     }
-    let warnings = machines.all[0].handle().warnings().join("\n");
-    assert!(warnings.contains("host b: the disk is full"), "{warnings}");
+    let warnings = || machines.all[0].handle().warnings().concat();
+    until("another host warns", async || warnings().contains("host b: the disk is full")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use prost_reflect::MessageDescriptor;
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::Instant;
 use z4_port::Json;
+use z4_testkit::{assert_latency, until};
 
 use super::client::{Client, Talk};
 use super::hosts::Cluster;
@@ -111,8 +112,8 @@ impl<'a> Case<'a> {
     async fn answer(&mut self, request: &Value) -> Value {
         let method = request["method"].as_str().expect("a request has a method");
         if method == "sleep" {
-            // This case is about time, so it has to pass.
-            sleep(Duration::from_millis(request["request"]["ms"].as_u64().expect("a time"))).await;
+            let slept = Duration::from_millis(request["request"]["ms"].as_u64().expect("a time"));
+            self.wait_for_expiry(slept).await;
             return json!({});
         }
         if let Some(stream) = request["stream"].as_str() {
@@ -138,6 +139,18 @@ impl<'a> Case<'a> {
             self.context.leases.push(id.parse().expect("a number"));
         }
         self.context.answer(&output, &answer)
+    }
+
+    /// Waits for the revision in which an expired lease deletes its keys. The recording slept for `limit` instead.
+    async fn wait_for_expiry(&mut self, limit: Duration) {
+        let begun = Instant::now();
+        let before = self.revision;
+        until("the lease has expired", async || {
+            let is_answered = self.call("KV/Range", &json!({"key": "AA=="})).await.is_ok();
+            is_answered && self.revision > before
+        })
+        .await;
+        assert_latency("the lease expiry", begun.elapsed(), limit);
     }
 
     /// Sends a request on a watch stream, and returns all its messages up to the newest revision.

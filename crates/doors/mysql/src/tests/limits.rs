@@ -135,7 +135,9 @@ fn idle_connections_hold_no_thread_and_half_a_login_is_ended() {
     // Both ends are in this process, which may be allowed only 1,024 files.
     let mut idle: Vec<Client> = (0..300).map(|_| host.client()).collect();
     assert_eq!(code(half.receive()), 1159);
-    assert_eq!((host.metric("connections"), host.metric("busy_threads")), (300, 0));
+    until_blocking("only the idle connections are left", || {
+        (host.metric("connections"), host.metric("busy_threads")) == (300, 0)
+    });
     assert_eq!(ask(&mut idle[0], "SELECT 1"), "1");
 }
 
