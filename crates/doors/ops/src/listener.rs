@@ -294,7 +294,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_and_slow_connections_are_closed_after_a_while() {
-        let address = serve(Duration::from_millis(300)).await;
+        let address = serve(Duration::from_secs(4)).await;
         let idle = TcpStream::connect(address).await.expect("connects");
         let slow = slow(address).await;
         assert_eq!((rest(idle).await, rest(slow).await), (String::new(), String::new()));

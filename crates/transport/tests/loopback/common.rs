@@ -80,9 +80,11 @@ pub(crate) fn config(name: &str) -> Config {
         address: "127.0.0.1:0".into(),
     };
     let timing = Timing {
+        connect: Duration::from_secs(10),
         handshake: Duration::from_secs(10),
         beat: Duration::from_millis(100),
         silence: Duration::from_secs(20),
+        calls_silence: Duration::from_secs(20),
         backoff_min: Duration::from_millis(2),
         backoff_max: Duration::from_millis(20),
         ..Timing::default()

@@ -180,7 +180,10 @@ async fn a_frame_too_large_for_its_lane_is_dropped_and_the_lane_lives() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_shutdown_sends_what_waits_and_says_goodbye() {
-    let (a, mut b) = pair().await;
+    let mut patient = config("a");
+    patient.timing.grace = std::time::Duration::from_secs(20);
+    let (a, mut b) = (start_with(patient), start("b"));
+    a.dial(&[("b", &b.address)]);
     a.connected("b").await;
     b.dial(&[("a", &a.address)]);
     b.connected("a").await;
