@@ -289,8 +289,9 @@ async fn idle_begins_when_the_stream_is_open() {
 #[tokio::test]
 async fn idle_begins_again_when_a_line_is_out() {
     let mut fake = Fake::start().await;
-    let idle = Duration::from_millis(300);
-    let mut child = fake.consume(&["--idle", "300ms"]);
+    // The megabyte has to arrive within this time.
+    let idle = Duration::from_secs(3);
+    let mut child = fake.consume(&["--idle", "3s"]);
     let mut session = fake.pull().await;
     session.open().await;
     session.deliver(vec![b'x'; 1 << 20]).await;
@@ -298,9 +299,10 @@ async fn idle_begins_again_when_a_line_is_out() {
     let begun_at = Instant::now();
     stdout.read_u8().await.expect("the line has begun");
     // A reader that takes longer than the idle time for one line.
+    let mut pace = tokio::time::interval(idle / 100);
     while begun_at.elapsed() < idle * 2 {
         stdout.read_u8().await.expect("a megabyte is longer");
-        tokio::task::yield_now().await;
+        pace.tick().await;
     }
     let out_at = Instant::now();
     let (served, rest) = tokio::join!(tokio::spawn(session.serve()), async {

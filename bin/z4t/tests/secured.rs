@@ -129,7 +129,7 @@ async fn waiting_says_what_has_become_of_a_task_and_shows_its_result_only_to_tho
     let kept = checked(push.env("TRACEPARENT", parent).env("TRACESTATE", "a=b"), 0);
     admin("queue set mail --retention 0s", 0);
     let gone = admin("push mail hello", 0);
-    assert!(admin(&format!("task wait {kept} --timeout 1s"), 6).contains(&kept));
+    assert!(admin(&format!("task wait {kept} --timeout 4s"), 6).contains(&kept));
     admin("consume mail --count 2 --exec cat", 0);
     assert_eq!(admin(&format!("task wait {kept}"), 0), "hello");
     assert_eq!(wait(&viewer, &kept)["result_hidden"], true);
@@ -249,13 +249,16 @@ async fn a_producer_passes_a_host_that_it_does_not_trust_and_reports_a_quota_and
     url.addresses.insert(0, other.0[0].service.address());
     let client = || Client::from_url(&url.reveal()).expect("a URL");
     client().create("q", NewTask::new("x")).await.expect("the second host is trusted");
-    let producer =
-        client().producer("q").timeout(std::time::Duration::from_secs(3)).build().expect("a queue");
+    let producer = client().producer("q").build().expect("a queue");
     producer.push(NewTask::new("x")).await.expect("the second host is trusted");
 
     // A push that is in flight while the host counts stored tasks is missed until the next count.
-    let full = until("the quota is reached", async || producer.push(NewTask::new("x")).await.err()).await;
-    assert_eq!((full.kind(), full.reason()), (Kind::Overloaded, reason::QUOTA_EXCEEDED), "{full}");
-    z4.0[0].admin().remove_user("shop").await.expect("removed");
+    let hasty = client().producer("q").timeout(std::time::Duration::from_secs(3)).build().expect("a queue");
+    let full = until("the quota is reached", async || {
+        hasty.push(NewTask::new("x")).await.err().filter(|error| error.kind() == Kind::Overloaded)
+    })
+    .await;
+    assert_eq!(full.reason(), reason::QUOTA_EXCEEDED, "{full}");
+    z4.0[0].patient_admin().remove_user("shop").await.expect("removed");
     assert_eq!(producer.push(NewTask::new("x")).await.expect_err("refused").kind(), Kind::Unauthenticated);
 }

@@ -84,6 +84,15 @@ impl Server {
         self.admin_builder().build().expect("the secret can be read")
     }
 
+    /// Returns the client of [`Server::admin`] with a timeout of [`TIMEOUT`], for calls that must succeed.
+    ///
+    /// # Panics
+    /// Panics if the file of the secret was removed or damaged.
+    #[must_use]
+    pub fn patient_admin(&self) -> Client {
+        self.admin_builder().timeout(TIMEOUT).build().expect("the secret can be read")
+    }
+
     /// Returns a builder for the client of [`Server::admin`].
     pub fn admin_builder(&self) -> ClientBuilder {
         self.admin_tls.iter().cloned().fold(Client::builder([self.service.address()]), ClientBuilder::tls)

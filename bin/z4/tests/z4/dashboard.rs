@@ -97,7 +97,8 @@ async fn fill(client: &Client) -> TaskId {
 
     client.open_batch(NewBatch::new("reports").description("the yearly report")).await.expect("a batch");
     client.create("reports", NewTask::new("held")).await.expect("a task");
-    client.lease(Lease { consumer: "poller-1".into(), ..Lease::one("reports") }).await.expect("it is due");
+    let lease = Lease { consumer: "poller-1".into(), lease: Some(10 * TIMEOUT), ..Lease::one("reports") };
+    client.lease(lease).await.expect("it is due");
 
     let put = PutRequest { key: "colour".into(), value: "dark red".into(), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }];

@@ -57,7 +57,7 @@ async fn two_of_five_hosts_can_fail_as_soon_as_the_last_one_was_added() {
 async fn five_founders_begin_with_five_voters() {
     let mut servers = five(true);
     servers.start().await.expect("they start");
-    has_voters(&servers[0].admin(), 5).await;
+    has_voters(&servers[0].patient_admin(), 5).await;
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_fixed_number_stays_until_an_operator_makes_it_automatic() {
     let mut servers = five(true);
     servers.iter_mut().for_each(|server| server.set("Z4_REPLICATION", "3"));
     servers.start().await.expect("they start");
-    let client = servers[0].admin();
+    let client = servers[0].patient_admin();
     has_voters(&client, 3).await;
 
     until("the cluster has its version", async || client.set_automatic_replication().await.map(Some)).await;

@@ -105,7 +105,7 @@ async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
     // So that the server can be reached under an address that its certificate does not have.
     servers[0].set("Z4_BIND_ADDR", "0.0.0.0");
     servers.start().await.expect("starts");
-    let (admin, secret, other) = (servers[0].admin(), secret_of(&servers), Secret::generate());
+    let (admin, secret, other) = (servers[0].patient_admin(), secret_of(&servers), Secret::generate());
     let (boss, weak, gone) = (
         add_user(&admin, "boss", "admin").await,
         add_user(&admin, "weak", "producer").await,
@@ -415,7 +415,7 @@ async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_clie
     let mut servers = secured(1);
     servers.start().await.expect("starts");
     let (token, tls) = (
-        add_user(&servers[0].admin(), "web", "admin").await,
+        add_user(&servers[0].patient_admin(), "web", "admin").await,
         ClientTls { hashes: vec![secret_of(&servers).ca_hash()], ..ClientTls::default() },
     );
     let connect = |token: &str| {
@@ -423,6 +423,7 @@ async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_clie
             .tls(tls.clone())
             .token(token)
             .fail_fast(true)
+            .timeout(TIMEOUT)
             .build()
             .expect("is valid")
     };

@@ -25,7 +25,7 @@ impl Cluster {
         });
 
         let name = format!("u{}", &z4_client::request_id()[..12]);
-        self.0[0].admin().create_role(&name, grants.collect()).await.expect("a role");
+        self.0[0].patient_admin().create_role(&name, grants.collect()).await.expect("a role");
         let login = self.user(&format!("{name} --role {name}"));
         Client::from_url(login.trim_start_matches("--url ")).expect("a URL")
     }
@@ -51,7 +51,7 @@ async fn work(client: &Client, queue: &str, verdict: Verdict) -> Result<Task, Er
 #[tokio::test]
 async fn follow_ups_and_results_need_rights_on_the_other_queue() {
     let z4 = Cluster::start().await;
-    let admin = z4.0[0].admin();
+    let admin = z4.0[0].patient_admin();
     let charge = admin.create("charge", NewTask::new("")).await.expect("a task");
     let ship = admin.create("ship", NewTask::new("").after([charge])).await.expect("a task");
 
@@ -78,7 +78,7 @@ async fn follow_ups_and_results_need_rights_on_the_other_queue() {
 #[tokio::test]
 async fn a_dead_letter_queue_is_no_way_to_read_or_fill_another_queue() {
     let z4 = Cluster::start().await;
-    let admin = z4.0[0].admin();
+    let admin = z4.0[0].patient_admin();
     admin.create("mail", NewTask::new("")).await.expect("a task");
     let set =
         async |user: Client| user.update_queue("mail", QueuePatch::new().dead_letter_queue("dead")).await;
@@ -97,7 +97,7 @@ async fn a_dead_letter_queue_is_no_way_to_read_or_fill_another_queue() {
 #[tokio::test]
 async fn follow_ups_can_overdraw_a_quota_and_their_task_does_not_die_of_it() {
     let z4 = Cluster::start().await;
-    let admin = z4.0[0].admin();
+    let admin = z4.0[0].patient_admin();
     let login = z4.user("worker --role producer --role consumer --pushes-per-second 1");
     let worker = Client::from_url(login.trim_start_matches("--url ")).expect("a URL");
 

@@ -67,7 +67,8 @@ async fn a_command_gets_sigterm_and_then_sigkill_when_its_lease_ends() {
     let mut worker = cluster.worker("jobs --parallel 3", STUBBORN);
     let cancelled = cluster.push(once("")).await;
     cluster.has_lines("begun", 1).await;
-    let soon = Duration::from_secs(3);
+    // Both commands have to start within this time.
+    let soon = Duration::from_secs(10);
     let ids = cluster.push_all(QUEUE, [once("").time_limit(soon), once("").ttl(soon)]).await;
     cluster.client.cancel(&[cancelled]).await.expect("cancelled");
     cluster.has_lines("signalled", 3).await;

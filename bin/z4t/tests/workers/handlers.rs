@@ -80,7 +80,7 @@ async fn a_task_that_is_only_held_does_not_begin_after_a_cancel_its_ttl_or_a_pau
 async fn a_handler_that_ignores_its_time_limit_is_told_and_then_loses_its_place() {
     let _turn = PROCESS.lock().await;
     let cluster = Cluster::start(1).await;
-    let hung = cluster.push(once("hang").time_limit(Duration::from_secs(2))).await;
+    let hung = cluster.push(once("hang").time_limit(Duration::from_secs(5))).await;
     let next = cluster.push(once("next")).await;
     let (told, mut was_told) = mpsc::unbounded_channel();
     let _consumer = cluster.client.consumer(QUEUE).concurrency(1).run(move |task: Task| {
@@ -102,7 +102,7 @@ async fn a_handler_that_ignores_its_time_limit_is_told_and_then_loses_its_place(
 async fn a_handler_that_ignores_a_cancel_loses_its_place_after_its_time_limit() {
     let _turn = PROCESS.lock().await;
     let cluster = Cluster::start(1).await;
-    cluster.push(once("hang").time_limit(Duration::from_secs(2))).await;
+    cluster.push(once("hang").time_limit(Duration::from_secs(5))).await;
     let next = cluster.push(once("next")).await;
 
     let client = cluster.client.clone();

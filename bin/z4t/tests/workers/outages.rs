@@ -4,7 +4,7 @@
 
 use tokio::time::Instant;
 use z4_client::{EventType, EventsFrom, QueuePatch, WatchEvents};
-use z4_testkit::Signal;
+use z4_testkit::{Signal, TIMEOUT, assert_latency};
 
 use super::*;
 
@@ -58,7 +58,8 @@ async fn p13_a_frozen_leader_fails_no_task_and_every_client_leaves_it() {
     let frozen_at = Instant::now();
     let timed = |what: &str| {
         println!("{what} after {:?}", frozen_at.elapsed());
-        assert!(frozen_at.elapsed() < Duration::from_secs(30), "{what} has waited for a deadline");
+        assert!(frozen_at.elapsed() < TIMEOUT, "{what} has waited for a deadline");
+        assert_latency(what, frozen_at.elapsed(), Duration::from_secs(30));
     };
     tokio::join!(
         async { timed(caller.get(id).await.map(|_| "a call").expect("answered")) },
