@@ -222,6 +222,7 @@ impl User<'_> {
 
 impl Cluster {
     async fn start(count: usize) -> Self {
+        z4_testkit::begin_test();
         let folder = tempfile::tempdir().expect("a folder");
         let secret = Secret::generate();
         let file = folder.path().join("secret");

@@ -184,6 +184,7 @@ struct Doors {
 
 impl Doors {
     async fn open() -> Self {
+        z4_testkit::begin_test();
         let dir = tempfile::tempdir().expect("a directory");
         let (secret, file) = (Secret::generate(), dir.path().join("secret"));
         std::fs::write(&file, secret.reveal()).expect("writes");
