@@ -38,5 +38,36 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `bytes`: payloads share the memory of the frame that they arrived in. `btree_map`: metadata is sorted by
     // key, as in the log.
     configure().bytes(".").btree_map(".").compile_fds_with_config(descriptors, config)?;
+
+    for name in ["z4.v1.rs", "etcdserverpb.rs", "externalscaler.rs"] {
+        let path = out.with_file_name(name);
+        std::fs::write(&path, erase_unary_types(&std::fs::read_to_string(&path)?))?;
+    }
     Ok(())
+}
+
+/// Makes the generated unary methods use `src/unary.rs`. tonic has no option for this.
+///
+/// A method that does not look as expected is left unchanged, so a newer tonic cannot break a user's build. A unit test
+/// reports that case to us.
+fn erase_unary_types(code: &str) -> String {
+    const TYPED_CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
+    const CLIENT_CALL: &str = "self.inner.unary(req, path, codec)";
+    const SERVER_CALL: &str = "grpc.unary(method, req)";
+
+    // Each method creates its codec, and then makes one call with it.
+    let mut methods = code.split(TYPED_CODEC);
+    let mut rewritten = methods.next().unwrap_or_default().to_owned();
+    for method in methods {
+        if method.contains(CLIENT_CALL) {
+            rewritten += &method.replace(CLIENT_CALL, "crate::unary::call(&mut self.inner, req, path)");
+        } else if method.contains(SERVER_CALL) {
+            let call = "crate::unary::serve(&mut grpc, crate::unary::ErasedHandler::new(method), req)";
+            rewritten += "let codec = crate::unary::ErasedCodec::for_method(&method);";
+            rewritten += &method.replace(SERVER_CALL, call);
+        } else {
+            rewritten.extend([TYPED_CODEC, method]);
+        }
+    }
+    rewritten
 }

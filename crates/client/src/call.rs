@@ -9,8 +9,10 @@
 //!   is that of the call.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 use z4_proto::reason;
@@ -101,19 +103,45 @@ pub(crate) struct Rules {
 
 /// Sends `request`, and repeats it after temporary failures until the deadline. Returns the answer or the last
 /// failure.
-pub(crate) async fn call<Req, Rep, Send, Answer>(
+pub(crate) async fn call<Req, Rep, Answer>(
     endpoints: &Endpoints,
     rules: Rules,
     route_key: RouteKey<'_>,
     idempotency: Idempotency,
     request: Req,
-    send: Send,
+    send: impl Fn(Channel, Request<Req>) -> Answer + Sync,
 ) -> Result<Rep, Error>
 where
-    Req: Clone,
-    Send: Fn(Channel, Request<Req>) -> Answer,
-    Answer: Future<Output = Result<Response<Rep>, Status>>,
+    Req: Clone + Sync,
+    Rep: Send,
+    Answer: Future<Output = Result<Response<Rep>, Status>> + Send,
 {
+    let response = Mutex::new(None);
+    let attempt = |channel, timeout| -> AttemptFuture<'_> {
+        let mut request = Request::new(request.clone());
+        request.set_timeout(timeout);
+        let sent = send(channel, request);
+        Box::pin(async {
+            let message = sent.await?.into_inner();
+            *response.lock() = Some(message);
+            Ok(())
+        })
+    };
+
+    retry(endpoints, rules, route_key, idempotency, &attempt).await?;
+    Ok(response.into_inner().expect("the successful attempt stored its response"))
+}
+
+type AttemptFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + Send + 'a>>;
+
+/// The part of [`call`] that does not depend on the message types, so that all methods share one copy of it.
+async fn retry<'a>(
+    endpoints: &Endpoints,
+    rules: Rules,
+    route_key: RouteKey<'_>,
+    idempotency: Idempotency,
+    attempt: &'a (dyn Fn(Channel, Duration) -> AttemptFuture<'a> + Sync),
+) -> Result<(), Error> {
     let timeout = if idempotency == Idempotency::SameIdBriefly {
         rules.timeout.min(BRIEF_TIMEOUT)
     } else {
@@ -131,10 +159,9 @@ where
         let (address, channel) = endpoints.to(route_key);
         let limit = first.take().unwrap_or(timeout);
         let ends = until - (timeout - limit);
-        let mut attempt = Request::new(request.clone());
-        attempt.set_timeout(ends.saturating_duration_since(Instant::now()) + TIMER_GRACE);
-        let error = match timeout_at(ends, send(channel, attempt)).await {
-            Ok(Ok(response)) => return Ok(response.into_inner()),
+        let time_left = ends.saturating_duration_since(Instant::now()) + TIMER_GRACE;
+        let error = match timeout_at(ends, attempt(channel, time_left)).await {
+            Ok(Ok(())) => return Ok(()),
             Ok(Err(status)) => round.failed(endpoints, &address, status.into()),
             Err(_) => late(deadline(&address, limit, idempotency), told.as_ref()),
         };
@@ -452,9 +479,9 @@ mod tests {
         for (idempotency, expected) in [(Always, 2), (SameIdBriefly, 2), (LongPoll, 1), (IfNotDone, 1)] {
             let endpoints = Endpoints::new(&["h:1".to_owned(), "h:2".to_owned()]).expect("address");
             endpoints.searched.set(()).expect("these hosts need no ping");
-            let attempts = std::cell::Cell::new(0);
+            let attempts = Mutex::new(0);
             let answer = |_: Channel, _: Request<()>| {
-                attempts.set(attempts.get() + 1);
+                *attempts.lock() += 1;
                 async {
                     sleep(Duration::from_secs(4)).await;
                     Ok(Response::new(()))
@@ -463,7 +490,7 @@ mod tests {
 
             let rules = Rules { timeout: Duration::from_secs(10), fail_fast: false };
             call(&endpoints, rules, RouteKey::Queue("q"), idempotency, (), answer).await.expect("in time");
-            assert_eq!(attempts.get(), expected, "{idempotency:?}");
+            assert_eq!(*attempts.lock(), expected, "{idempotency:?}");
         }
     }
 
@@ -555,9 +582,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn two_slow_connections_fit_into_five_seconds() {
         let endpoints = Endpoints::new(&["h:1".to_owned()]).expect("address");
-        let attempts = std::cell::Cell::new(0);
+        let attempts = Mutex::new(0);
         let connect = |_: Channel, _: Request<()>| {
-            attempts.set(attempts.get() + 1);
+            *attempts.lock() += 1;
             async {
                 sleep(CONNECT_TIMEOUT).await;
                 let timeout = z4_net::Error::Unreachable(std::io::ErrorKind::TimedOut.into());
@@ -568,7 +595,7 @@ mod tests {
         let rules = Rules { timeout: Duration::from_secs(5), fail_fast: true };
         let answer = call(&endpoints, rules, RouteKey::Nothing, Idempotency::IfNotDone, (), connect).await;
         assert_eq!(
-            (answer.expect_err("it never connects").reason(), attempts.get()),
+            (answer.expect_err("it never connects").reason(), *attempts.lock()),
             (reason::UNREACHABLE, 2)
         );
     }

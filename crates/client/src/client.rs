@@ -245,17 +245,17 @@ impl Client {
         crate::first_host::find(self.endpoints(), self.timeout(), steady).await;
     }
 
-    pub(crate) async fn call<Req, Rep, Send, Answer>(
+    pub(crate) async fn call<Req, Rep, Answer>(
         &self,
         about: RouteKey<'_>,
         again: Idempotency,
         request: Req,
-        send: Send,
+        send: impl Fn(Channel, tonic::Request<Req>) -> Answer + Sync,
     ) -> Result<Rep, Error>
     where
-        Req: Clone,
-        Send: Fn(Channel, tonic::Request<Req>) -> Answer,
-        Answer: Future<Output = Result<tonic::Response<Rep>, tonic::Status>>,
+        Req: Clone + Sync,
+        Rep: Send,
+        Answer: Future<Output = Result<tonic::Response<Rep>, tonic::Status>> + Send,
     {
         let reply = call(self.endpoints(), self.inner.rules, about, again, request, send).await?;
         // Programs that fail fast end soon, unless they open a stream.

@@ -24,7 +24,7 @@ use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
 use z4_net::Tls;
 use z4_registry::{Command, Registry};
-use z4_types::{HostId, Millis};
+use z4_types::{HostId, Millis, ThreadSafe};
 
 use crate::call_counts::CallCounts;
 use crate::cluster::Cluster;
@@ -46,7 +46,7 @@ const WATCHERS_MAX: usize = 4_096;
 /// The interface of a host. See the documentation of the module. Clones are cheap.
 #[derive(Clone)]
 pub struct Handle {
-    shared: Arc<Shared>,
+    shared: ThreadSafe<Arc<Shared>>,
     /// See [`Handle::by`].
     user: Option<Arc<str>>,
 }
@@ -75,7 +75,16 @@ impl Handle {
         let (calls, warnings, watchers) =
             (CallCounts::default(), RwLock::default(), Arc::new(Semaphore::new(WATCHERS_MAX)));
         Self {
-            shared: Arc::new(Shared { router, opener, identity, calls, watchers, warnings, cluster, tls }),
+            shared: ThreadSafe::new(Arc::new(Shared {
+                router,
+                opener,
+                identity,
+                calls,
+                watchers,
+                warnings,
+                cluster,
+                tls,
+            })),
             user: None,
         }
     }
@@ -83,7 +92,7 @@ impl Handle {
     /// Returns a handle whose changes of the registry name `user` in the audit trail. It checks no rights.
     #[must_use]
     pub fn by(&self, user: &str) -> Self {
-        Self { shared: Arc::clone(&self.shared), user: Some(user.into()) }
+        Self { shared: self.shared.clone(), user: Some(user.into()) }
     }
 
     /// Returns the TLS of this host, if it is secured.

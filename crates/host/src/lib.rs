@@ -15,6 +15,7 @@
 //!
 //! Sources: ADR-0030.
 
+mod blocking;
 mod boot;
 mod bootstrap;
 mod budget;
@@ -44,6 +45,7 @@ mod routing;
 mod running;
 mod start;
 
+pub use blocking::run_blocking;
 pub use boot::{Boot, boot, erase, write_identity};
 pub use budget::{Budget, Permit};
 pub use call_counts::CallCounts;

@@ -26,7 +26,7 @@ use z4_multiraft::{
 };
 use z4_registry::Registry;
 use z4_store::{ShardStore, View};
-use z4_types::{Index, Kind, RequestId, ShardId, Time};
+use z4_types::{Index, Kind, RequestId, ShardId, ThreadSafe, Time};
 
 use crate::config::Config;
 use crate::error::{Error, RETRY_AFTER};
@@ -44,7 +44,7 @@ const REQUEST_OVERHEAD: usize = 512;
 
 /// The replicas on this host. See the documentation of the module.
 pub struct LocalReplicas {
-    pub(crate) runner: Arc<Runner<HostMachine>>,
+    pub(crate) runner: ThreadSafe<Arc<Runner<HostMachine>>>,
     pub(crate) clock: Arc<dyn Clock>,
     machines: Machines,
     registry: Published,
@@ -80,7 +80,7 @@ impl LocalReplicas {
         process: u64,
     ) -> Self {
         Self {
-            runner,
+            runner: ThreadSafe::new(runner),
             clock: Arc::clone(&config.clock),
             machines: config.machines.clone(),
             registry,

@@ -16,6 +16,7 @@ pub mod settings;
 mod shards;
 mod state;
 pub mod status;
+mod unary;
 
 pub use prost_types::{Duration, FieldMask, Timestamp};
 pub use shards::{failures_tolerated, impairment};

@@ -80,7 +80,7 @@ impl Passwords {
     ) -> Result<T, Failure> {
         let turn = timeout(TURN_MAX, Arc::clone(&self.turn).acquire_owned()).await;
         let turn = turn.map_err(|_| Error::Overloaded(RETRY_AFTER))?;
-        let hashed = tokio::task::spawn_blocking(move || (hash(), turn)).await;
+        let hashed = z4_host::run_blocking(move || (hash(), turn)).await;
         hashed.map(|hashed| hashed.0).map_err(|error| defect(&error.to_string()))
     }
 }

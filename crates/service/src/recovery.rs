@@ -145,5 +145,5 @@ fn too_slow(what: &str) -> Failure {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))
+    z4_host::run_blocking(work).await.unwrap_or(Err(Error::Stopping))
 }

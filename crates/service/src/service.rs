@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use z4_host::{Error, FOR_CLIENTS, Handle, Pool, PoolKind, WaitingRoom};
 use z4_task_shard::{TaskKind, TaskMetrics};
-use z4_types::{Failure, HostId, Leader};
+use z4_types::{Failure, HostId, Leader, ThreadSafe};
 
 use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
@@ -23,7 +23,7 @@ pub const API: &str = "api";
 
 /// The service of one host. Clones are cheap.
 #[derive(Clone)]
-pub struct Service(pub(crate) Arc<Shared>);
+pub struct Service(pub(crate) ThreadSafe<Arc<Shared>>);
 
 pub(crate) struct Shared {
     handle: Handle,
@@ -58,7 +58,7 @@ impl Service {
     }
 
     pub(crate) fn new(handle: Handle, stopping: watch::Receiver<bool>) -> Self {
-        Self(Arc::new(Shared {
+        Self(ThreadSafe::new(Arc::new(Shared {
             accounts: Accounts::new(&handle),
             passwords: Passwords::default(),
             keyring: Default::default(),
@@ -75,7 +75,7 @@ impl Service {
             forecasts: Reuse::default(),
             failures: Reuse::default(),
             handle,
-        }))
+        })))
     }
 
     /// Returns the host, for what a door needs to know itself, such as the name of the cluster. Whatever a caller asks

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use z4_host::{
@@ -41,9 +42,9 @@ pub(crate) struct Step<A, R> {
 type Run<A, R> = for<'a> fn(Here<'a>, A) -> BoxFuture<'a, Result<R, Error>>;
 
 /// What can be sent to another host.
-pub(crate) trait Sent: Serialize + DeserializeOwned + Send + 'static {}
+pub(crate) trait Sent: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
-impl<T: Serialize + DeserializeOwned + Send + 'static> Sent for T {}
+impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Sent for T {}
 
 /// The names that a caller may use, as they are sent: see [`z4_access::Names::ranges`].
 pub(crate) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
@@ -191,16 +192,34 @@ impl Call<'_> {
         self,
         route: Route<'_>,
         step: &Step<A, R>,
-        arguments: impl Fn() -> A,
+        arguments: impl Fn() -> A + Sync,
     ) -> Result<R, Failure> {
-        let routed = self
-            .handle()
-            .router()
-            .route(route, |at| step.run_for(route.claim, self.service(), at, arguments()))
-            .await;
-        let (answer, at) = routed.map_err(|error| self.service().failure(error))?;
-        self.note(at.host);
-        Ok(answer)
+        let response = Mutex::new(None);
+        let attempt = |at| -> BoxFuture<'_, Result<(), Error>> {
+            let running = step.run_for(route.claim, self.service(), at, arguments());
+            Box::pin(async {
+                let value = running.await?;
+                *response.lock() = Some(value);
+                Ok(())
+            })
+        };
+
+        self.route_attempts(route, &attempt).await?;
+        Ok(response.into_inner().expect("the successful attempt stored its response"))
+    }
+
+    /// The part of [`Call::run`] that does not depend on the step's types, so the router's loop is compiled only once.
+    fn route_attempts<'a>(
+        &'a self,
+        route: Route<'a>,
+        attempt: &'a (dyn Fn(Attempt) -> BoxFuture<'a, Result<(), Error>> + Sync),
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let routed = self.handle().router().route(route, attempt).await;
+            let ((), at) = routed.map_err(|error| self.service().failure(error))?;
+            self.note(at.host);
+            Ok(())
+        })
     }
 
     /// Runs a step once on `host`, whether or not that leads anything.

@@ -114,7 +114,7 @@ async fn p99_during(
     let (stop, stopped) = oneshot::channel();
     let (connect, connected) = oneshot::channel();
     let builder = scene.builder(&scene.victim);
-    let pushing = tokio::task::spawn_blocking(|| {
+    let pushing = tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(push_steadily(builder, pace, connect, stopped))
     });

@@ -8,6 +8,7 @@ use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::request::Parts;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{AppendHeaders, IntoResponse, Response};
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use z4_cron::Zone;
 use z4_net::Remote;
@@ -69,27 +70,29 @@ impl Dashboard {
 
     /// Answers a request from `remote`. The caller must have refused it if it comes from a foreign web page.
     /// `logged_in` is told who the visitor is, before the page is made.
-    pub async fn answer(
-        &self,
-        remote: &Remote,
+    pub fn answer<'a>(
+        &'a self,
+        remote: &'a Remote,
         request: Request<Body>,
-        logged_in: &(dyn Fn(&Session) + Sync),
-    ) -> Response {
-        let (head, body) = request.into_parts();
-        let link = Link::parse(head.uri.path_and_query().map_or("/", |path| path.as_str()));
-        let (mut response, keep) = match ASSETS.iter().find(|(name, ..)| *name == link.page) {
-            Some(&(_, kind, content)) => {
-                // During an upgrade, another host may have made the page.
-                let is_ours = link.number("v").is_ok_and(|version| version == *ASSETS_VERSION);
-                let keep = if is_ours { "max-age=31536000, immutable" } else { "no-cache" };
-                (([(header::CONTENT_TYPE, kind)], content).into_response(), keep)
+        logged_in: &'a (dyn Fn(&Session) + Sync),
+    ) -> BoxFuture<'a, Response> {
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let link = Link::parse(head.uri.path_and_query().map_or("/", |path| path.as_str()));
+            let (mut response, keep) = match ASSETS.iter().find(|(name, ..)| *name == link.page) {
+                Some(&(_, kind, content)) => {
+                    // During an upgrade, another host may have made the page.
+                    let is_ours = link.number("v").is_ok_and(|version| version == *ASSETS_VERSION);
+                    let keep = if is_ours { "max-age=31536000, immutable" } else { "no-cache" };
+                    (([(header::CONTENT_TYPE, kind)], content).into_response(), keep)
+                }
+                None => (self.page(remote, &head, link, body, logged_in).await, "no-store"),
+            };
+            for (name, value) in PROTECTION.into_iter().chain([(header::CACHE_CONTROL, keep)]) {
+                response.headers_mut().insert(name, HeaderValue::from_static(value));
             }
-            None => (self.page(remote, &head, link, body, logged_in).await, "no-store"),
-        };
-        for (name, value) in PROTECTION.into_iter().chain([(header::CACHE_CONTROL, keep)]) {
-            response.headers_mut().insert(name, HeaderValue::from_static(value));
-        }
-        response
+            response
+        })
     }
 
     async fn page(

@@ -147,5 +147,5 @@ fn storage(error: impl Into<Fault>) -> Error {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.unwrap_or(Err(Error::Stopping))
+    crate::blocking::run_blocking(work).await.unwrap_or(Err(Error::Stopping))
 }

@@ -114,7 +114,7 @@ impl LocalReplicas {
         let (freshness, view) = self.view(claim, shard, stale).await?;
         let waiting = Arc::new(());
         let view = view.for_caller(Arc::downgrade(&waiting));
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = crate::blocking::run_blocking(move || {
             // The thread keeps these while it reads, even if the caller has stopped waiting.
             let _held = (permit, turn);
             read(freshness, &view)

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use z4_multiraft::{Answer, Mode, News};
 use z4_registry::Command;
 use z4_types::{HostId, Index, Kind, ShardId, Term};
@@ -132,32 +133,38 @@ impl Router {
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
-    pub(super) async fn call_machine(
-        self: &Arc<Self>,
-        route: Route<'_>,
+    pub(super) fn call_machine<'a>(
+        self: &'a Arc<Self>,
+        route: Route<'a>,
         wanted: Wanted,
-    ) -> Result<(MachineAnswer, Attempt), Error> {
-        self.refuse_if_idle()?;
-        let (wanted, held) = (
-            &wanted,
-            &self.local.reserve_for(route.claim, route.to.shard(&self.local.registry())?, &wanted)?,
-        );
-        let attempt = |Attempt { shard, host }| async move {
-            let Some(host) = host else { return self.local.serve(shard, wanted.clone(), held.clone()).await };
-            if let Wanted::Propose(propose) = wanted {
-                self.local.check_version(shard, &propose.command, propose.batch)?;
-            }
-            let payer = Payer::of(route.claim);
-            let _forwarded =
-                held.as_ref().map(|held| self.count_forwarded(held.claim(), held.amount())).transpose()?;
-            let question =
-                Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()), payer });
-            let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
-                return Err(Error::unreadable());
+    ) -> BoxFuture<'a, Result<(MachineAnswer, Attempt), Error>> {
+        Box::pin(async move {
+            self.refuse_if_idle()?;
+            let (wanted, held) = (
+                &wanted,
+                &self.local.reserve_for(route.claim, route.to.shard(&self.local.registry())?, &wanted)?,
+            );
+            let attempt = |Attempt { shard, host }| async move {
+                let Some(host) = host else {
+                    return self.local.serve(shard, wanted.clone(), held.clone()).await;
+                };
+                if let Wanted::Propose(propose) = wanted {
+                    self.local.check_version(shard, &propose.command, propose.batch)?;
+                }
+                let payer = Payer::of(route.claim);
+                let _forwarded = held
+                    .as_ref()
+                    .map(|held| self.count_forwarded(held.claim(), held.amount()))
+                    .transpose()?;
+                let question =
+                    Question::Machine(MachineCall { shard: shard.0, wanted: Some(wanted.clone()), payer });
+                let PeerAnswer::Machine(answer) = Box::pin(self.ask(&host, shard, question)).await? else {
+                    return Err(Error::unreadable());
+                };
+                Ok(answer)
             };
-            Ok(answer)
-        };
-        self.route(route, attempt).await
+            self.route(route, attempt).await
+        })
     }
 }
 

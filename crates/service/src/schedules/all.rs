@@ -65,7 +65,7 @@ impl Schedules<'_> {
     pub(super) async fn read_all_buckets<A: Sent, R: Sent>(
         self,
         step: &Step<A, R>,
-        arguments: impl Fn(BucketSet) -> A,
+        arguments: impl Fn(BucketSet) -> A + Sync,
         mut take: impl FnMut(R),
     ) -> Result<(), Failure> {
         let call = self.0.aside();

@@ -50,7 +50,7 @@ impl Lanes {
         }
         // The thread keeps the lane, because it goes on if the client leaves.
         let lane = self.0.turn(claim).await;
-        let converting = tokio::task::spawn_blocking(move || (convert(), drop(lane)).0);
+        let converting = z4_host::run_blocking(move || (convert(), drop(lane)).0);
         converting.await.unwrap_or_else(|error| Err(cannot_convert(error)))
     }
 }
