@@ -131,7 +131,16 @@ const ARROWS: &[(&str, Allowed)] = &[
     ),
     (
         "z4-ops",
-        Only(&["z4-dashboard", "z4-net", "z4-port", "z4-host", "z4-service", "z4-tasks", "z4db-types"]),
+        Only(&[
+            "z4-dashboard",
+            "z4-env",
+            "z4-net",
+            "z4-port",
+            "z4-host",
+            "z4-service",
+            "z4-tasks",
+            "z4db-types",
+        ]),
     ),
     // The options of a row are in the JSON of the API.
     ("z4-outbox", Only(&["z4db-types", "z4-api", "z4-net", "z4-proto", "z4-service", "z4-tasks"])),

@@ -62,7 +62,7 @@ mod tests {
     use crate::Urgency;
 
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's disk priorities")]
     fn a_thread_that_slows_down_another_one_keeps_its_own_core() {
         let background = std::thread::spawn(|| {
             let turn = DiskTurn::of_this_thread();

@@ -14,18 +14,16 @@
 
 mod clock;
 mod cpu;
-mod cpu_clock;
 pub mod disk;
 mod log_limiter;
 mod net;
+pub mod platform;
 mod rng;
-mod thread_state;
 
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
-pub use cpu_clock::CpuClock;
 pub use disk::{DirLock, Disk, DiskTurn, DiskWaits, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
 pub use log_limiter::LogLimiter;
 pub use net::{Frame, Net};
+pub use platform::{CpuClock, ThreadState};
 pub use rng::{Rng, SeededRng, entropy};
-pub use thread_state::ThreadState;

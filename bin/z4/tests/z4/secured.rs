@@ -13,7 +13,6 @@ use base64::engine::general_purpose::STANDARD;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
 };
-use rustix::process::{Resource, Rlimit};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use z4_client::{Client, NewTask, NewUser, UserRole};
 use z4_net::{ClientTls, Secret, Source};
@@ -429,9 +428,7 @@ async fn thousands_of_unfinished_handshakes_and_wrong_tokens_cost_a_healthy_clie
     };
     let (mut stream, guesser) =
         (connect(&token).pull(z4_client::Pull::new("mail")).await.expect("opens"), connect("z4token_0"));
-    let limit = rustix::process::getrlimit(Resource::Nofile);
-    rustix::process::setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
-        .expect("may be raised");
+    z4_env::platform::raise_open_files_limit().expect("may be raised");
 
     let mut unfinished = Vec::new();
     for round in 0..30 {

@@ -1,7 +1,7 @@
 //! Reasons to end for commands that run for a long time: a signal, a time limit, or a reader that has gone away.
 //!
 //! A program that reads our output may end at any time (`… | head -1`), and nobody has seen what is in the pipe then.
-//! The kernel knows both: `poll` tells that nobody reads any more, and FIONREAD how many bytes are unread.
+//! The kernel knows both: `poll` tells that nobody reads any more, and [`is_pipe_drained`] that no bytes are unread.
 
 use std::fs::File;
 use std::io::stdout;
@@ -11,9 +11,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::event::{Nsecs, PollFd, PollFlags, Timespec, poll};
-use rustix::io::ioctl_fionread;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
+use z4_env::platform::{is_pipe_drained, wait_for_pipe_drain};
 
 use crate::failure::Failure;
 
@@ -22,7 +22,8 @@ const RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(60);
 /// While there is nothing to print, we check this often whether somebody still reads our output.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long we wait for a line to be read. If it takes longer, the reader is only busy.
-const LINE_WAIT_NANOS: Nsecs = 20_000_000;
+const LINE_WAIT_MS: u16 = 20;
+const LINE_WAIT_NANOS: Nsecs = LINE_WAIT_MS as Nsecs * 1_000_000;
 /// If the kernel cannot wake us for that, we sleep: first this long, and then twice as long each time.
 const FIRST_SLEEP_NANOS: Nsecs = 20_000;
 
@@ -33,7 +34,7 @@ pub(super) fn retry_timeout(timeout: Duration) -> Duration {
 
 /// Waits until nobody reads our output any more.
 pub(super) async fn reader_gone() {
-    while !is_gone(Timespec::default()) {
+    while !is_gone() {
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -42,59 +43,45 @@ pub(super) async fn reader_gone() {
 pub(super) fn has_read_line() -> bool {
     static PIPE: LazyLock<bool> = LazyLock::new(is_pipe);
     if !*PIPE {
-        return !is_gone(Timespec::default());
+        return !is_gone();
     }
-    let is_read = || ioctl_fionread(stdout()).is_ok_and(|unread| unread == 0);
+    let is_read = || is_pipe_drained(stdout().as_fd());
     if is_read() {
         return true;
     }
 
-    if wait_until_empty().is_err() {
-        let mut tv_nsec = FIRST_SLEEP_NANOS;
-        while tv_nsec < LINE_WAIT_NANOS && !is_gone(Timespec { tv_sec: 0, tv_nsec }) && !is_read() {
-            tv_nsec *= 2;
+    if wait_for_pipe_drain(stdout().as_fd(), LINE_WAIT_MS).is_err() {
+        let mut sleep_nanos = FIRST_SLEEP_NANOS;
+        while sleep_nanos < LINE_WAIT_NANOS && !is_gone() {
+            poll_output(PollFlags::empty(), sleep_nanos);
+            if is_read() {
+                return true;
+            }
+            sleep_nanos *= 2;
         }
     }
     // In this order, because a reader may take the line and then go.
-    !is_gone(Timespec::default()) || is_read()
+    !is_gone() || is_read()
 }
 
-/// Waits a moment for our pipe to become empty, or to lose its reader. Fails if more than one page is unread.
-///
-/// `poll` can only wait for room in a pipe. But a pipe of one page has room only when it is empty, so we shrink it.
-#[cfg(target_os = "linux")]
-fn wait_until_empty() -> rustix::io::Result<()> {
-    use rustix::pipe::{fcntl_getpipe_size, fcntl_setpipe_size};
-
-    let out = stdout();
-    let size = fcntl_getpipe_size(&out)?;
-    fcntl_setpipe_size(&out, 1)?;
-    let wait = Timespec { tv_sec: 0, tv_nsec: LINE_WAIT_NANOS };
-    let polled = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&wait));
-
-    // A reader that waits for our end before it reads relies on the usual size.
-    fcntl_setpipe_size(&out, size)?;
-    polled.map(drop)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn wait_until_empty() -> rustix::io::Result<()> {
-    Err(rustix::io::Errno::NOSYS)
-}
-
-/// Returns whether nobody reads our output any more. Waits up to `wait` for that to happen.
-fn is_gone(wait: Timespec) -> bool {
-    let out = stdout();
-    let mut asked = [PollFd::new(&out, PollFlags::empty())];
-    // If this fails, the next write will tell.
-    poll(&mut asked, Some(&wait)).is_ok() && asked[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
+/// Returns whether nobody reads our output any more.
+fn is_gone() -> bool {
+    // macOS reports a hang-up only to those who ask for some event.
+    poll_output(PollFlags::OUT, 0).intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Returns whether our output takes a short line without making us wait.
 pub(super) fn has_room() -> bool {
+    poll_output(PollFlags::OUT, 0).contains(PollFlags::OUT)
+}
+
+/// Waits for `events` or an error on our output, and returns what has happened.
+fn poll_output(events: PollFlags, timeout_nanos: Nsecs) -> PollFlags {
     let out = stdout();
-    let mut asked = [PollFd::new(&out, PollFlags::OUT)];
-    poll(&mut asked, Some(&Timespec::default())).is_ok() && asked[0].revents().contains(PollFlags::OUT)
+    let mut asked = [PollFd::new(&out, events)];
+    // If this fails, the next write will tell.
+    let polled = poll(&mut asked, Some(&Timespec { tv_sec: 0, tv_nsec: timeout_nanos }));
+    if polled.is_ok() { asked[0].revents() } else { PollFlags::empty() }
 }
 
 fn is_pipe() -> bool {

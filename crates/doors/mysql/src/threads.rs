@@ -99,9 +99,5 @@ pub(crate) fn offer_core() {
 /// Lowers the priority of this thread, so that it gets a tenth of a core that others want too. With much less, it could
 /// hold up the driver while it has a lock of the database's cache. Only Linux has this setting for single threads.
 fn give_way() {
-    if cfg!(target_os = "linux")
-        && let Err(error) = rustix::process::nice(10)
-    {
-        tracing::debug!(%error, "cannot lower the priority of a SQL thread");
-    }
+    z4_env::platform::lower_thread_priority();
 }

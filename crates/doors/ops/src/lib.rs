@@ -7,7 +7,6 @@
 
 mod listener;
 mod metrics;
-mod process;
 mod server;
 mod text;
 

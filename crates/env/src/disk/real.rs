@@ -1,13 +1,8 @@
 //! The files of the operating system.
-#![allow(
-    unsafe_code,
-    reason = "flock, statvfs, preadv2, posix_fadvise and sync_file_range have no safe form in std"
-)]
 
 use std::ffi::CString;
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -15,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{DirLock, Disk, DiskTurn, DiskWaits, File, OpenMode, Space};
+use crate::platform;
 
 /// Longest pause in [`File::give_way`]. If the disk is slow for other reasons, waiting longer does not help.
 const REST_MAX: Duration = Duration::from_millis(100);
@@ -42,23 +38,6 @@ struct RealLock {
 
 impl DirLock for RealLock {}
 
-impl RealFile {
-    /// Fills `buffer` if the system has all of it cached. Some file systems never do this.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    fn read_cached(&self, buffer: &mut [u8], offset: u64) -> bool {
-        let part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-        let Ok(offset) = offset.try_into() else { return false };
-        // SAFETY: the descriptor stays open during the call, and `part` describes memory that we may write.
-        let read = unsafe { libc::preadv2(self.0.as_raw_fd(), &raw const part, 1, offset, libc::RWF_NOWAIT) };
-        usize::try_from(read) == Ok(buffer.len())
-    }
-
-    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
-    fn read_cached(&self, _: &mut [u8], _: u64) -> bool {
-        false
-    }
-}
-
 impl File for RealFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.0.read_exact_at(buffer, offset)
@@ -67,7 +46,7 @@ impl File for RealFile {
     #[expect(clippy::disallowed_methods, reason = "it only decides what is read ahead, and on which thread")]
     fn read_noting_wait(&self, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
         // The time alone would also count a wait for a core.
-        if self.read_cached(buffer, offset) {
+        if platform::read_cached(&self.0, buffer, offset) {
             return Ok(false);
         }
 
@@ -86,7 +65,6 @@ impl File for RealFile {
         self.0.sync_data()
     }
 
-    #[cfg(target_os = "linux")]
     #[expect(
         clippy::disallowed_methods,
         reason = "a rest as long as the disk needs: nothing is decided by it"
@@ -94,15 +72,8 @@ impl File for RealFile {
     fn give_way(&self) -> io::Result<()> {
         // In a hurry, we compute the next piece while the disk writes this one. It still has only one at a time.
         let has_time = DiskTurn::of_this_thread().is_last();
-        let how = libc::SYNC_FILE_RANGE_WAIT_BEFORE
-            | libc::SYNC_FILE_RANGE_WRITE
-            | if has_time { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };
         let began = Instant::now();
-        // SAFETY: the descriptor stays open during the call, which only takes integers. 0 and 0 stand for the whole
-        // file.
-        if unsafe { libc::sync_file_range(self.0.as_raw_fd(), 0, 0, how) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        platform::write_back(&self.0, has_time)?;
         if has_time {
             std::thread::sleep((began.elapsed() * 2).min(REST_MAX));
         }
@@ -127,18 +98,12 @@ impl File for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
-    #[cfg(target_os = "linux")]
     fn read_ahead(&self, offset: u64, length: u64) {
-        let (Ok(offset), Ok(length)) = (offset.try_into(), length.try_into()) else { return };
-        // SAFETY: the descriptor stays open during the call, which only takes integers.
-        unsafe { libc::posix_fadvise(self.0.as_raw_fd(), offset, length, libc::POSIX_FADV_WILLNEED) };
+        platform::read_ahead(&self.0, offset, length);
     }
 
-    #[cfg(target_os = "linux")]
     fn uncache(&self, offset: u64, length: u64) {
-        let (Ok(offset), Ok(length)) = (offset.try_into(), length.try_into()) else { return };
-        // SAFETY: the descriptor stays open during the call, which only takes integers.
-        unsafe { libc::posix_fadvise(self.0.as_raw_fd(), offset, length, libc::POSIX_FADV_DONTNEED) };
+        platform::uncache(&self.0, offset, length);
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -211,15 +176,7 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<Space> {
         let filesystem = fs::metadata(path)?.dev();
         let path = CString::new(path.as_os_str().as_bytes())?;
-        let mut stat: libc::statvfs = {
-            // SAFETY: statvfs is plain data, and all zeros is a valid value.
-            unsafe { std::mem::zeroed() }
-        };
-        // SAFETY: `path` ends with NUL, and `stat` is a valid place for the result.
-        if unsafe { libc::statvfs(path.as_ptr(), &raw mut stat) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Space { free: stat.f_bavail * stat.f_frsize, total: stat.f_blocks * stat.f_frsize, filesystem })
+        platform::disk_space(&path, filesystem)
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -231,10 +188,7 @@ impl Disk for RealDisk {
             .truncate(false)
             .mode(FILE_MODE)
             .open(path)?;
-        // SAFETY: the descriptor stays open during the call.
-        if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        file.try_lock()?;
 
         // Release 0.1.0 made its files readable by everybody, and this one tells. Closing the directory hides them all.
         // The group stays, because Kubernetes shares volumes through it. A mount point may not be ours to change.
@@ -246,12 +200,13 @@ impl Disk for RealDisk {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::Urgency;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's disk priorities")]
     fn a_file_is_freed_only_when_its_last_name_is_gone() -> io::Result<()> {
         let background = std::thread::spawn(|| {
             DiskTurn::of_this_thread().ask(Urgency::Last)?;

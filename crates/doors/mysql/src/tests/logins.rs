@@ -172,9 +172,7 @@ fn unfinished(host: &Member, number: usize) -> Client {
 #[test]
 fn thousands_of_unfinished_logins_do_not_lock_anybody_out() {
     // Both ends are in this process.
-    let files = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    let raised = rustix::process::Rlimit { current: files.maximum, ..files };
-    rustix::process::setrlimit(rustix::process::Resource::Nofile, raised).expect("is allowed");
+    z4_env::platform::raise_open_files_limit().expect("is allowed");
     let [host] = secured();
     let token = host.add_user("ann", &[], &[]);
     let (mut earlier, mut flood) = (host.log_in("ann", &token), VecDeque::new());

@@ -7,7 +7,6 @@ use z4_host::{Cause, Fullness, Handle, Pool, PoolKind};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
-use crate::process::resident_bytes;
 use crate::text::Page;
 
 /// Only the latest bugs are counted, because queues and users are labels.
@@ -39,7 +38,7 @@ pub(super) fn process(page: &mut Page, service: &Service) {
     );
     pools(page, service);
     bugs(page, service);
-    if let Some(bytes) = resident_bytes() {
+    if let Some(bytes) = z4_env::platform::resident_bytes() {
         page.single(
             Metric::gauge("process_resident_memory_bytes", Sum, "Resident memory of the process."),
             bytes,
