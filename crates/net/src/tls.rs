@@ -8,7 +8,8 @@
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -96,7 +97,7 @@ impl Tls {
                 let new = Arc::new(Material::new(&self.0.config, contents, now));
                 *self.0.material.write() = Arc::clone(&new);
                 self.0.renewals.send_replace(());
-                self.0.distrusts.fetch_add((!new.keeps_trust_of(&old)).into(), Relaxed);
+                self.0.distrusts.fetch_add((!new.keeps_trust_of(&old)).into(), Release);
                 tracing::info!(trusted_cas = new.trust.all.len(), "a new certificate is in use");
                 *problem = None;
             }
@@ -130,7 +131,7 @@ impl Tls {
     /// not. Returns whether they could before.
     pub fn allow_plain_hosts(&self, allowed: bool) -> bool {
         let was = self.0.allows_plain_hosts.swap(allowed, Relaxed);
-        self.0.distrusts.fetch_add((was && !allowed).into(), Relaxed);
+        self.0.distrusts.fetch_add((was && !allowed).into(), Release);
         was
     }
 
@@ -272,7 +273,8 @@ impl Tls {
     }
 
     pub(crate) fn distrusts(&self) -> u64 {
-        self.0.distrusts.load(Relaxed)
+        // A stream checks its proof only once for each count, so it must also see the change that was counted.
+        self.0.distrusts.load(Acquire)
     }
 
     fn refuse(&self, from: std::net::SocketAddr, why: &str) -> io::Error {

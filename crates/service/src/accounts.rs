@@ -9,7 +9,8 @@
 //! - A host that is cut off from the registry goes on with the users that it knows.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
@@ -89,13 +90,13 @@ impl Account {
     }
 
     pub(crate) fn is_replaced(&self) -> bool {
-        self.is_replaced.load(Relaxed)
+        self.is_replaced.load(Acquire)
     }
 
     /// Tells the open calls to look again, unless `next` is this same account.
     fn replace_by(self: &Arc<Self>, next: Option<&Arc<Self>>) {
         if !next.is_some_and(|next| Arc::ptr_eq(self, next)) {
-            self.is_replaced.store(true, Relaxed);
+            self.is_replaced.store(true, Release);
             self.replacement.notify_waiters();
         }
     }

@@ -14,7 +14,7 @@
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::Acquire;
 
 use tokio::time::{Instant, sleep_until};
 use z4_access::Token;
@@ -262,7 +262,7 @@ impl Service {
 
         // The user may have been created while this host was down or hanging.
         let is_outlier = self.handle().impairment().is_some_and(|own| own.is_outlier);
-        if !self.0.accounts.has_caught_up.load(Relaxed) || is_outlier {
+        if !self.0.accounts.has_caught_up.load(Acquire) || is_outlier {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
             return Err(
                 Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT)

@@ -3,7 +3,7 @@
 //! A change returns when every host that answers uses it, and names the others.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -157,7 +157,7 @@ pub(crate) async fn follow(service: &Service) {
         while handle.newest_registry().await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
-        accounts.has_caught_up.store(true, Relaxed);
+        accounts.has_caught_up.store(true, Release);
     };
     let look = async {
         loop {
