@@ -218,6 +218,7 @@ async fn read_line(stdout: &mut ChildStdout) {
 
 /// In `consume | head -1`, the reader ends after the first line. Tasks that it has not read must be given back.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "only Linux tells what was left in a closed pipe")]
 async fn what_a_reader_that_goes_away_has_not_read_is_given_back() {
     let mut fake = Fake::start().await;
     let mut child = fake.consume(&[]);

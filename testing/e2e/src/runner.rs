@@ -25,6 +25,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         return Ok(());
     }
 
+    ensure!(
+        std::env::consts::OS == "linux",
+        "the end-to-end tests run only on Linux: they need namespaces, /proc and Debian's packages"
+    );
+
     let programs = arguments.programs.folder()?;
     let [test] = tests[..] else {
         return parallel::run(&tests, &programs, arguments);

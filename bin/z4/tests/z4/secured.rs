@@ -99,6 +99,7 @@ async fn answers(
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2, which only Linux has by default")]
 async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
     let mut servers = secured(1);
     // So that the server can be reached under an address that its certificate does not have.

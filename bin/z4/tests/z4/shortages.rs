@@ -1,5 +1,8 @@
 //! A server goes on serving, and says what is wrong, if nobody reads its log or clients want all its descriptors.
 
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Command;
 
 use z4_client::NewTask;
@@ -34,8 +37,12 @@ async fn serves_warns_and_stops(mut servers: Servers, words: &str) {
 async fn a_server_works_although_its_stderr_is_a_full_pipe() {
     let folder = tempfile::tempdir().expect("a folder");
     let pipe = folder.path().join("pipe").display().to_string();
-    let fill = format!("dd if=/dev/zero of={pipe} bs=4096 oflag=nonblock 2>/dev/null || true");
-    let servers = start_after(&format!("mkfifo {pipe}; exec 2<>{pipe}; {fill}")).await;
+    assert!(Command::new("mkfifo").arg(&pipe).status().expect("runs").success());
+    let mut filler =
+        File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&pipe).expect("opens");
+    while filler.write_all(&[0; 512]).is_ok() {}
+
+    let servers = start_after(&format!("exec 2<>{pipe}")).await;
     serves_warns_and_stops(servers, "cannot write its log").await;
 }
 

@@ -1,5 +1,6 @@
 //! What `z4t consume --exec` does with its commands, and what they can do to it.
 
+use rustix::process::{Pid, test_kill_process};
 use z4_client::PurgeState;
 use z4_testkit::Signal;
 
@@ -11,8 +12,11 @@ const STUBBORN: &str =
 
 /// Waits until the process with this id has ended. It may stay a zombie, if nobody collects orphans here.
 async fn is_gone(pid: &str) {
-    let state = || std::fs::read_to_string(format!("/proc/{pid}/stat"));
-    until("the command is gone", async || state().ok().is_none_or(|state| state.contains(") Z "))).await;
+    let id = pid.trim().parse().ok().and_then(Pid::from_raw).expect("a process id");
+    // On macOS, launchd always collects them.
+    let is_zombie =
+        || std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|state| state.contains(") Z "));
+    until("the command is gone", async || test_kill_process(id).is_err() || is_zombie()).await;
 }
 
 /// Runs 40 healthy tasks and one that kills the worker, and starts the worker again whenever it has died.

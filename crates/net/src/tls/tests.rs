@@ -129,6 +129,7 @@ async fn hosts_with_one_secret_know_each_other_whatever_their_clocks_say() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2, which only Linux has by default")]
 async fn clients_check_the_ca_and_the_name_and_prove_who_they_are() {
     let secret = Secret::generate();
     let a = host("a", &[&secret]);

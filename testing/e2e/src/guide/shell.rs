@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Pid, Signal, kill_process_group};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use rustix::pty::{grantpt, ptsname, unlockpt};
 use rustix::termios::{OptionalActions, OutputModes, Winsize, tcgetattr, tcsetattr, tcsetwinsize};
 
 /// The shell prints this text after each command, followed by the exit code, so that we know when the command has
@@ -126,15 +126,13 @@ impl Drop for Shell {
 /// Opens a pseudo-terminal. Returns the end that we use, and the end for the shell.
 fn terminal() -> Result<(File, File)> {
     // The shells of other pages must not inherit it, or we would not notice when ours ends.
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
+    // `openpt` has no flag for that on macOS.
+    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let ours = open("/dev/ptmx", flags, Mode::empty())?;
     grantpt(&ours)?;
     unlockpt(&ours)?;
     let name = ptsname(&ours, Vec::new())?;
-    let screen = open(
-        OsStr::from_bytes(name.as_bytes()),
-        OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
+    let screen = open(OsStr::from_bytes(name.as_bytes()), flags, Mode::empty())?;
     let mut modes = tcgetattr(&screen)?;
     // Without this the terminal would put a carriage return before each newline.
     modes.output_modes.remove(OutputModes::OPOST);

@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::fs::{Mode, OFlags};
-use rustix::pty::{self, OpenptFlags};
+use rustix::pty;
 use serde_json::Value;
 use z4_client::NewTask;
 use z4_testkit::isolate;
@@ -119,9 +119,9 @@ async fn slow_answer(cluster: &Cluster) -> Result<()> {
     let ids = cluster.z4t("task push slow x --repeat 5").await?;
     let last = ids.lines().last().context("no ids")?;
 
-    let ours = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
-    pty::unlockpt(&ours)?;
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let ours = rustix::fs::open("/dev/ptmx", flags, Mode::empty())?;
+    pty::unlockpt(&ours)?;
     let theirs = rustix::fs::open(pty::ptsname(&ours, Vec::new())?, flags, Mode::empty())?;
     let words = "queue purge slow --save slow.jsonl";
     let purge =
