@@ -35,12 +35,11 @@ impl Hardware {
             Some(line.split_once(':')?.1.trim().to_owned())
         };
         let unknown = || "unknown".to_owned();
-        let memory = value(&text("/proc/meminfo"), "MemTotal").unwrap_or_default();
         let real = fs::canonicalize(data).unwrap_or_else(|_| data.to_owned());
         Self {
             cpu: value(&text("/proc/cpuinfo"), "model name").unwrap_or_else(unknown),
             cores: std::thread::available_parallelism().map_or(0, usize::from),
-            memory_bytes: memory.split(' ').next().and_then(|kib| kib.parse().ok()).unwrap_or(0u64) * 1024,
+            memory_bytes: z4_env::platform::machine_memory_bytes().unwrap_or(0),
             kernel: text("/proc/sys/kernel/osrelease").trim().to_owned(),
             filesystem: filesystem(&text("/proc/mounts"), &real).unwrap_or_else(unknown),
             load_1min: text("/proc/loadavg")
@@ -59,6 +58,13 @@ impl Hardware {
 
 impl fmt::Display for Hardware {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.kernel.is_empty() {
+            return write!(
+                f,
+                "{} cores; without Linux's /proc, CPU time and memory use show as 0",
+                self.cores
+            );
+        }
         write!(
             f,
             "{}, {} cores, {:.1} GiB, Linux {}, {}, load {} before",
