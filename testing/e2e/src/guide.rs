@@ -20,7 +20,7 @@
 //! ignored. Each page has what `docs/README.md` tells readers to start: a new server, whose address is in `Z4_TARGET`.
 //! All else must be on the page. Commands in HTML comments are refused, because a reader would not type them.
 //!
-//! Pages run side by side. So a page that starts more servers must give them addresses that no other page uses.
+//! Pages run side by side. So a page that starts more servers must give them ports that no other page uses.
 //!
 //! The examples in the help of `z4t` are run too: each must work as it stands.
 //!
