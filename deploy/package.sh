@@ -2,6 +2,8 @@
 # `package.sh PROGRAMS OUT [KIND…]` makes the files of a release in the folder OUT, from z4 and z4t in the folder
 # PROGRAMS. It consumes a task with each package. The kinds are the functions below; the default is all of them.
 # FAST_COMPRESSION=1 makes larger files in much less time, for tests.
+#
+# A Mac can make `sbom archive wheel`. It needs the GNU tools that .github/workflows/release.yml installs.
 set -euo pipefail
 umask 022
 mkdir -p "$2"
@@ -9,11 +11,17 @@ programs=$(realpath "$1") out=$(realpath "$2") work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$(dirname "$0")/.."
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/release
-testing/e2e/real-programs/install "$tools" release
 version=$("$programs/z4" --version | cut -d' ' -f2)
-name=z4-$version-linux-$(uname -m)
+if [[ $(uname) == Darwin ]]; then
+  name=z4-$version-macos-$(uname -m)
+  # Rust builds for macOS 11, the first version for Apple silicon.
+  wheel_platform=macosx_11_0_$(uname -m)
+else
+  name=z4-$version-linux-$(uname -m)
+  glibc=$(objdump -T "$programs"/{z4,z4t} | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -1)
+  wheel_platform=manylinux_${glibc/./_}_$(uname -m)
+fi
 tree=$work/$name
-glibc=$(objdump -T "$programs"/{z4,z4t} | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -1)
 export PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_QUIET=1
 fast=${FAST_COMPRESSION:-}
 # A server would take it for a misspelt setting.
@@ -106,11 +114,11 @@ wheel() {
   install -D -t "$root/z4db-$version.data/scripts" "$tree"/bin/*
   cp "$tree/share/doc/z4/copyright" "$root/z4db-$version.dist-info/LICENSE"
   install -Dm644 -t "$root/z4db-$version.dist-info/sboms" "$tree/share/doc/z4/z4.cdx.json"
-  sed -i "s/-any$/-manylinux_${glibc/./_}_$(uname -m)/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
+  sed -i "s/-any$/-$wheel_platform/; s/Purelib: true/Purelib: false/" "$root"/*.dist-info/WHEEL
   # `wheel pack` has no option for the compression level.
   "$bin/python" -c "import runpy, zlib; ${fast:+zlib.Z_DEFAULT_COMPRESSION = 0;} runpy.run_module('wheel', run_name='__main__')" \
     pack --dest-dir "$out" "$root" >/dev/null
-  "$bin/pip" install --no-compile "$out/z4db-$version-"*manylinux*.whl
+  "$bin/pip" install --no-compile "$out/z4db-$version-py3-none-$wheel_platform.whl"
   "$bin/python" -c 'import sys, z4; assert "z4_kombu" in sys.modules, "the wheel lacks z4_kombu.pth"'
   # Many projects make warnings errors, and our plugin must not fail their tests.
   echo 'def test_nothing(): pass' >"$work/test_nothing.py"
@@ -138,16 +146,19 @@ image() {
 }
 
 chart() {
+  testing/e2e/real-programs/install "$tools" release
   "$tools/bin/helm" lint --quiet --strict deploy/helm/z4 --set monitoring.secretName=a,backup.claim=b,backup.keySecret=c,backup.credentialsSecret=d \
     --set oidc.issuer=https://e,oidc.clientId=f,oidc.clientSecret=g,oidc.kubernetesIssuer=https://h
   "$tools/bin/helm" package deploy/helm/z4 --version "$version" --app-version "$version" --destination "$out" >/dev/null
 }
 
 site() {
+  testing/e2e/real-programs/install "$tools" release
   "$tools/bin/mdbook" build docs --dest-dir "$out/site"
 }
 
 workflows() {
+  testing/e2e/real-programs/install "$tools" release
   "$tools/bin/actionlint" .github/workflows/*
 }
 

@@ -20,3 +20,19 @@ jobs:
       - run: git config --global safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+  # The README's commands on the other platforms.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-15, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    env:
+      CARGO_INCREMENTAL: "0"
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo demo
+      - run: cargo test --no-fail-fast
+      - run: rustup component add clippy rustfmt
+      - run: cargo xtask lint

@@ -25,15 +25,47 @@ jobs:
       - run: cargo xtask e2e report --minutes 60 --programs target/dist && cp target/report.json dist
       - uses: actions/upload-artifact@v4
         with: { name: dist, path: dist }
+  # These two jobs make only the packages that contain programs.
+  packages-arm:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 120
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global safe.directory "$PWD"
+      - run: apt-get update && apt-get install --yes --no-install-recommends docker.io python3-venv
+      - run: make programs
+      - run: deploy/package.sh target/dist dist sbom archive deb wheel image
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist-arm
+          path: |
+            dist/*aarch64*
+            dist/*arm64*
+  packages-macos:
+    runs-on: macos-15
+    timeout-minutes: 120
+    env:
+      # Without it, C code is compiled for the runner's version. It must match the wheel's tag.
+      MACOSX_DEPLOYMENT_TARGET: "11.0"
+    steps:
+      - uses: actions/checkout@v4
+      - run: make programs
+      - run: brew install bash coreutils findutils flock gnu-sed gnu-tar
+      - run: printf '/opt/homebrew/opt/%s/libexec/gnubin\n' coreutils findutils gnu-sed gnu-tar >>"$GITHUB_PATH"
+      - run: deploy/package.sh target/dist dist sbom archive wheel
+      - uses: actions/upload-artifact@v4
+        with: { name: dist-macos, path: dist/*arm64* }
   draft:
-    needs: [check, packages]
+    needs: [check, packages, packages-arm, packages-macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
-        with: { name: dist, path: dist }
+        with: { pattern: dist*, merge-multiple: true, path: dist }
+      - run: cd dist && sha256sum z4* >SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --draft --notes-file CHANGELOG.md dist/z4* dist/SHA256SUMS dist/report.json
         env:
           GH_TOKEN: ${{ github.token }}
