@@ -120,6 +120,8 @@ pub(crate) enum Test {
     Helm,
     /// The same as walk, with the containers of `make compose_up`. Needs Docker.
     Compose,
+    /// Compare the replicas of ARM and x86 hosts. `.ci/long arm` runs it, with the ARM server after `--`.
+    Architectures,
     /// Measure what the scrub costs pushes. Use it with a release build.
     Scrub,
     /// Compare sends over SQS with pushes, and measure 10,000 idle long polls. Use it with a release build.
@@ -157,7 +159,7 @@ impl Test {
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),
-            Helm | Compose | Scrub | SqsSpeed | WebhooksSpeed | Steady | Record => None,
+            Helm | Compose | Architectures | Scrub | SqsSpeed | WebhooksSpeed | Steady | Record => None,
         }
     }
 

@@ -12,6 +12,7 @@
 //! # Not here
 //! - Tests that need no other program and take seconds: they are in their crates, and `cargo test` runs them.
 
+mod architectures;
 mod batch;
 mod catalog;
 mod cluster;

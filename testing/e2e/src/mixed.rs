@@ -106,6 +106,11 @@ pub(super) async fn run(programs: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Makes every call from one build to another, and checks that their replicas are equal.
+pub(super) async fn make_all_calls(caller: &Path, called: &Path) -> Result<()> {
+    Cluster::exercise(caller, called).await.map(drop)
+}
+
 /// Runs the counter of the examples with both libraries. Each host makes the other one leader, and then itself again.
 async fn hand_over(previous: &Path) -> Result<()> {
     let folder = tempfile::tempdir()?;

@@ -10,8 +10,9 @@ use crate::catalog::{self, Test};
 use crate::options::Arguments;
 use crate::store::Store;
 use crate::{
-    batch, cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed, monitoring,
-    neighbours, parallel, patroni, previous_release, recovery, report, scripts, secured, tools, upgrade,
+    architectures, batch, cluster, coredns, costs, crash, fleet, gateway, helm, json, kubernetes, mixed,
+    monitoring, neighbours, parallel, patroni, previous_release, recovery, report, scripts, secured, tools,
+    upgrade,
 };
 
 /// Runs the chosen tests, each with a new cluster, or lists all. A failed test does not stop the others.
@@ -86,6 +87,7 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::RealUpgrade => block_on(upgrade::run(programs, upgrade::Route::ToThisBuild)),
         Test::Neighbours => block_on(neighbours::run(programs, long, more)),
         Test::Mixed => block_on(mixed::run(programs)),
+        Test::Architectures => block_on(architectures::run(programs, more)),
         Test::Releases => block_on(recovery::releases(programs)),
         Test::Record => block_on(recovery::record(programs)),
 
