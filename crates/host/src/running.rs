@@ -53,6 +53,8 @@ pub struct Host {
     _locks: Vec<Box<dyn z4_env::DirLock>>,
 }
 
+type EndCallback = Box<dyn FnOnce(&Result<(), Fault>) + Send>;
+
 impl Host {
     /// Starts a host without connections to others. If its directories are empty, it forms a cluster alone.
     /// `ended` is called once when the host has ended, either by itself or because of [`Host::stop`].
@@ -63,7 +65,7 @@ impl Host {
         config: &Config,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        let host = Self::run(config, None, ended)?;
+        let host = Self::run(config, None, Box::new(ended))?;
         announce_address(&host.handle, &host.runner, config);
         Ok(host)
     }
@@ -78,15 +80,12 @@ impl Host {
         network: Network,
         ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
     ) -> Result<Self, BootError> {
-        Self::run(config, Some(network), ended)
+        Self::run(config, Some(network), Box::new(ended))
     }
 
-    /// Does the work of [`Host::start_alone`] and [`Host::start_with`].
-    fn run(
-        config: &Config,
-        network: Option<Network>,
-        ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
-    ) -> Result<Self, BootError> {
+    /// Does the work of [`Host::start_alone`] and [`Host::start_with`]. If it were generic, every program
+    /// would compile its own copy of the driver.
+    fn run(config: &Config, network: Option<Network>, ended: EndCallback) -> Result<Self, BootError> {
         let disk = Arc::clone(&config.disk);
         let clock = Arc::clone(&config.clock);
         let mut config = fitting(config, &*disk);

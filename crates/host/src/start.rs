@@ -7,6 +7,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
 use z4_net::{Listener, Source, Tls, TlsConfig, machine};
 use z4_types::{Fault, HostId, Kind};
@@ -110,23 +111,30 @@ impl Host {
     ///
     /// # Errors
     /// See [`BootError`].
-    pub async fn start_on(mut config: Config, listener: impl Into<Listener>) -> Result<Self, BootError> {
-        let listener = listener.into();
-        if let (Some(name), Ok(bound)) = (config.advertise.strip_suffix(":0"), listener.local_addr()) {
-            config.advertise = format!("{name}:{}", bound.port());
-        } else {
-            config.check_bootstrap(&listener).await;
-        }
-        let network = Network { runtime: tokio::runtime::Handle::current(), listener };
-        let host =
-            spawn_blocking(move || Self::start_with(&config, network, |_| {})).await.map_err(panicked)??;
-        while !host.is_joined() && !host.is_removed() {
-            tokio::select! {
-                fault = host.failed() => return Err(fault.into()),
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+    pub async fn start_on(config: Config, listener: impl Into<Listener>) -> Result<Self, BootError> {
+        Self::start_and_join(config, listener.into()).await
+    }
+
+    /// Boxed, so that this crate compiles the future instead of each caller (ADR-0071).
+    fn start_and_join(mut config: Config, listener: Listener) -> BoxFuture<'static, Result<Self, BootError>> {
+        Box::pin(async move {
+            if let (Some(name), Ok(bound)) = (config.advertise.strip_suffix(":0"), listener.local_addr()) {
+                config.advertise = format!("{name}:{}", bound.port());
+            } else {
+                config.check_bootstrap(&listener).await;
             }
-        }
-        Ok(host)
+            let network = Network { runtime: tokio::runtime::Handle::current(), listener };
+            let host = spawn_blocking(move || Self::start_with(&config, network, |_| {}))
+                .await
+                .map_err(panicked)??;
+            while !host.is_joined() && !host.is_removed() {
+                tokio::select! {
+                    fault = host.failed() => return Err(fault.into()),
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
+                }
+            }
+            Ok(host)
+        })
     }
 
     /// Hands over the leadership of all shards, so that nobody has to wait for an election, and stops the host.

@@ -28,8 +28,10 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, post};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use prost::{Message as _, Name};
+use prost::{Message, Name};
+use prost_reflect::MessageDescriptor;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use tonic::metadata::MetadataMap;
@@ -39,13 +41,17 @@ use z4_port::{Json, JsonStyle, Lanes, check_json_size, http_error};
 use z4_types::Failure;
 
 use crate::store::Store;
-use crate::{DESCRIPTORS, failures, kv};
+use crate::{DESCRIPTORS, failures, kv, pb};
 
 pub(crate) use routes::open;
 
 const TIMEOUT: &str = "grpc-timeout";
+const ALWAYS_JSON: &str = "JSON has a form for every value of etcd's API";
 
 type Answering<'a, A> = Pin<Box<dyn Future<Output = Result<tonic::Response<A>, Status>> + Send + 'a>>;
+
+/// A unary method that takes and returns encoded protobuf messages.
+type EncodedMethod = Arc<dyn Fn(Request<Bytes>) -> BoxFuture<'static, Result<Vec<u8>, Status>> + Send + Sync>;
 
 /// What all routes need. Cheap to clone.
 #[derive(Clone)]
@@ -75,13 +81,27 @@ impl Gateway {
         R: Name + Default + 'static,
         A: Name + 'static,
     {
-        let (this, service) = (self.clone(), Arc::clone(service));
-        let answer = async move |head: Parts, body: Bytes| match this
-            .call(head, body, |request| method(&service, request))
-            .await
-        {
-            Ok((claim, answer)) => this.respond(claim, answer).await,
-            Err(status) => http_error(&status),
+        let service = Arc::clone(service);
+        let encoded_method: EncodedMethod = Arc::new(move |request| {
+            let service = Arc::clone(&service);
+            Box::pin(async move { Ok(method(&service, decode(request)?).await?.get_ref().encode_to_vec()) })
+        });
+        self.unary_route(self.json.descriptor::<R>(), self.json.descriptor::<A>(), encoded_method)
+    }
+
+    /// The part of [`Gateway::unary`] that all methods share. It knows the messages only by their descriptors.
+    fn unary_route(
+        &self,
+        input: MessageDescriptor,
+        output: MessageDescriptor,
+        method: EncodedMethod,
+    ) -> MethodRouter {
+        let this = self.clone();
+        let answer = move |head: Parts, body: Bytes| async move {
+            match this.call(input, head, body, move |request| method(request)).await {
+                Ok((claim, answer)) => this.respond(claim, output, answer).await,
+                Err(status) => http_error(&status),
+            }
         };
         post(answer).fallback(not_allowed)
     }
@@ -90,12 +110,18 @@ impl Gateway {
     fn range(&self) -> MethodRouter {
         let this = self.clone();
         let answer = async move |head: Parts, body: Bytes| {
-            let (claim, head, rest) =
-                match this.call(head, body, |request| this.store.unary(request, kv::range)).await {
-                    Ok((claim, (whole, None))) => return this.respond(claim, whole).await,
-                    Ok((claim, (head, Some(rest)))) => (claim, this.write(&head), rest),
-                    Err(status) => return http_error(&status),
-                };
+            let input = this.json.descriptor::<pb::RangeRequest>();
+            let output = this.json.descriptor::<pb::RangeResponse>();
+            let store = &this.store;
+            let range =
+                |request| async move { Ok(store.unary(decode(request)?, kv::range).await?.into_inner()) };
+            let (claim, head, rest) = match this.call(input, head, body, range).await {
+                Ok((claim, (whole, None))) => {
+                    return this.respond(claim, output, whole.encode_to_vec()).await;
+                }
+                Ok((claim, (head, Some(rest)))) => (claim, this.write(&head), rest),
+                Err(status) => return http_error(&status),
+            };
             let head = format!("{},\"kvs\":[", head.strip_suffix('}').expect("it is an object"));
             let parts = rest.parts().and_then(move |part| {
                 this.clone().in_lane(claim, part.encoded_len(), move |this| {
@@ -124,39 +150,38 @@ impl Gateway {
     }
 
     /// Calls `method` with the request in `body`, within the limits that the headers set. Also returns who pays.
-    async fn call<
-        R: Name + Default + 'static,
-        A,
-        Called: Future<Output = Result<tonic::Response<A>, Status>>,
-    >(
+    async fn call<A, Called: Future<Output = Result<A, Status>>>(
         &self,
+        input: MessageDescriptor,
         head: Parts,
         body: Bytes,
-        method: impl FnOnce(Request<R>) -> Called,
+        method: impl FnOnce(Request<Bytes>) -> Called,
     ) -> Result<(Claim, A), Status> {
         let options = Options::of(&head.headers)?;
-        let (claim, request) = self.receive(head, body).await?;
+        let (claim, request) = self.receive(input, head, body).await?;
 
         self.require_leader(options)?;
-        let answer = options.in_time(method(request)).await??;
-        Ok((claim, answer.into_inner()))
+        Ok((claim, options.in_time(method(request)).await??))
     }
 
-    /// Returns who pays for a request, and its form for gRPC.
-    async fn receive<R: Name + Default + 'static>(
+    /// Returns who pays for a request, and its encoded form for gRPC.
+    async fn receive(
         &self,
+        input: MessageDescriptor,
         head: Parts,
         body: Bytes,
-    ) -> Result<(Claim, Request<R>), Status> {
+    ) -> Result<(Claim, Request<Bytes>), Status> {
         let request = request(head, ());
         let claim = self.store.of(&request).session.claim();
-        let reading = self.clone().in_lane(claim, body.len(), move |this| this.read(&body));
+        let reading = self.clone().in_lane(claim, body.len(), move |this| this.read(input, &body));
         let message = reading.await.map_err(failures::status)??;
         Ok((claim, request.map(|()| message)))
     }
 
-    async fn respond<A: Name + 'static>(&self, claim: Claim, answer: A) -> Response {
-        let writing = self.clone().in_lane(claim, answer.encoded_len(), move |this| this.write(&answer));
+    async fn respond(&self, claim: Claim, output: MessageDescriptor, answer: Vec<u8>) -> Response {
+        let writing = self
+            .clone()
+            .in_lane(claim, answer.len(), move |this| this.json.to_json(output, &answer).expect(ALWAYS_JSON));
         writing.await.map_or_else(|failure| http_error(&failures::status(failure)), text)
     }
 
@@ -180,17 +205,17 @@ impl Gateway {
     }
 
     /// Reads the first value of `body` as a request. What follows it is ignored.
-    fn read<R: Name + Default>(&self, body: &[u8]) -> Result<R, Status> {
+    fn read(&self, input: MessageDescriptor, body: &[u8]) -> Result<Bytes, Status> {
         check_json_size(body).map_err(failures::status)?;
         let value = serde_json::Deserializer::from_slice(body).into_iter().next().unwrap_or(Ok(Value::Null));
         value
             .map_err(|error| error.to_string())
-            .and_then(|value| convert(&self.json, &value))
+            .and_then(|value| to_protobuf(&self.json, input, &value))
             .map_err(Status::invalid_argument)
     }
 
     fn write<A: Name>(&self, answer: &A) -> String {
-        self.json.write(answer).expect("JSON has a form for every value of etcd's API")
+        self.json.write(answer).expect(ALWAYS_JSON)
     }
 }
 
@@ -201,8 +226,19 @@ pub(crate) fn converter() -> Json {
 
 /// Converts JSON to a request, as etcd does.
 fn convert<R: Name + Default>(json: &Json, value: &Value) -> Result<R, String> {
+    R::decode(to_protobuf(json, json.descriptor::<R>(), value)?).map_err(|error| error.to_string())
+}
+
+fn to_protobuf(json: &Json, input: MessageDescriptor, value: &Value) -> Result<Bytes, String> {
     // An error quotes the wrong value, which can be as large as the request.
-    json.read(&dialect::standard(&json.descriptor::<R>(), value).map_err(|why| format!("{why:.200}"))?)
+    let standard = dialect::standard(&input, value).map_err(|why| format!("{why:.200}"))?;
+    json.to_protobuf(input, &standard).map(Bytes::from)
+}
+
+fn decode<R: Message + Default>(request: Request<Bytes>) -> Result<Request<R>, Status> {
+    let (metadata, extensions, bytes) = request.into_parts();
+    let message = R::decode(bytes).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(Request::from_parts(metadata, extensions, message))
 }
 
 /// Returns the gRPC request for `message`, with the headers and extensions of the HTTP request that has brought it.

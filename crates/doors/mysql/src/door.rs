@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use z4_net::Listener;
 use z4_port::{DoorConfig, Port};
 use z4_proto::v1::sql_server::SqlServer;
@@ -64,11 +65,17 @@ pub fn open(port: &mut Port, config: Config) -> Sql {
 impl Sql {
     /// Serves MySQL clients until [`Sql::stop`]. If the host is not secured, any name and password is accepted.
     pub async fn serve(self, listener: impl Into<Listener>) {
-        let listener = listener.into();
-        while let Ok(accepted) = self.statements.shutdown.unless(listener.accept()).await {
-            let Some((stream, peer)) = accepted else { continue };
-            tokio::spawn(connection::serve(Arc::clone(&self.statements), stream, peer));
-        }
+        self.accept_clients(listener.into()).await;
+    }
+
+    /// Boxed, so that this crate compiles the future instead of each caller (ADR-0071).
+    fn accept_clients(self, listener: Listener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Ok(accepted) = self.statements.shutdown.unless(listener.accept()).await {
+                let Some((stream, peer)) = accepted else { continue };
+                tokio::spawn(connection::serve(Arc::clone(&self.statements), stream, peer));
+            }
+        })
     }
 
     /// Ends all statements and connections, and closes the MySQL port.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -145,37 +146,44 @@ impl Port {
     ///
     /// # Panics
     /// Panics if a service is missing from the .proto descriptors of all APIs.
-    pub async fn serve(mut self, listener: impl Into<Listener>) {
-        let listener = listener.into();
-        let health = Health::add(&mut self);
-        if let Some(tls) = self.service.handle().tls().cloned() {
-            // A client that has only the hash of the CA gets the CA itself here.
-            self.add_routes(Router::new().route(CA_PATH, axum::routing::get(async move || tls.ca_pem())));
-            self.exempt(Needs::Tls, [CA_PATH]);
-        }
-        let (service, connections) = (self.service.clone(), Connections::new(self.service.handle().pools()));
-        let calls = Arc::new(self.into_calls());
-        let watching = tokio::spawn(health.run(service.clone(), connections.clone()));
-        // Each connection has a sender. So the receiver ends when all connections are closed.
-        let (open, mut all_closed) = mpsc::channel::<()>(1);
-        let mut stop = pin!(service.stopping());
-        loop {
-            let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
-                () = &mut stop => break,
-            };
-            let Some((stream, _)) = accepted else { continue };
-            tokio::spawn(serve(stream, connections.enter(), Arc::clone(&calls), open.clone()));
+    pub async fn serve(self, listener: impl Into<Listener>) {
+        self.accept_clients(listener.into()).await;
+    }
 
-            // When a whole fleet connects, its handshakes must not all get ahead of the calls and of Raft's messages.
-            tokio::task::yield_now().await;
-        }
-        // Clients that connect now should go elsewhere at once.
-        drop((listener, open));
-        if tokio::time::timeout(DRAIN_MAX, all_closed.recv()).await.is_err() {
-            tracing::warn!("some calls did not end in time and are cut off");
-        }
-        watching.abort();
+    /// Boxed, so that this crate compiles the future instead of each caller (ADR-0071).
+    fn accept_clients(mut self, listener: Listener) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let health = Health::add(&mut self);
+            if let Some(tls) = self.service.handle().tls().cloned() {
+                // A client that has only the hash of the CA gets the CA itself here.
+                self.add_routes(Router::new().route(CA_PATH, axum::routing::get(async move || tls.ca_pem())));
+                self.exempt(Needs::Tls, [CA_PATH]);
+            }
+            let (service, connections) =
+                (self.service.clone(), Connections::new(self.service.handle().pools()));
+            let calls = Arc::new(self.into_calls());
+            let watching = tokio::spawn(health.run(service.clone(), connections.clone()));
+            // Each connection has a sender. So the receiver ends when all connections are closed.
+            let (open, mut all_closed) = mpsc::channel::<()>(1);
+            let mut stop = pin!(service.stopping());
+            loop {
+                let accepted = tokio::select! {
+                    accepted = listener.accept() => accepted,
+                    () = &mut stop => break,
+                };
+                let Some((stream, _)) = accepted else { continue };
+                tokio::spawn(serve(stream, connections.enter(), Arc::clone(&calls), open.clone()));
+
+                // When a whole fleet connects, its handshakes must not all get ahead of the calls and of Raft's messages.
+                tokio::task::yield_now().await;
+            }
+            // Clients that connect now should go elsewhere at once.
+            drop((listener, open));
+            if tokio::time::timeout(DRAIN_MAX, all_closed.recv()).await.is_err() {
+                tracing::warn!("some calls did not end in time and are cut off");
+            }
+            watching.abort();
+        })
     }
 
     /// Returns the encoded .proto descriptors of all APIs on the port.

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tonic::{Request, Status};
 use z4_port::http_error;
 
-use super::{Gateway, Options, convert, not_allowed, request, text};
+use super::{Gateway, Options, convert, decode, not_allowed, request, text};
 
 /// The largest request in a stream, bytes. Such requests name a key or a lease, and have no values.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -32,9 +32,11 @@ impl Gateway {
         let this = self.clone();
         let answer = async move |head: Parts, body: Bytes| match (
             Options::of(&head.headers),
-            this.receive(head, body).await,
+            this.receive(this.json.descriptor::<R>(), head, body)
+                .await
+                .and_then(|(_, request)| decode(request)),
         ) {
-            (Ok(options), Ok((_, request))) => this.lines(options, method(request)).await,
+            (Ok(options), Ok(request)) => this.lines(options, method(request)).await,
             (Err(status), _) | (_, Err(status)) => http_error(&status),
         };
         post(answer).fallback(not_allowed)
