@@ -23,6 +23,8 @@ mod limits_page;
 mod memory;
 mod resolve;
 mod settings;
+#[cfg(test)]
+mod shipped;
 mod short;
 #[cfg(test)]
 mod tests;
