@@ -5,6 +5,7 @@
 //!
 //! # Not here
 //! - Tables, headings, drawings, blocks of code, and comments at the end of a line of code. They may be wider.
+//! - Commented-out settings, commands and linter directives. They are never broken, and never joined with prose.
 
 use std::fs;
 use std::process::Command;
@@ -20,6 +21,8 @@ const KINDS: [(&[&str], &[&str]); 3] = [
     (&["*.rs", "*.go"], &["//! ", "/// ", "// "]),
     (&["*.py", "*.sh", "*.toml", ".ci"], &["#: ", "# "]),
 ];
+/// How shell commands and directives for tools begin.
+const CODE_STARTS: [&str; 7] = ["$ ", "export ", "shellcheck ", "ruff: ", "mypy: ", "fmt: ", "SAFETY: "];
 
 /// Fails if a file has prose that is too wide.
 pub(crate) fn check() -> Result<()> {
@@ -84,8 +87,28 @@ impl<'a> Prose<'a> {
     fn may_be_wrapped(&self) -> bool {
         let is_aligned = self.text.contains("   ");
         let is_link_target = self.text.starts_with('[') && self.text.contains("]: ");
-        !self.text.is_empty() && !begins_block(self.text) && !is_aligned && !is_link_target
+        !self.text.is_empty()
+            && !begins_block(self.text)
+            && !is_aligned
+            && !is_link_target
+            && !is_code(self.text)
     }
+}
+
+/// Returns whether a line looks like a setting, a command or a directive, for which line breaks matter.
+fn is_code(text: &str) -> bool {
+    let is_name =
+        |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-.\"".contains(letter));
+    let is_assignment = text.split_once('=').is_some_and(|(name, _)| is_name(name.trim_end()));
+    let is_table_header =
+        text.starts_with('[') && text.ends_with(']') && is_name(text.trim_matches(['[', ']']));
+
+    // Prose has its options between backticks.
+    let has_option = text.split('`').step_by(2).any(|part| part.contains(" --"));
+    let is_program = ["z4 ", "z4t ", "z4-bench ", "cargo "].iter().any(|start| text.starts_with(start));
+    let is_command = (is_program && has_option) || text.ends_with('\\');
+
+    is_assignment || is_table_header || is_command || CODE_STARTS.iter().any(|start| text.starts_with(start))
 }
 
 fn is_bullet(word: &str) -> bool {
@@ -162,6 +185,23 @@ mod tests {
     fn a_break_changes_no_meaning() {
         check("// it is at most 5. Yes", "// it is at\n// most 5. Yes");
         check("// run `z4t task get`", "// run\n// `z4t task get`");
+    }
+
+    #[test]
+    fn commented_out_code_is_neither_broken_nor_joined() {
+        for code in [
+            r#"initial_peers = "a=b:1, c=d:2""#,
+            "Z4_PEER_ID=a z4 server",
+            "[[schedule]]",
+            "z4t task list mail --stale",
+            "$ make compose_up image",
+            "shellcheck disable=SC2086",
+        ] {
+            check(
+                &format!("// one two three four\n// {code}\n// five"),
+                &format!("// one two three\n// four\n// {code}\n// five"),
+            );
+        }
     }
 
     #[test]
