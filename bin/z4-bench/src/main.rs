@@ -101,7 +101,8 @@ pub(crate) enum Output {
   z4-bench push -t db1:6355                  measure a running host, in new queues
   z4-bench sustained --tasks 1000000         one million tasks instead of five
   z4-bench groups neighbour                  what groups cost, and what they gain
-  z4-bench kv --hosts 3 --etcd /usr/bin/etcd the key-value store, and etcd with the same load
+  z4-bench kv --hosts 3 --etcd /usr/bin/etcd
+                                             the key-value store, and etcd with the same load
   z4-bench sync --redis redis-server         single calls, and Redis with an fsync for each write
   z4-bench sql --mariadb /usr/sbin/mariadbd  SQL, and MariaDB with the same tasks
   z4-bench machine --batch 100               a state machine of the library, on three hosts
@@ -617,6 +618,21 @@ fn settings(arguments: &Arguments) -> BTreeMap<&'static str, serde_json::Value> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_examples_in_the_help_and_the_guide_are_accepted() {
+        let command = <Arguments as clap::CommandFactory>::command();
+        let help = command.get_after_help().expect("has examples").to_string();
+        let lines = help.lines().chain(include_str!("../../../docs/guide/kv-speed.md").lines());
+
+        // Two spaces separate a command from its explanation.
+        let examples = lines.filter_map(|line| line.trim().split("  ").next());
+        for example in examples.filter(|line| line.starts_with("z4-bench")) {
+            if let Err(error) = command.clone().try_get_matches_from(example.split(' ')) {
+                panic!("{example}: {error}");
+            }
+        }
+    }
 
     #[test]
     fn early_tasks_and_refusals_without_delay_break_a_promise() {
