@@ -42,8 +42,8 @@ pub(crate) const MILLION: &str = "pytest --quiet crates/doors/dashboard/tests/br
 /// This only computes, so it gives way to the tests that have timeouts.
 pub(crate) const DOCS: &str =
     "RUSTDOCFLAGS=--deny=warnings nice cargo doc --workspace --lib --no-deps --keep-going";
-pub(crate) const PACKAGES: &str =
-    r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
+pub(crate) const PACKAGES: &str = r#"with systemd with release with parsers python testing/e2e/shipped.py "$PROGRAMS"
+    deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
 pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
 pub(crate) const SQL_CLIENTS: &str = r#"testing/e2e/sql-clients/run.sh clients "$@""#;
 pub(crate) const SQL_CORPUS: &str = "testing/e2e/sql-clients/run.sh corpus";
