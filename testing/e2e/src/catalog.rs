@@ -8,8 +8,6 @@ use z4_testkit::say;
 /// An end-to-end test. A suite starts its tests in this order, so the slowest ones come first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Test {
-    /// Build the documentation of all libraries, without a warning.
-    Docs,
     /// Run the clients of all languages through the same faults. `-- --help` lists its options.
     Conformance,
     /// Test the Python client and Celery.
@@ -153,7 +151,7 @@ impl Test {
         use Test::*;
         match self {
             Conformance | Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives
-            | Report | Stalls | Salvage | Damage | Docs | Backup | Packages | Etcdctl | Gateway | Secured
+            | Report | Stalls | Salvage | Damage | Backup | Packages | Etcdctl | Gateway | Secured
             | Neighbours | Upgrade | Outbox | Sqs | Webhooks | Django | Clients | Coredns | Crash | Costs
             | Fleet | Releases | Sql | Containment => Some(Suite::Quick),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni

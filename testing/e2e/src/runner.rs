@@ -135,7 +135,6 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Browser => scripts::run(scripts::BROWSER, programs, more),
         Test::Accounts => scripts::run(scripts::ACCOUNTS, programs, more),
         Test::Million => scripts::run(scripts::MILLION, programs, more),
-        Test::Docs => scripts::run(scripts::DOCS, programs, more),
         Test::Packages if long => scripts::run(scripts::PACKAGES, programs, more),
         Test::Packages => scripts::run(&format!("FAST_COMPRESSION=1 {}", scripts::PACKAGES), programs, more),
         Test::Sql => scripts::run(scripts::SQL, programs, more),

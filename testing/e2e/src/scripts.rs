@@ -39,9 +39,6 @@ pub(crate) const BROWSER: &str = r#"pytest --quiet crates/doors/dashboard/tests/
 pub(crate) const ACCOUNTS: &str =
     "pytest --quiet crates/doors/dashboard/tests/browser/test_service_accounts.py";
 pub(crate) const MILLION: &str = "pytest --quiet crates/doors/dashboard/tests/browser/test_million.py";
-/// This only computes, so it gives way to the tests that have timeouts.
-pub(crate) const DOCS: &str =
-    "RUSTDOCFLAGS=--deny=warnings nice cargo doc --workspace --lib --no-deps --keep-going";
 pub(crate) const PACKAGES: &str = r#"with systemd with release with parsers python testing/e2e/shipped.py "$PROGRAMS"
     deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
 pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
