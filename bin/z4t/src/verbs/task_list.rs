@@ -21,6 +21,12 @@ const PAYLOAD_MAX: usize = 200;
 const PRIORITY_USUAL: u8 = 128;
 
 pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
+    if list.stale && !matches!(list.sort.as_deref(), None | Some("deliver_at" | "deliver_at desc")) {
+        return Err(Failure::Usage(
+            "with --stale, --sort accepts only deliver-at; leave out one of them".to_owned(),
+        ));
+    }
+
     let mut left = z4.limit(list.limit);
     let (mut shown, mut is_hidden) = (0, false);
     let mut request = ListTasks {
@@ -31,7 +37,8 @@ pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
         stale: list.stale,
         filter: filter(list.filter, list.state, list.task_type.as_deref()),
         include_finished: list.state == Some(State::All),
-        include_results: z4.is_json(),
+        // Only a leader can read results.
+        include_results: z4.is_json() && !list.stale,
         order_by: if list.newest { "deliver_at desc".to_owned() } else { list.sort.unwrap_or_default() },
         ..Default::default()
     };
