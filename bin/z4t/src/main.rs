@@ -15,6 +15,8 @@ mod complete;
 mod connection;
 mod contexts;
 mod failure;
+#[cfg(test)]
+mod option_pairs;
 mod output;
 mod pairs;
 mod schedules;
