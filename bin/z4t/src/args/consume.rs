@@ -26,6 +26,9 @@ Ctrl-C lets running commands finish; a second Ctrl-C ends them.
 If the connection to the server breaks, z4t tries to reconnect for a minute, or for --timeout if that is longer. If that fails, it ends \
 with exit code 6. With --exec, it keeps trying.";
 
+/// `--nack` and its options. Each needs its own conflict, because clap skips a `requires` whose target is in conflict.
+const NACK_OPTIONS: [&str; 4] = ["nack", "dead", "retry_after", "slow_group"];
+
 #[derive(Debug, Args)]
 pub(crate) struct Consume {
     /// Name of a queue, or a pattern such as 'mail/*'. Of several, the first that has tasks is served
@@ -45,21 +48,24 @@ pub(crate) struct Consume {
     pub(crate) idle: Option<Duration>,
 
     /// Run this shell command for each task instead of printing it
-    #[arg(long, value_name = "COMMAND", conflicts_with = "nack")]
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = NACK_OPTIONS)]
     pub(crate) exec: Option<String>,
 
     /// With --exec: run up to N commands at once
     #[arg(long, requires = "exec", default_value_t = 1, value_name = "N", value_parser = parse_parallel)]
+    #[arg(conflicts_with_all = NACK_OPTIONS)]
     pub(crate) parallel: usize,
 
     /// With --exec: each line of the output becomes a task in this queue, exactly once, when the command has succeeded.
     /// It is in the same batch as the task. The command may print up to 1 MiB. Output over 64 KiB is not stored as the
     /// result
     #[arg(long, requires = "exec", value_name = "QUEUE", value_parser = parse_queue)]
+    #[arg(conflicts_with_all = NACK_OPTIONS)]
     pub(crate) follow_up: Option<String>,
 
     /// With --exec: send this signal to running commands when z4t is told to stop: TERM, INT, HUP, USR1 or USR2
     #[arg(long, requires = "exec", value_name = "SIGNAL", value_parser = parse_signal)]
+    #[arg(conflicts_with_all = NACK_OPTIONS)]
     pub(crate) stop_signal: Option<Signal>,
 
     /// Name of this consumer, which others see next to the tasks that it holds

@@ -43,7 +43,7 @@ pub(crate) struct QueueTypes {
     pub(crate) history: bool,
 
     /// With --history: count only the tasks of this type
-    #[arg(long = "type", value_name = "NAME", requires = "history")]
+    #[arg(long = "type", value_name = "NAME", requires = "history", conflicts_with = "sort")]
     pub(crate) task_type: Option<String>,
 }
 

@@ -9,6 +9,10 @@ use z4_client::TaskId;
 use super::values::{Count, parse_id, parse_pair};
 use crate::time::{Time, parse_span, parse_time};
 
+/// What `--lines` and `--skip` exclude. Each needs its own conflict, because clap skips a `requires` whose target is in
+/// conflict.
+const NOT_WITH_LINES: [&str; 6] = ["key", "key_policy", "key_window", "key_max_wait", "repeat", "wait"];
+
 #[derive(Debug, Args)]
 pub(crate) struct Push {
     /// Name of the queue, which is created if it does not exist
@@ -24,11 +28,12 @@ pub(crate) struct Push {
     pub(crate) task_type: Option<String>,
 
     /// Push one task for each line of the payload; empty lines are skipped
-    #[arg(long, conflicts_with_all = ["key", "repeat"])]
+    #[arg(long, conflicts_with_all = NOT_WITH_LINES)]
     pub(crate) lines: bool,
 
     /// With --lines: skip the first N lines, for example because they were pushed before
     #[arg(long, requires = "lines", default_value_t = 0, hide_default_value = true, value_name = "N", value_parser = Count(clap::value_parser!(u64)))]
+    #[arg(conflicts_with_all = NOT_WITH_LINES)]
     pub(crate) skip: u64,
 
     /// Run the task this long from now, not at once
@@ -60,7 +65,7 @@ pub(crate) struct Push {
     pub(crate) keep: Option<Duration>,
 
     /// Wait until the task has ended, and print its result instead of its ID, like `z4t task wait`
-    #[arg(long, conflicts_with_all = ["lines", "repeat"])]
+    #[arg(long, conflicts_with = "repeat")]
     pub(crate) wait: bool,
 
     /// A label for the task, which filters can search for; may be given several times

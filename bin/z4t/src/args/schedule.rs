@@ -69,7 +69,7 @@ Examples:
   z4t schedule next --cron '0 8 * * MON-FRI' --tz Europe/Berlin")]
     Next {
         /// Name of the queue to which the schedule belongs
-        #[arg(value_name = "QUEUE", requires = "name", conflicts_with = "cron")]
+        #[arg(value_name = "QUEUE", requires = "name", conflicts_with_all = ["cron", "time_zone"])]
         queue: Option<String>,
 
         /// Name of the schedule
