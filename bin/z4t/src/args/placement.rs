@@ -60,6 +60,11 @@ pub(crate) enum Rule {
 }
 
 impl PlacementFlags {
+    /// Returns a host that both `--pin` and `--avoid` name.
+    pub(crate) fn pinned_and_avoided(&self) -> Option<&String> {
+        self.pin.iter().find(|host| self.avoid.contains(host))
+    }
+
     /// Returns `rules` with these options added.
     pub(crate) fn onto(self, mut rules: Placement) -> Placement {
         rules.voters = self.voters.or(rules.voters);

@@ -376,7 +376,7 @@ impl One {
         if let Some(key) = self.key {
             return Ok(NamedTask::Key { queue: only_queue(self.words, "--key")?, key });
         }
-        match ids(&self.words)?[..] {
+        match ids(&self.words, "--key")?[..] {
             [id] => Ok(NamedTask::Id(id)),
             _ => Err(Failure::Usage("give one ID, not two".to_owned())),
         }
@@ -427,7 +427,7 @@ impl Which {
             return Err(Failure::Usage("--if-etag goes with one task".to_owned()));
         }
         if self.key.is_empty() {
-            return ids(&self.words).map(NamedTasks::Ids);
+            return ids(&self.words, "--key or --filter").map(NamedTasks::Ids);
         }
         Ok(NamedTasks::Keys { queue: only_queue(words, "--key")?, keys: self.key.clone() })
     }
@@ -442,14 +442,13 @@ fn only_queue(mut words: Vec<String>, option: &str) -> Result<String, Failure> {
     Ok(words.remove(0))
 }
 
-fn ids(words: &[String]) -> Result<Vec<TaskId>, Failure> {
+/// Parses task IDs. `queue_options` names the command's options that take a queue instead, for the error message.
+fn ids(words: &[String], queue_options: &str) -> Result<Vec<TaskId>, Failure> {
     let wrong = |word: &str, why: String| {
         let others: Vec<&str> =
             words.iter().map(String::as_str).filter(|word| parse_id(word).is_ok()).collect();
         Failure::Usage(if others.is_empty() {
-            format!(
-                "{word:?} is not the ID of a task: {why}. To find tasks of a queue, add --key or --filter"
-            )
+            format!("{word:?} is not the ID of a task: {why}. To find tasks of a queue, add {queue_options}")
         } else {
             format!(
                 "{word:?} is not the ID of a task; an ID needs no queue, so leave it out: {}",

@@ -187,6 +187,16 @@ fn the_lines_of_the_manual_are_accepted() {
 }
 
 #[test]
+fn a_command_for_one_task_does_not_suggest_a_filter() {
+    let Ok(Cli { verb: Some(Verb::Task(TaskVerb::Get { one, .. })), .. }) = parse_line("z4t task get jobs")
+    else {
+        panic!("the line is valid");
+    };
+    let error = one.named().err().expect("a queue is not an ID").to_string();
+    assert!(error.ends_with("add --key"), "{error}");
+}
+
+#[test]
 fn what_cannot_be_is_refused_with_code_2() {
     for line in [
         "z4t nonsense",
@@ -201,6 +211,7 @@ fn what_cannot_be_is_refused_with_code_2() {
         "z4t task push jobs x --repeat 0",
         "z4t task push jobs x --skip 5",
         "z4t task push jobs @x --lines --key k",
+        "z4t schedule next jobs daily --time-zone UTC",
         "z4t task cancel --dry-run",
         "z4t task get",
         "z4t queue redrive jobs --rate 0",

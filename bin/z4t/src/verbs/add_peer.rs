@@ -15,7 +15,7 @@ pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
     let HostAdd { host, address, peer, learner, wait } = add;
     let address = address.or(peer).unwrap_or_default();
     if learner {
-        z4.client.add_learner(&host, &address).await?;
+        z4.client.add_learner(&host, &address).await.map_err(|error| learner_failure(error, &address))?;
     } else {
         z4.client.start_adding_peer(&host, &address).await?;
     }
@@ -27,4 +27,14 @@ pub(super) async fn run(z4: &Session, add: HostAdd) -> Result<(), Failure> {
         );
     }
     output::line(if wait.no_wait { "peer is being added" } else { "peer added" })
+}
+
+/// Rewords an error of etcd's API, through which learners are added.
+fn learner_failure(error: z4_client::Error, address: &str) -> Failure {
+    if !error.message().contains("Peer URLs already exists") {
+        return error.into();
+    }
+    Failure::Conflict(format!(
+        "--learner adds only new hosts, and {address} is already in use; see `z4t host list`"
+    ))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
-use z4_client::{Created, NewTask, TaskId};
+use z4_client::{Created, KeyPolicy, NewTask, TaskId};
 use z4_types::limits::{AFTER_TASKS_MAX, PAYLOAD_BYTES_MAX};
 
 use super::{push_many, task_wait};
@@ -26,6 +26,9 @@ pub(super) async fn run(z4: &Session, push: Push) -> Result<(), Failure> {
         return Err(Failure::Usage(
             "only the payload or --after can be -; use @FILE for the other".to_owned(),
         ));
+    }
+    if push.key_max_wait.is_some() && !matches!(push.key_policy.into(), KeyPolicy::Debounce) {
+        return Err(Failure::Usage("--key-max-wait needs --key-policy debounce".to_owned()));
     }
     if push.lines || push.repeat > 1 {
         return push_many::run(z4, push).await;

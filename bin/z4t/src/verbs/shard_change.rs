@@ -128,6 +128,9 @@ fn describe_deletion(shard: &ShardPlacement, preview: &mut Preview) {
 }
 
 fn combine(rules: Placement, flags: PlacementFlags) -> Result<Placement, Failure> {
+    if let Some(host) = flags.pinned_and_avoided() {
+        return Err(Failure::Usage(format!("both --pin and --avoid name host {host}; choose one")));
+    }
     match flags.required_twice() {
         Some(tag) => {
             Err(Failure::Usage(format!("a host has only one {tag}; to allow several, --forbid the others")))
