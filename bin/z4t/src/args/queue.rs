@@ -336,6 +336,7 @@ pub(crate) enum PolicyVerb {
     /// pattern
     #[command(
         alias = "create",
+        mut_args = super::settings::hide_if_queue_only,
         after_help = "\
 Examples:
   z4t queue policy set 'shop/*' --max-attempts 5 --retention 7d

@@ -48,6 +48,12 @@ impl FromArgMatches for SettingFlags {
     }
 }
 
+/// Hides an option that a policy cannot have. It still parses, so that the server can explain where to set it.
+pub(super) fn hide_if_queue_only(option: Arg) -> Arg {
+    let is_queue_only = option.get_long().is_some_and(|flag| flag == "label" || flag.starts_with("webhook"));
+    if is_queue_only { option.hide(true) } else { option }
+}
+
 /// Returns the option of a setting, and the second one that some kinds have.
 fn options(setting: &Setting) -> Vec<Arg> {
     let flag = setting.flag;
@@ -176,6 +182,18 @@ mod tests {
             (Some(90), Some(5), None)
         );
         assert_eq!(breaker.window.map(|window| window.seconds), Some(120));
+    }
+
+    #[test]
+    fn the_help_offers_labels_and_webhooks_for_queues_but_not_for_policies() {
+        let help =
+            |line: &str| crate::args::parse(line.split(' ').map(Into::into)).expect_err(line).to_string();
+        let queue_help = help("z4t queue set --help");
+        let policy_help = help("z4t queue policy set --help");
+        for option in ["--label", "--webhook"] {
+            assert!(queue_help.contains(option), "{queue_help}");
+            assert!(!policy_help.contains(option), "{policy_help}");
+        }
     }
 
     #[test]
