@@ -6,8 +6,11 @@
 //! - A command succeeds, reports a usage error, or fails in a way that its sample expects. It never panics or hangs.
 //! - The exit code is the same in every format, and `-o json` prints JSON.
 //! - If two options work alone but not together, the error names an option, not just a field of the API.
+//! - If an option requires another, a third option does not lift that requirement. clap does so if the third conflicts
+//!   with the required one, and the first option is then silently ignored.
 //! - Every option succeeds at least once, which proves that its sample is useful.
 //!
+//! Plain `cargo test` skips the most expensive pairs and most commands that change a cluster. `--ignored` runs those.
 //! To test only some commands, set `ONLY_COMMAND` to the starts of their names, such as `task list,kv`.
 //!
 //! # Not here
@@ -16,7 +19,7 @@
 mod runner;
 mod samples;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Command, ValueEnum as _};
 
@@ -32,18 +35,105 @@ const OPTIONS_WITHOUT_GROUPS_MAX: usize = 12;
 /// Larger groups would more often contain a conflict.
 const GROUP_SIZE: usize = 8;
 
-#[test]
-fn options_work_in_pairs_on_a_single_host() {
-    runner::in_child_process(Topology::SingleHost, check_commands);
+/// Which commands have their options tried in pairs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pairs {
+    /// Those whose sample does not set `has_slow_pairs`.
+    Quick,
+    All,
+}
+
+/// Defines a quick and a slow single-host test for each prefix. A command belongs to the longest prefix of its name.
+///
+/// Each test has a fresh server, because leftover queues and schedules slow down the commands that list them.
+macro_rules! single_host_tests {
+    ($($test:ident: $prefix:literal,)*) => {
+        const PREFIXES: &[&str] = &[$($prefix),*];
+        $(
+            #[test]
+            fn $test() {
+                check(Topology::SingleHost, Pairs::Quick, |name| longest_prefix(name) == Some($prefix));
+            }
+        )*
+
+        mod all_pairs {
+            use super::{Pairs, Topology, check, longest_prefix};
+            $(
+                #[test]
+                #[ignore = "slow: .ci/long runs it"]
+                fn $test() {
+                    check(Topology::SingleHost, Pairs::All, |name| longest_prefix(name) == Some($prefix));
+                }
+            )*
+        }
+    };
+}
+
+single_host_tests! {
+    task_commands: "task",
+    task_push: "task push",
+    queue_commands: "queue",
+    queue_create: "queue create",
+    queue_set: "queue set",
+    queue_policy_commands: "queue policy",
+    schedule_commands: "schedule",
+    shard_commands: "shard",
+    shard_create: "shard create",
+    shard_split: "shard split",
+    other_commands: "",
 }
 
 #[test]
-fn options_work_in_pairs_on_a_cluster() {
-    runner::in_child_process(Topology::Cluster, check_commands);
+#[ignore = "slow: .ci/long runs it"]
+fn cluster_commands_that_move_replicas() {
+    check(Topology::Cluster, Pairs::All, moves_replicas);
 }
 
-/// Returns the broken rules of all commands whose samples ask for this topology.
-fn check_commands(topology: Topology, runner: &mut Runner) -> Vec<String> {
+#[test]
+#[ignore = "slow: .ci/long runs it"]
+fn other_cluster_commands() {
+    check(Topology::Cluster, Pairs::All, |name| !moves_replicas(name));
+}
+
+#[test]
+fn quick_cluster_commands() {
+    check(Topology::Cluster, Pairs::Quick, is_quick);
+}
+
+fn longest_prefix(name: &str) -> Option<&'static str> {
+    PREFIXES.iter().copied().filter(|prefix| name.starts_with(prefix)).max_by_key(|prefix| prefix.len())
+}
+
+fn moves_replicas(name: &str) -> bool {
+    ["shard", "replica", "host drain", "host undrain"].iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Returns whether a cluster command is cheap enough for plain `cargo test`.
+fn is_quick(name: &str) -> bool {
+    [
+        "backup list",
+        "backup verify",
+        "ca",
+        "host can-stop",
+        "host list",
+        "rescue plan",
+        "user create",
+        "whoami",
+    ]
+    .contains(&name)
+}
+
+/// Tests the selected commands whose samples ask for this topology.
+fn check(topology: Topology, pairs: Pairs, is_selected: fn(&str) -> bool) {
+    runner::in_child_process(topology, &|runner| find_problems(topology, pairs, is_selected, runner));
+}
+
+fn find_problems(
+    topology: Topology,
+    pairs: Pairs,
+    is_selected: fn(&str) -> bool,
+    runner: &mut Runner,
+) -> Vec<String> {
     let mut samples = Samples::read();
     let only = std::env::var("ONLY_COMMAND").unwrap_or_default();
     runner.prepare(&samples.setup).expect("the shared data is created");
@@ -51,11 +141,18 @@ fn check_commands(topology: Topology, runner: &mut Runner) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, command) in leaves(&crate::args::command(), "") {
         let sample = samples.commands.remove(&name).unwrap_or_default();
-        if sample.topology != topology || !only.split(',').any(|start| name.starts_with(start)) {
+        let is_wanted = is_selected(&name) && only.split(',').any(|start| name.starts_with(start));
+        if sample.topology != topology || !is_wanted {
             continue;
         }
-        let mut test =
-            CommandTest { name: &name, sample: &sample, runner, problems: &mut problems, is_prepared: false };
+        let mut test = CommandTest {
+            name: &name,
+            sample: &sample,
+            pairs,
+            runner,
+            problems: &mut problems,
+            is_prepared: false,
+        };
         if let Err(problem) = samples.choices(command, &sample).and_then(|choices| test.check(&choices)) {
             problems.push(format!("{name}: {problem}"));
         }
@@ -77,6 +174,7 @@ fn leaves<'a>(command: &'a Command, name: &str) -> Vec<(String, &'a Command)> {
 struct CommandTest<'a> {
     name: &'a str,
     sample: &'a Sample,
+    pairs: Pairs,
     runner: &'a mut Runner,
     problems: &'a mut Vec<String>,
     /// Whether the data from the sample's `before_each` is still unused.
@@ -92,7 +190,8 @@ impl CommandTest<'_> {
         }
 
         let never_succeeds = |option: &str| self.sample.never_succeeds.iter().any(|each| each == option);
-        if never_succeeds("*") {
+        // Some options succeed only in a pair.
+        if never_succeeds("*") || (self.skips_pairs() && !successes.is_empty()) {
             return Ok(());
         }
         let proven: BTreeSet<&str> = successes.iter().flat_map(|line| line.split([' ', '='])).collect();
@@ -110,16 +209,29 @@ impl CommandTest<'_> {
         let base = format!("{} {form}", self.name);
         let is_in_form = |choice: &Choice| form.split(' ').any(|word| word == choice.option);
         let choices: Vec<&Choice> = choices.iter().filter(|choice| !is_in_form(choice)).collect();
-        let formats = self.formats(&base)?;
+        let (outcome, formats) = self.check_base(&base)?;
+        let is_complete = outcome.missing_arguments().is_none();
 
-        let mut successes = Vec::new();
+        let mut successes = Vec::from_iter(outcome.is_success().then(|| base.clone()));
+        let mut missing_arguments = BTreeMap::new();
         let alone = |choice: &Choice| format!("{base} {}", choice.text);
-        for line in std::iter::once(base.clone()).chain(choices.iter().map(|choice| alone(choice))) {
-            if self.check_line(&line, &formats)?.is_success() {
+        for line in choices.iter().map(|choice| alone(choice)) {
+            let outcome = self.check_line(&line, &formats)?;
+            if outcome.is_success() {
                 successes.push(line);
+            } else if let Some(missing) = outcome.missing_arguments() {
+                missing_arguments.insert(line, missing.to_owned());
             }
         }
 
+        if self.skips_pairs() {
+            return Ok(successes);
+        }
+
+        let needs_more = |choice: &Choice, partner: &Choice| {
+            let missing = missing_arguments.get(&alone(choice));
+            is_complete && missing.is_some_and(|missing| !missing.contains(&partner.option))
+        };
         let options: BTreeSet<&String> = choices.iter().map(|choice| &choice.option).collect();
         let formats_per_pair = if options.len() > OPTIONS_IN_ALL_FORMATS_MAX { 1 } else { formats.len() };
         let mut turns = formats.chunks(formats_per_pair).cycle();
@@ -137,6 +249,10 @@ impl CommandTest<'_> {
                 let line = group.iter().fold(alone(first), |line, second| format!("{line} {}", second.text));
                 let outcome = self.check_line(&line, turns.next().expect("a cycle has no end"))?;
                 if outcome.is_success() {
+                    if group.iter().any(|second| needs_more(first, second) || needs_more(second, first)) {
+                        self.problems
+                            .push(format!("{line}: a required option is missing; declare a conflict"));
+                    }
                     successes.push(line);
                     continue;
                 }
@@ -156,40 +272,53 @@ impl CommandTest<'_> {
         Ok(successes)
     }
 
-    /// Returns the `-o` options that the command supports. It must refuse the others by name.
-    fn formats(&mut self, base: &str) -> Result<Vec<String>, String> {
-        self.check_line(base, &[String::new(), "-o json".to_owned()])?;
+    /// Runs a form without options. Returns its outcome and the `-o` options that it supports, which must include JSON.
+    fn check_base(&mut self, base: &str) -> Result<(Outcome, Vec<String>), String> {
+        let first = self.check_line(base, &[String::new()])?;
 
         let mut supported = Vec::new();
         for value in Format::value_variants().iter().filter_map(Format::to_possible_value) {
             let format = format!("-o {}", value.get_name());
-            let outcome = self.run(&format!("{base} {format}"))?;
-            if !["prints CSV", "prints JSON only"].iter().any(|refusal| outcome.error.contains(refusal)) {
+            let line = format!("{base} {format}");
+            let outcome = self.run(&line)?;
+
+            let is_refused =
+                ["prints CSV", "prints JSON only"].iter().any(|refusal| outcome.error.contains(refusal));
+            // An incomplete line fails before z4t can refuse its format.
+            let is_unknown = format == "-o csv" && outcome.missing_arguments().is_some();
+            let is_supported = !is_refused && !is_unknown;
+            if is_supported || format == "-o json" {
+                self.check_outcome(&line, &outcome, Some(&first));
                 supported.push(format);
             }
         }
-        Ok(supported)
+        Ok((first, supported))
     }
 
     /// Runs a line in each format, and returns the first outcome.
     fn check_line(&mut self, line: &str, formats: &[String]) -> Result<Outcome, String> {
-        let mut first: Option<Outcome> = None;
+        let mut first = None;
         for format in formats {
             let line = format!("{line} {format}");
             let outcome = self.run(&line)?;
-            if !outcome.is_success() && !outcome.is_usage_error() && !self.is_expected(&outcome) {
-                self.problems.push(format!("{line}: exit code {}: {}", outcome.code, outcome.error));
-            }
-            if format == "-o json" && !self.sample.prints_file && !is_json(&outcome.stdout) {
-                self.problems.push(format!("{line}: the output is not JSON: {:?}", outcome.stdout));
-            }
-            if let Some(first) = first.as_ref().filter(|first| first.code != outcome.code) {
-                self.problems
-                    .push(format!("{line}: the format changes {:?} to {:?}", first.error, outcome.error));
-            }
+            self.check_outcome(&line, &outcome, first.as_ref());
             first.get_or_insert(outcome);
         }
         Ok(first.expect("there is a format"))
+    }
+
+    /// Records the rules that one run breaks. `first` is the outcome of the same line in another format.
+    fn check_outcome(&mut self, line: &str, outcome: &Outcome, first: Option<&Outcome>) {
+        if !outcome.is_success() && !outcome.is_usage_error() && !self.is_expected(outcome) {
+            self.problems.push(format!("{line}: exit code {}: {}", outcome.code, outcome.error));
+        }
+        if line.ends_with("-o json") && !self.sample.prints_file && !is_json(&outcome.stdout) {
+            self.problems.push(format!("{line}: the output is not JSON: {:?}", outcome.stdout));
+        }
+        if let Some(first) = first.filter(|first| first.code != outcome.code) {
+            self.problems
+                .push(format!("{line}: the format changes {:?} to {:?}", first.error, outcome.error));
+        }
     }
 
     /// Runs a line on fresh data, and confirms it if necessary.
@@ -201,8 +330,12 @@ impl CommandTest<'_> {
         if outcome.error.contains("--yes") && !line.contains("--yes") {
             outcome = self.runner.run(&format!("{line} --yes"));
         }
-        self.is_prepared = !outcome.is_success() || line.contains("--dry-run");
+        self.is_prepared = outcome.is_usage_error() || line.contains("--dry-run");
         Ok(outcome)
+    }
+
+    fn skips_pairs(&self) -> bool {
+        self.pairs == Pairs::Quick && self.sample.has_slow_pairs
     }
 
     fn is_expected(&self, outcome: &Outcome) -> bool {

@@ -33,9 +33,9 @@ pub(super) enum Topology {
 }
 
 /// Starts the servers, and calls `check` in a child process. Panics if it returns any problems.
-pub(super) fn in_child_process(topology: Topology, check: fn(Topology, &mut Runner) -> Vec<String>) {
+pub(super) fn in_child_process(topology: Topology, check: &dyn Fn(&mut Runner) -> Vec<String>) {
     if std::env::var_os(CHILD_VARIABLE).is_some() {
-        let problems = check(topology, &mut Runner::new());
+        let problems = check(&mut Runner::new());
         return fs::write("problems", problems.join("\n")).expect("is writable");
     }
 
@@ -54,7 +54,9 @@ pub(super) fn in_child_process(topology: Topology, check: fn(Topology, &mut Runn
 
     let mut child = Command::new(this_program);
     isolate(&mut child)
-        .args(["--exact", "--nocapture", std::thread::current().name().expect("is named after the test")])
+        .args(["--exact", std::thread::current().name().expect("is named after the test")])
+        // With more threads, the harness would print a notice about slow tests into some command's output.
+        .args(["--include-ignored", "--nocapture", "--test-threads=1"])
         .current_dir(&folder)
         .env(CHILD_VARIABLE, std::process::id().to_string())
         .env("XDG_STATE_HOME", path("state"))
@@ -110,6 +112,11 @@ impl Outcome {
 
     pub(super) fn is_usage_error(&self) -> bool {
         self.code == USAGE
+    }
+
+    /// Returns clap's list of missing arguments, if that is the error.
+    pub(super) fn missing_arguments(&self) -> Option<&str> {
+        self.error.split_once("required arguments were not provided:")?.1.split("Usage:").next()
     }
 }
 

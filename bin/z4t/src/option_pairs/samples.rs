@@ -41,6 +41,8 @@ pub(super) struct Sample {
     pub(super) never_succeeds: Vec<String>,
     /// Whether the output is a file with its own syntax, even with `-o json`.
     pub(super) prints_file: bool,
+    /// Whether plain `cargo test` tries the options only alone, and leaves the pairs to `.ci/long`.
+    pub(super) has_slow_pairs: bool,
 }
 
 impl Default for Sample {
@@ -54,6 +56,7 @@ impl Default for Sample {
             errors: Vec::new(),
             never_succeeds: Vec::new(),
             prints_file: false,
+            has_slow_pairs: false,
         }
     }
 }
