@@ -17,7 +17,7 @@ faults() {
 }
 
 stalls() {
-  cargo xtask e2e stalls --long --programs "$programs"
+  CHECK_LATENCY=1 cargo xtask e2e stalls --long --programs "$programs"
   echo
   cargo xtask e2e steady --minutes "${MINUTES:-30}" --programs "$programs"
 }

@@ -5,7 +5,6 @@ import time
 
 import pytest
 from sdk import INVALID, MISSING, Queue, bodies, connect, entries, refused
-from servers import assert_latency
 
 
 @pytest.mark.parametrize("set_by", ["queue", "receive", "change"])
@@ -91,9 +90,9 @@ def test_the_wait_of_a_request_replaces_that_of_the_queue(queue):
     queue.set(ReceiveMessageWaitTimeSeconds=20)
     began = time.monotonic()
     assert not queue.receive(WaitTimeSeconds=0)
+    assert time.monotonic() - began < 20, "the queue's wait was used"
     queue.send(DelaySeconds=1)
     assert queue.receive()
-    assert_latency("receiving twice", time.monotonic() - began, 19)
 
 
 def test_delays_can_be_longer_than_the_retention(dev, queue):

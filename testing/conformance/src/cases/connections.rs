@@ -59,7 +59,8 @@ pub(super) async fn an_ack_or_its_answer_is_lost(trial: &Trial<'_>) -> Result<()
         trial.serves(&worker).await?;
         trial.done_once(&worker, &ids).await?;
         let took = worker.terminate().await?;
-        trial.check_latency("stopping the worker", took, Duration::from_secs(8))?;
+        // Not a latency limit: only the time shows whether the worker waited for its ack until it gave up.
+        ensure!(took < Duration::from_secs(8), "it has needed {took:?} to stop");
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use crate::tools::shell;
 /// Starts the watchdog, and then runs its arguments. It learns each folder from a pipe, and ends with the test.
 pub(crate) const WITH_WATCHDOG: &str = r#"mkfifo "$TMPDIR/frozen"
 setsid -f sh -c 'while read -r folder; do
-  (cd "/proc/$0/root$folder" && sleep 90 && fsfreeze --unfreeze .) &
+  (cd "/proc/$0/root$folder" && sleep 240 && fsfreeze --unfreeze .) &
 done <"$TMPDIR/frozen"' $$ >/dev/null 2>&1
 exec "$@" 3>"$TMPDIR/frozen""#;
 
