@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
 from pathlib import Path
@@ -68,6 +69,11 @@ class Server:
         self.metrics_port: int = ports["metrics_port"]
         self.sql_port: int = ports["sql_port"]
         self.address = f"127.0.0.1:{self.port}"
+
+        # The ports are printed before the data is opened, which can take longer than a client's timeout.
+        with socket.create_connection(("127.0.0.1", self.metrics_port), WITHIN) as probe:
+            probe.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
+            probe.recv(1)
 
     def kill(self) -> None:
         """Ends the process without giving it time for anything."""

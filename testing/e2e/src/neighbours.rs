@@ -30,6 +30,9 @@ const PUSH_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 const MEASURED_LONG: Duration = Duration::from_secs(4);
 const MEASURED_SHORT: Duration = Duration::from_millis(200);
 
+/// An attack makes thousands of calls, so it gets more time than a single wait.
+const ATTACK_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
+
 type Attack = for<'a> fn(&'a Scene, &'a Tenant) -> LocalBoxFuture<'a, Result<Ongoing>>;
 
 /// The name of each attack and of its user, and the user's role. If `transaction` works, the cluster is lost.
@@ -87,7 +90,7 @@ async fn withstand(scene: &Scene, user: &Tenant, attack: Attack, long: bool) -> 
 
     let attacking = async {
         let _ongoing =
-            timeout(TIMEOUT, attack(scene, user)).await.context("the cluster does not answer")??;
+            timeout(ATTACK_TIMEOUT, attack(scene, user)).await.context("the cluster does not answer")??;
         measure().await?;
         scene.z4t(&format!("user remove {} --yes", user.name)).await.map(drop)
     };

@@ -111,7 +111,11 @@ pub(super) async fn act_unseen(scene: &Scene, user: &Tenant) -> Result<Ongoing> 
         scene.client(user)?.create(&format!("{}/{queue}", user.name), NewTask::new("")).await?;
     }
     let page = scene.page(user, "POST /cancel-tasks?filter=state%3Ddue").await?;
-    ensure!(page.contains("Cancelled 2 tasks"), "the dashboard says: {page}");
+    // A slow request ends with a progress page, although the work is done.
+    ensure!(
+        page.contains("Cancelled 2 tasks") || page.contains("Cancelled 2 of 2 tasks"),
+        "the dashboard says: {page}"
+    );
 
     let admin = scene.client(&scene.admin)?;
     let begun = admin.begin_backup(Default::default()).await?;
