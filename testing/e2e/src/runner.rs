@@ -136,7 +136,9 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Accounts => scripts::run(scripts::ACCOUNTS, programs, more),
         Test::Million => scripts::run(scripts::MILLION, programs, more),
         Test::Packages if long => scripts::run(scripts::PACKAGES, programs, more),
-        Test::Packages => scripts::run(&format!("FAST_COMPRESSION=1 {}", scripts::PACKAGES), programs, more),
+        Test::Packages => {
+            scripts::run(&format!("export FAST_COMPRESSION=1; {}", scripts::PACKAGES), programs, more)
+        }
         Test::Sql => scripts::run(scripts::SQL, programs, more),
         Test::SqlClients => scripts::run(scripts::SQL_CLIENTS, programs, more),
         Test::SqlCorpus => scripts::run(scripts::SQL_CORPUS, programs, more),
