@@ -11,8 +11,8 @@
 //! again.
 //!
 //! # Not here
-//! - The load, and the check that nothing was lost: [`z4_local_cluster::crash`]. This module decides when to kill, and shows
-//!   what happens.
+//! - The load, and the check that nothing was lost: [`z4_local_cluster::crash`]. This module decides when to kill, and
+//!   shows what happens.
 //! - The other demo, which leaves its hosts running for the dashboard: [`stay`].
 //! # Caveats
 //! - The rates are those of the steady pace, not the most that the servers can do. `z4-bench` measures that.

@@ -21,12 +21,6 @@ const PAYLOAD_MAX: usize = 200;
 const PRIORITY_USUAL: u8 = 128;
 
 pub(super) async fn run(z4: &Session, list: List) -> Result<(), Failure> {
-    if list.stale && !matches!(list.sort.as_deref(), None | Some("deliver_at" | "deliver_at desc")) {
-        return Err(Failure::Usage(
-            "with --stale, --sort accepts only deliver-at; leave out one of them".to_owned(),
-        ));
-    }
-
     let mut left = z4.limit(list.limit);
     let (mut shown, mut is_hidden) = (0, false);
     let mut request = ListTasks {
