@@ -174,7 +174,8 @@ impl Port {
                 let Some((stream, _)) = accepted else { continue };
                 tokio::spawn(serve(stream, connections.enter(), Arc::clone(&calls), open.clone()));
 
-                // When a whole fleet connects, its handshakes must not all get ahead of the calls and of Raft's messages.
+                // When a whole fleet connects, its handshakes must not all get ahead of the calls and of Raft's
+                // messages.
                 tokio::task::yield_now().await;
             }
             // Clients that connect now should go elsewhere at once.
