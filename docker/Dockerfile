@@ -1,5 +1,5 @@
 # The image has no base and no shell, and does not run as root. The server listens on all interfaces, so it starts only with
-# a cluster secret (Z4_CLUSTER_SECRET_FILE), or with Z4_INSECURE=true. See docs/guide/security.md.
+# a cluster secret (Z4_CLUSTER_SECRET_FILE), or with `Z4_INSECURE=true`. See docs/guide/security.md.
 FROM scratch AS empty
 USER 65532:65532
 ENV Z4_DB_DATA_DIR=/data/db \

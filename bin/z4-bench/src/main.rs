@@ -628,6 +628,8 @@ mod tests {
         // Two spaces separate a command from its explanation.
         let examples = lines.filter_map(|line| line.trim().split("  ").next());
         for example in examples.filter(|line| line.starts_with("z4-bench")) {
+            // The parser checks that this path exists.
+            let example = example.replace("./z4-old", ".");
             if let Err(error) = command.clone().try_get_matches_from(example.split(' ')) {
                 panic!("{example}: {error}");
             }
