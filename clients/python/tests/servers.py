@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Callable, Optional
 
@@ -71,7 +72,8 @@ class Server:
         self.address = f"127.0.0.1:{self.port}"
 
         # The ports are printed before the data is opened, which can take longer than a client's timeout.
-        with socket.create_connection(("127.0.0.1", self.metrics_port), WITHIN) as probe:
+        # A server in another network namespace refuses the probe, and its caller has to wait by other means.
+        with suppress(ConnectionError), socket.create_connection(("127.0.0.1", self.metrics_port), WITHIN) as probe:
             probe.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
             probe.recv(1)
 
