@@ -11,7 +11,7 @@
 //! - Every option succeeds at least once, which proves that its sample is useful.
 //!
 //! Plain `cargo test` skips the most expensive pairs and most commands that change a cluster. `--ignored` runs those.
-//! To test only some commands, set `ONLY_COMMAND` to the starts of their names, such as `task list,kv`.
+//! To test only some commands, set `ONLY_COMMAND` to a list of name prefixes, such as `task list,kv`.
 //!
 //! # Not here
 //! - The global options for logins, and whether the output is right: `tests/` and the guide's examples.

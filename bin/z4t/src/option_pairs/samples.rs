@@ -35,7 +35,7 @@ pub(super) struct Sample {
     pub(super) forms: Vec<String>,
     /// These take precedence over the shared values.
     values: Values,
-    /// Parts of the error messages that are correct for this data.
+    /// Substrings of the errors that are expected with this data.
     pub(super) errors: Vec<String>,
     /// Options that cannot succeed on these servers, or `*` for the whole command.
     pub(super) never_succeeds: Vec<String>,

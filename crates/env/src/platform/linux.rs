@@ -88,7 +88,7 @@ pub(super) fn open_files_max(hard_limit: u64) -> u64 {
     hard_limit
 }
 
-/// Fills `buffer` if the system has all of it cached. Some file systems never do this.
+/// Fills `buffer` if the whole range is in the page cache. Some file systems do not support this.
 #[cfg(target_env = "gnu")]
 pub(crate) fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
     let part = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
