@@ -8,6 +8,10 @@ permissions:
   contents: read
 jobs:
   check:
+    strategy:
+      fail-fast: false
+      matrix:
+        script: [.ci/run, .ci/long extended]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     # .ci/tools installs Debian's packages. The tests make namespaces and mounts.
@@ -19,7 +23,7 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: ${{ matrix.script }}
   # The README's commands on the other platforms.
   platforms:
     strategy:

@@ -1,4 +1,4 @@
-"""`shipped.py PROGRAMS` parses the deployment files and the documentation's examples. It is part of `e2e packages`.
+"""`shipped.py PROGRAMS` parses the deployment files and the documentation's examples. `e2e shipped` runs it.
 
 Each file and each code block needs an entry in FILES or BLOCKS, so a new kind fails until it has a parser. An entry is
 a function, or the name of the test that covers it. Commands of z4 and z4t go through the real programs.

@@ -20,6 +20,9 @@ pub(crate) struct Arguments {
     /// changes.
     #[arg(long, value_name = "COMMIT", num_args = 0..=1, default_missing_value = "HEAD")]
     changed: Option<String>,
+    /// Skip the check of the API documentation, which takes minutes.
+    #[arg(long)]
+    no_docs: bool,
 }
 
 impl Arguments {
@@ -62,7 +65,7 @@ pub(crate) fn lint(arguments: &Arguments) -> Result<()> {
     ]))?;
 
     crates.retain(|each| each.has_library);
-    if crates.is_empty() {
+    if arguments.no_docs || crates.is_empty() {
         return Ok(());
     }
     let mut doc = cargo();

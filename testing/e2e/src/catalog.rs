@@ -14,6 +14,8 @@ pub(crate) enum Test {
     Python,
     /// Use the dashboard in Chromium, and check each page with axe-core. Log in at an OpenID Connect provider.
     Browser,
+    /// Check sessions and permissions in the dashboard, and tokens and JWTs at every door.
+    Logins,
     /// Let Prometheus watch a cluster, and make the fault of each alert.
     Monitoring,
     /// Move all hosts, empty the disk of one, and start one from an old disk.
@@ -40,6 +42,8 @@ pub(crate) enum Test {
     Backup,
     /// Make the archive, the .deb, the wheels, the chart and the site, and try them. With --long: fully compressed.
     Packages,
+    /// Parse the deployment files and the documentation's examples.
+    Shipped,
     /// Run every command of etcdctl.
     Etcdctl,
     /// Send the same HTTP requests to z4 and to etcd, and compare the answers.
@@ -137,7 +141,9 @@ pub(crate) enum Test {
 pub(crate) enum Suite {
     /// What `.ci/run` runs for each change.
     Quick,
-    /// What `.ci/long` adds to that.
+    /// What `.ci/long extended` runs. These are just as repeatable, but do not fit into the time budget of `.ci/run`.
+    Extended,
+    /// What `.ci/long programs` runs every night.
     Slow,
 }
 
@@ -150,10 +156,11 @@ impl Test {
     fn suite(self) -> Option<Suite> {
         use Test::*;
         match self {
-            Conformance | Python | Browser | Monitoring | Disasters | Mistakes | Standby | Rescue | Lives
-            | Report | Stalls | Salvage | Damage | Backup | Packages | Etcdctl | Gateway | Secured
-            | Neighbours | Upgrade | Outbox | Sqs | Webhooks | Django | Clients | Coredns | Crash | Costs
-            | Fleet | Releases | Sql | Containment => Some(Suite::Quick),
+            Conformance | Python | Logins | Disasters | Rescue | Report | Damage | Containment | Backup
+            | Shipped | Etcdctl | Gateway | Secured | Upgrade | Outbox | Sqs | Webhooks | Django
+            | Coredns | Crash | Costs | Releases | Sql => Some(Suite::Quick),
+            Browser | Monitoring | Mistakes | Lives | Standby | Stalls | Salvage | Packages | Neighbours
+            | Clients | Fleet => Some(Suite::Extended),
             Mixed | RealUpgrade | Json | Million | Accounts | Kubernetes | Migration | Patroni
             | SqlClients | SqlCorpus | EtcdClients | SqsClients | CeleryFaults | CeleryVersions
             | CelerySuite | Airflow | Batch | Walk | Starts | Shop => Some(Suite::Slow),
@@ -186,7 +193,8 @@ impl fmt::Display for Test {
 pub(crate) fn list() {
     for (suite, title) in [
         (Some(Suite::Quick), "--suite quick, which .ci/run runs"),
-        (Some(Suite::Slow), "--suite slow, which .ci/long runs"),
+        (Some(Suite::Extended), "--suite extended, which .ci/long extended runs"),
+        (Some(Suite::Slow), "--suite slow, which .ci/long programs runs"),
         (None, "only by name"),
     ] {
         say!("{title}:");

@@ -8,8 +8,8 @@ use anyhow::{Result, ensure};
 use crate::catalog::{Suite, Test};
 use crate::workspace::Programs;
 
-/// The quick suite judges a change, so its random choices are the same in every run.
-const QUICK_SEED: u64 = 1;
+/// The quick and extended suites judge a change, so their random choices are the same in every run.
+const FIXED_SEED: u64 = 1;
 
 /// Options of `e2e`.
 #[derive(clap::Args)]
@@ -41,7 +41,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub(crate) hosts: Option<u8>,
     /// For crash, costs, damage, report, shop and starts: the seed of their random choices. Default: 1 in the quick
-    /// suite, and otherwise a new one.
+    /// and extended suites, and otherwise a new one.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
     /// For report and shop: how long to make faults. For steady: the length of each phase. For costs: how long to
@@ -89,7 +89,8 @@ impl Arguments {
             format!("--minutes={}", self.minutes),
         ];
         words.extend(self.hosts.map(|hosts| format!("--hosts={hosts}")));
-        let seed = self.seed.or((self.suite == Some(Suite::Quick)).then_some(QUICK_SEED));
+        let is_repeatable = matches!(self.suite, Some(Suite::Quick | Suite::Extended));
+        let seed = self.seed.or(is_repeatable.then_some(FIXED_SEED));
         words.extend(seed.map(|seed| format!("--seed={seed}")));
 
         let flags = [

@@ -133,6 +133,8 @@ fn run_one(test: Test, programs: &Path, arguments: &Arguments) -> Result<()> {
         Test::Airflow => scripts::run(scripts::AIRFLOW, programs, more),
         Test::CeleryFaults => scripts::run(scripts::CELERY_FAULTS, programs, more),
         Test::Browser => scripts::run(scripts::BROWSER, programs, more),
+        Test::Logins => scripts::run(scripts::LOGINS, programs, more),
+        Test::Shipped => scripts::run(scripts::SHIPPED, programs, more),
         Test::Accounts => scripts::run(scripts::ACCOUNTS, programs, more),
         Test::Million => scripts::run(scripts::MILLION, programs, more),
         Test::Packages if long => scripts::run(scripts::PACKAGES, programs, more),

@@ -35,12 +35,16 @@ pub(crate) const CELERY_SUITE: &str =
     r#"with redis with celery-suite python clients/python/tests/celery_suite.py "$@""#;
 pub(crate) const AIRFLOW: &str = "with airflow python clients/python/tests/airflow_faults.py";
 pub(crate) const BROWSER: &str = r#"pytest --quiet crates/doors/dashboard/tests/browser \
-    --ignore-glob '*/test_million.py' --ignore-glob '*/test_service_accounts.py' "$@""#;
+    --ignore-glob='*/test_'{million,service_accounts,security,tokens}.py "$@""#;
+pub(crate) const LOGINS: &str =
+    r#"pytest --quiet crates/doors/dashboard/tests/browser/test_{security,tokens}.py "$@""#;
 pub(crate) const ACCOUNTS: &str =
     "pytest --quiet crates/doors/dashboard/tests/browser/test_service_accounts.py";
 pub(crate) const MILLION: &str = "pytest --quiet crates/doors/dashboard/tests/browser/test_million.py";
-pub(crate) const PACKAGES: &str = r#"with systemd with release with parsers python testing/e2e/shipped.py "$PROGRAMS"
-    deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
+pub(crate) const SHIPPED: &str =
+    r#"with systemd with release with parsers python testing/e2e/shipped.py "$PROGRAMS""#;
+pub(crate) const PACKAGES: &str =
+    r#"deploy/package.sh "$PROGRAMS" "$SCRATCH" sbom archive deb wheel chart site workflows"#;
 pub(crate) const SQL: &str = r#"python testing/e2e/sql-clients/check.py "$PROGRAMS" prompt pymysql"#;
 pub(crate) const SQL_CLIENTS: &str = r#"testing/e2e/sql-clients/run.sh clients "$@""#;
 pub(crate) const SQL_CORPUS: &str = "testing/e2e/sql-clients/run.sh corpus";
