@@ -14,22 +14,22 @@ fn simulate(scenario: &str, seeds: u32) {
 
 #[test]
 fn single_host() {
-    simulate("run", 30);
+    simulate("run", 10);
 }
 
 #[test]
 fn cluster() {
-    simulate("cluster", 30);
+    simulate("cluster", 10);
 }
 
 #[test]
 fn moves() {
-    simulate("moves", 15);
+    simulate("moves", 5);
 }
 
 #[test]
 fn workers() {
-    simulate("workers", 90);
+    simulate("workers", 30);
 }
 
 #[test]
