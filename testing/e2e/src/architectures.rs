@@ -20,7 +20,7 @@ use z4_testkit::{Server, Servers, TIMEOUT, say};
 use crate::store::WAIT;
 use crate::{mixed, tools};
 
-/// An emulated host without optimisation must keep up with this.
+/// Low enough for a debug build to keep up under emulation.
 const PUSHES_PER_SECOND: f64 = 100.0;
 /// How many tasks must be consumed under each leader.
 const TASKS_PER_LEADER: u64 = 200;

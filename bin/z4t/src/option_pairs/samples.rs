@@ -41,7 +41,7 @@ pub(super) struct Sample {
     pub(super) never_succeeds: Vec<String>,
     /// Whether the output is a file with its own syntax, even with `-o json`.
     pub(super) prints_file: bool,
-    /// Whether plain `cargo test` tries the options only alone, and leaves the pairs to `.ci/long`.
+    /// Whether plain `cargo test` tries each option only on its own, and leaves the pairs to `.ci/long`.
     pub(super) has_slow_pairs: bool,
 }
 

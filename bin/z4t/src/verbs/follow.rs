@@ -1,7 +1,7 @@
 //! Reasons to end for commands that run for a long time: a signal, a time limit, or a reader that has gone away.
 //!
 //! A program that reads our output may end at any time (`… | head -1`), and nobody has seen what is in the pipe then.
-//! The kernel knows both: `poll` tells that nobody reads any more, and [`is_pipe_drained`] that no bytes are unread.
+//! The kernel knows both: `poll` reports a closed pipe, and [`is_pipe_drained`] reports an empty one.
 
 use std::fs::File;
 use std::io::stdout;
@@ -64,7 +64,7 @@ pub(super) fn has_read_line() -> bool {
     !is_gone() || is_read()
 }
 
-/// Returns whether nobody reads our output any more.
+/// Returns whether the reader of our output has gone away.
 fn is_gone() -> bool {
     // macOS reports a hang-up only to those who ask for some event.
     poll_output(PollFlags::OUT, 0).intersects(PollFlags::ERR | PollFlags::HUP)

@@ -15,7 +15,7 @@ use crate::{Space, Urgency};
 /// `OPEN_MAX` in `<sys/syslimits.h>`: a limit for open files that every version of macOS accepts.
 const OPEN_MAX: u64 = 10_240;
 
-/// Tells any thread how much CPU time one thread has used. Unlike elapsed time, that does not grow while other programs
+/// Lets other threads read a thread's CPU time. Unlike elapsed time, that does not grow while other programs
 /// have the core.
 #[derive(Debug, Clone, Copy)]
 pub struct CpuClock(ThreadId);
@@ -36,7 +36,7 @@ impl CpuClock {
     }
 }
 
-/// A view of what one thread is doing, for other threads.
+/// Lets other threads inspect a thread's state.
 #[derive(Debug)]
 pub struct ThreadState(ThreadId);
 

@@ -1,4 +1,4 @@
-//! The CPU time, state and priorities of single threads on Linux.
+//! The CPU time, state and priorities of individual threads on Linux.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +18,7 @@ mod class {
     pub(super) const IDLE: u16 = 3;
 }
 
-/// Tells any thread how much CPU time one thread has used. Unlike elapsed time, that does not grow while other programs
+/// Lets other threads read a thread's CPU time. Unlike elapsed time, that does not grow while other programs
 /// have the core.
 #[derive(Debug, Clone, Copy)]
 pub struct CpuClock(libc::clockid_t);
@@ -48,7 +48,7 @@ fn nanoseconds(time: libc::timespec) -> u64 {
     u64::try_from(time.tv_sec).map_or(0, |seconds| seconds * 1_000_000_000 + time.tv_nsec as u64)
 }
 
-/// A view of what one thread is doing, for other threads.
+/// Lets other threads inspect a thread's state.
 #[derive(Debug)]
 pub struct ThreadState(Option<File>);
 
