@@ -6,7 +6,7 @@
 # are kept by hand, so some encoders and helpers of reads are still counted.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-other_files='/(rustc|tests|reads|salvage|lost|regroup|check|health|shares|absence|pending|explain|sender|growth)(/|\.rs)'
+other_files='/(rustc|tests|reads|salvage|regroup|check|health|shares|lease_absence|deadlines|explain|sender|growth)(/|\.rs)'
 other_functions=$(grep -v '^#' xtask/apply-coverage.ignore)
 
 tools=${Z4_TOOLS:-${XDG_CACHE_HOME:-$HOME/.cache}/z4-tools}/real/coverage

@@ -9,9 +9,9 @@
 //!
 //! # Invariants
 //! - Elapsed time never goes back. An entry with an earlier one is applied at the elapsed time of the entry before
-//!   it. The wall clock can go back: see `clock_change.rs`.
+//!   it. The wall clock can go back: see `clock/change.rs`.
 //! - The time and memory that an entry takes are bounded by its size, by the limits in `z4_types::limits`, and by
-//!   its work budget (`budget.rs`).
+//!   its work budget (`containment/budget.rs`).
 
 mod ack;
 mod advance;
@@ -23,7 +23,6 @@ mod fail;
 mod fire;
 mod import;
 mod lease;
-mod lift;
 mod link;
 mod nack;
 mod no_report;
@@ -33,6 +32,7 @@ mod pause_schedule;
 mod purge;
 mod redrive;
 mod release;
+mod release_holds;
 mod renew;
 mod requeue;
 mod retroactive;
@@ -51,15 +51,15 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::{BUCKETS, BucketId, Time};
 
 use crate::bucket::Bucket;
-use crate::budget::WorkKind;
 use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
 use crate::command::Target;
-use crate::copy::Tracked;
-use crate::link::Standings;
+use crate::containment::budget::WorkKind;
 use crate::machine::Machine;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::{key, write_policies};
 use crate::settings::Policies;
+use crate::transfer::copy::Tracked;
+use crate::workflow::link::Standings;
 use crate::{Fault, Store};
 
 /// The largest number of rows that one `Advance` handles, even if it asks for more. This takes a few milliseconds.

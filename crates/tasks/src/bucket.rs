@@ -4,7 +4,7 @@
 //! lease tokens and etags. So a bucket can move to another shard: copy its rows ([`key::ranges`]), and open it there.
 //!
 //! All data is in rows. In memory there are only the counters, the queue records with their settings (a few words
-//! for each queue), and the position of the first row of some indexes ([`crate::head`]). Counters and records that
+//! for each queue), and the position of the first row of some indexes ([`crate::rows::head`]). Counters and records that
 //! have changed are written once, at the end of an entry.
 //!
 //! # Invariants
@@ -22,20 +22,20 @@ use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
-use crate::absence::Absence;
-use crate::budget::{WorkBudget, WorkKind};
-use crate::chunks::Chunks;
+use crate::containment::budget::{WorkBudget, WorkKind};
+use crate::counts::tally::Tally;
 use crate::events::Streams;
 use crate::fair::Gate;
-use crate::head::{Head, Point, locate, sooner};
-use crate::news::News;
-use crate::paused::Paused;
+use crate::groups::chunks::Chunks;
+use crate::lifecycle::lease_absence::Absence;
+use crate::lifecycle::notifications::News;
 use crate::queue::Queue;
-use crate::queues::{QUEUES_PER_BUCKET_MAX, Queues};
+use crate::queue::paused::Paused;
+use crate::queue::table::{QUEUES_PER_BUCKET_MAX, Queues};
+use crate::rows::head::{Head, Point, locate, sooner};
 use crate::rows::{Meta, QueueRecord, key};
+use crate::schedule::slots::Slots;
 use crate::settings::{Effective, Policies};
-use crate::slots::Slots;
-use crate::tally::Tally;
 use crate::{EndedAttempt, Fault, Read, Store};
 
 /// How much later than possible an idle shard may delete old data. Nobody waits for that, and each log entry costs a
@@ -138,7 +138,7 @@ pub(crate) struct Bucket {
     /// The queues that have groups. Invariant: exactly those whose `groups` is not `None`.
     pub(crate) grouped: BTreeSet<u32>,
     /// Queues in which tasks wait for a failed task although their group is not serial any more. See
-    /// `apply/lift.rs`.
+    /// `apply/release_holds.rs`.
     pub(crate) needless_holds: BTreeSet<u32>,
     /// The number of groups in all queues. Invariant: the sum of their `groups_counted`.
     pub(crate) groups_open: usize,
@@ -162,7 +162,7 @@ pub(crate) struct Bucket {
     pub(crate) requests: Cell<Head>,
     /// The event streams of the queues.
     pub(crate) streams: Streams,
-    /// Whether tasks have ended and those that wait for them must still be told (see `after`). `None`: not known.
+    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`). `None`: not known.
     pub(crate) endings: Cell<Option<bool>>,
     /// Whether the current log entry has added notices for other buckets (see `link`).
     pub(crate) has_new_notices: bool,
@@ -193,7 +193,7 @@ pub(crate) struct Bucket {
     pub(crate) running: Option<WorkScope>,
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
-    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `culprit.rs` can find the bucket.
+    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `containment/culprit.rs` can find the bucket.
     pub(crate) is_finishing: bool,
 }
 
@@ -339,7 +339,7 @@ impl Bucket {
     pub(crate) fn finish(&mut self, store: &mut dyn Store, cleans_up: bool) -> Result<Vec<u8>, Fault> {
         self.is_finishing = true;
         self.metered(store, WorkKind::Background, |bucket, store| {
-            bucket.lift_some(store)?;
+            bucket.release_some_holds(store)?;
             bucket.process_some_endings(store)
         })?;
         self.write_lines(store);

@@ -12,7 +12,7 @@ macro_rules! ensure {
     };
 }
 
-mod after;
+mod dependencies;
 mod events;
 mod groups;
 mod hand_over;
@@ -25,18 +25,18 @@ use z4_machine::bug_log;
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use crate::bucket::{Bucket, Counts};
-use crate::head::{First, Head, Point, sooner};
-use crate::keys::{Holder, read_end};
+use crate::counts::due_counts::step_of;
+use crate::counts::stats::QueueStats;
+use crate::lifecycle::retention::Finished;
 use crate::machine::Machine;
 use crate::queue::Queue;
-use crate::retention::Finished;
+use crate::rows::head::{First, Head, Point, sooner};
 use crate::rows::{
     Config, LeaseRow, Member, Meta, QueueRecord, Remembered, Scheduled, State, key, read_body, read_policies,
     read_time,
 };
 use crate::settings::Policies;
-use crate::stats::QueueStats;
-use crate::steps::step_of;
+use crate::workflow::unique_keys::{Holder, read_end};
 use crate::{Fault, Read};
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
@@ -163,7 +163,7 @@ impl Bucket {
         let (mut keys, key_ends) = (read(b'K')?.into_iter().collect::<BTreeMap<_, _>>(), read(b'Z')?);
 
         let mut holders: BTreeMap<Vec<u8>, usize> = BTreeMap::new();
-        let mut edges = after::Seen::read(self.id, store).map_err(|fault| fault.what)?;
+        let mut edges = dependencies::Seen::read(self.id, store).map_err(|fault| fault.what)?;
         let mut groups = groups::Seen::read(self, store).map_err(|fault| fault.what)?;
         for (key, value) in &bodies {
             let id = key::read_id(key).map_err(text)?;
@@ -223,7 +223,7 @@ impl Bucket {
             ensure!(state.token.0 == 0 || tokens.insert(state.token), "token {} is used twice", state.token);
             ensure!(state.failures <= state.deliveries, "task {id} failed more often than it was delivered");
             groups.task(self, id, &item, &state, row.is_some())?;
-            edges.open.insert(crate::after::final_end(id), !state.phase.is_finished());
+            edges.open.insert(crate::workflow::dependencies::final_end(id), !state.phase.is_finished());
             edges.open.insert(id, !state.phase.is_finished() && state.phase != TaskState::Dead);
             ensure!(
                 state.phase == TaskState::Blocked || state.blockers == 0,

@@ -40,7 +40,7 @@ pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u3
 
 use crate::Fault;
 use crate::command::{Command, Condition, NewTask, Report, Verdict};
-use crate::link::Standings;
+use crate::workflow::link::Standings;
 use fields::put_queue;
 
 /// The size of a log entry's header in bytes: version, elapsed time, difference to the wall clock, and number of

@@ -20,13 +20,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Duration, Priority, QueueName, RequestId, TaskId, Token};
 
-use crate::batch::{BatchStep, OpenBatch};
-use crate::hand_over::{Offer, RowId};
-use crate::link::{LinkStep, Standings};
-use crate::owner::Owner;
-use crate::requeue::RequeueStep;
+use crate::lifecycle::lease_owner::Owner;
 use crate::settings::{Patch, Policies};
 use crate::transfer::MoveStep;
+use crate::workflow::batch::{BatchStep, OpenBatch};
+use crate::workflow::hand_over::{Offer, RowId};
+use crate::workflow::link::{LinkStep, Standings};
+use crate::workflow::requeue::RequeueStep;
 
 pub use crate::settings::SetGroup;
 pub use crate::task::check::Invalid;

@@ -30,6 +30,7 @@
 //! # Caveats
 //! - There are no events for extending a lease, and for deleting a finished task that was kept.
 
+pub(crate) mod event;
 mod streams;
 
 pub(crate) use streams::{Stream, Streams};
@@ -37,7 +38,7 @@ pub(crate) use streams::{Stream, Streams};
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::event::{EventKind, Facts};
+use crate::events::event::{EventKind, Facts};
 use crate::queue::Queue;
 use crate::rows::{ClosedStream, State, StreamRow, key, write_event};
 use crate::{Fault, Read, Store};

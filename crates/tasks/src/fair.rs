@@ -142,7 +142,7 @@ pub(crate) use limits::{Gate, GroupLimits, Limits, TokenBucket};
 pub(crate) use read_ahead::ReadAhead;
 
 use crate::Fault;
-use crate::head::Point;
+use crate::rows::head::Point;
 use group::{Line, Tags};
 use names::Names;
 use ready::ReadyGroups;
@@ -211,7 +211,7 @@ pub(crate) struct Groups {
     /// The numbers of groups whose rows have to be written. May contain duplicates. Invariant: empty between log
     /// entries, and contains each group whose `is_dirty` is set.
     dirty: Vec<u32>,
-    /// Groups that still wait for a failed task although they are not serial any more (see `apply/lift.rs`).
+    /// Groups that still wait for a failed task although they are not serial any more (see `apply/release_holds.rs`).
     /// Invariant: contains all such groups, but may also contain others.
     needless_holds: BTreeSet<u32>,
     /// How long a task has to wait until it becomes more urgent by one priority. `None`: it never does.

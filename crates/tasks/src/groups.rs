@@ -11,16 +11,18 @@
 //! - When many groups become due at the same moment, the next lease has to look at all of them. For a million
 //!   groups, this takes a quarter of a second. An Advance can do it in smaller parts, see [`Bucket::next_recheck`].
 
+pub(crate) mod chunks;
+
 use std::cmp::Ordering;
 
 use z4_types::limits::GROUPS_PER_SHARD_MAX;
 use z4_types::{Duration, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
-use crate::chunks::GroupLine;
 use crate::fair::{Groups, Hold, Number};
-use crate::head::{First, Point, locate, sooner};
+use crate::groups::chunks::GroupLine;
 use crate::queue::{Queue, limits_of};
+use crate::rows::head::{First, Point, locate, sooner};
 use crate::rows::{Member, State, key, read_group_settings, read_unlabelled_body};
 use crate::{Fault, Read, Store};
 

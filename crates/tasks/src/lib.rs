@@ -86,11 +86,11 @@
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
 //! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.
-//! - What is remembered of each attempt: `attempts.rs`. Which finished tasks stay: `recent.rs`, `retention.rs`.
-//! - A task can wait for others: `after.rs`, and `link.rs` if they are in another bucket.
-//! - Follow-ups and dead letters get to their queues by `hand_over.rs`. Tasks can be counted together: `batch.rs`.
-//! - Work that triggers a bug is left out: `culprit.rs` names it, and `quarantine.rs` skips it.
-//! - How much work a log entry may do: `budget.rs`, `meter.rs`.
+//! - What is remembered of each attempt: `lifecycle/attempts.rs`. Which finished tasks stay: `lifecycle/recent.rs`, `lifecycle/retention.rs`.
+//! - A task can wait for others: `workflow/dependencies.rs`, and `workflow/link.rs` if they are in another bucket.
+//! - Follow-ups and dead letters get to their queues by `workflow/hand_over.rs`. Tasks can be counted together: `workflow/batch.rs`.
+//! - Work that triggers a bug is left out: `containment/culprit.rs` names it, and `containment/quarantine.rs` skips it.
+//! - How much work a log entry may do: `containment/budget.rs`, `containment/meter.rs`.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
 //! - Choosing the next task is simple, as above, until tasks have groups that must share a queue fairly:
 //!   `fair.rs`.
@@ -100,101 +100,53 @@
 //! - Putting commands into entries, waking consumers and answering callers: `z4-task-shard`.
 //! - Storing rows on disk: `z4-store`. This crate only declares what it needs, as the trait [`Store`].
 
-mod absence;
-mod after;
 mod apply;
-mod attempt;
-mod attempts;
-mod batch;
-mod breaker;
 mod bucket;
-mod budget;
-mod cached_map;
-mod cause;
 mod check;
-mod chunks;
-mod clock_change;
+mod clock;
 mod codec;
 pub mod command;
-mod config;
-mod copy;
-mod culprit;
-mod dead_letters;
-mod dedup;
-mod due;
-mod etags;
-mod event;
+mod containment;
+mod counts;
 mod events;
 mod fair;
-mod gone;
 mod groups;
-mod hand_over;
-mod head;
 mod health;
-mod index;
-mod keys;
-mod link;
-mod lost;
+mod lifecycle;
 mod machine;
-mod meter;
-mod news;
 pub mod outcome;
-mod outgoing;
-mod owner;
-mod paused;
-mod pending;
-mod prefetch;
-mod prompt;
-mod quarantine;
 mod queue;
-mod queues;
 mod reads;
-mod recent;
-mod regroup;
-mod requeue;
-mod retention;
-mod retry;
+mod request_ids;
 mod rows;
 mod salvage;
 mod schedule;
 mod settings;
-mod shares;
-mod signature;
-mod slots;
-mod stats;
-mod steps;
-mod stored_texts;
-mod tally;
 mod task;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod workflow;
 
-pub use after::{BLOCKERS_SHOWN_MAX, task_of};
-pub use attempt::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
-pub use attempts::attempts;
-pub use batch::home::{batch, batches, batches_in};
-pub use batch::part::batch_part;
-pub use batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
-pub use cause::{Cause, Location};
 pub use codec::{
     EntryBuilder, EntryCompressor, changes_tasks, decode, decode_entry, encode, encode_create, entry_time,
     involves_other_shard, is_settle, with_condition, with_standings,
 };
 pub use command::Invalid;
-pub use config::QueueConfig;
-pub use copy::Chunk;
-pub use dead_letters::DEAD_LETTER_MOVES_MAX;
-pub use event::{Event, EventKind};
-pub use hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow};
+pub use counts::shares::{Scarce, Shares, Tenant};
+pub use counts::stats::{DueCounts, QueueStats};
+pub use counts::tally::Tally;
+pub use events::event::{Event, EventKind};
 pub use health::{CommonError, Failing, Outcomes, Share, Skip, Troubles};
-pub use link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+pub use lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
+pub use lifecycle::attempts::attempts;
+pub use lifecycle::cause::{Cause, Location};
+pub use lifecycle::lease_owner::Owner;
+pub use lifecycle::notifications::{News, Revocation, TaskEnd};
 pub use machine::{Machine, move_state};
-pub use news::{News, Revocation, TaskEnd};
 pub use outcome::Taken;
-pub use outgoing::outgoing;
-pub use owner::Owner;
-pub use paused::Paused;
+pub use queue::config::QueueConfig;
+pub use queue::paused::Paused;
 pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, FailureDetails,
     Failures, Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease,
@@ -205,8 +157,6 @@ pub use reads::{
     list, list_newest, open_with_key, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes,
     result, schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
 };
-pub use regroup::{Outline, Regrouping};
-pub use requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
 pub use salvage::{Surroundings, lost_tasks, salvage};
 pub use schedule::{
     DueSlot, LastRun, Overlap, Schedule, ScheduleCounts, ScheduleInfo, SchedulePatch, SlotFate, SlotRecord,
@@ -216,8 +166,16 @@ pub use settings::{
     Breaker, Effective, Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Rate, Retention,
     Settings, check_pattern,
 };
-pub use shares::{Scarce, Shares, Tenant};
-pub use stats::{DueCounts, QueueStats};
-pub use tally::Tally;
+pub use transfer::copy::Chunk;
+pub use transfer::regroup::{Outline, Regrouping};
 pub use transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
+pub use workflow::batch::home::{batch, batches, batches_in};
+pub use workflow::batch::part::batch_part;
+pub use workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
+pub use workflow::dead_letters::DEAD_LETTER_MOVES_MAX;
+pub use workflow::dependencies::{BLOCKERS_SHOWN_MAX, task_of};
+pub use workflow::hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, SourceRow};
+pub use workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+pub use workflow::outgoing::outgoing;
+pub use workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
 pub use z4_machine::{Fault, MemoryStore, Read, Store, Visit};

@@ -13,6 +13,8 @@
 //! - After a [`Fault`], memory and rows may differ. The replica must roll back, and read its rows again.
 //! - A shard can have at most `QUEUES_PER_SHARD_MAX` queues.
 
+pub(crate) mod deadlines;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,18 +23,18 @@ use z4_machine::bug_log::{self, BugLog, Quarantine};
 use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
 
 use crate::bucket::{Bucket, Counts};
-use crate::budget::WorkKind;
-use crate::config::QueueConfig;
-use crate::copy::Copier;
-use crate::head::sooner;
-use crate::pending::Pending;
+use crate::containment::budget::WorkKind;
+use crate::counts::stats::{DueCounts, QueueStats};
+use crate::counts::tally::Tally;
+use crate::machine::deadlines::Pending;
 use crate::queue::Queue;
+use crate::queue::config::QueueConfig;
+use crate::rows::head::sooner;
 use crate::rows::{Meta, key, read_policies, read_time, write_time};
 use crate::schedule::DueSlot;
 use crate::settings::{Effective, Policies, Settings};
-use crate::stats::{DueCounts, QueueStats};
-use crate::tally::Tally;
 use crate::transfer::MoveState;
+use crate::transfer::copy::Copier;
 use crate::{EndedAttempt, Fault, GroupCursor, GroupInfo, GroupPage, Read, Store};
 
 /// At the end of a log entry, each bucket for which the entry had a command deletes some of its old data. Other
@@ -328,7 +330,7 @@ impl Machine {
     }
 
     /// Returns how many tasks of `queue` are due at `now`, and how many will be due soon. Returns `None` if the
-    /// queue does not exist. This takes the same time however many tasks are waiting: see the module `steps`.
+    /// queue does not exist. This takes the same time however many tasks are waiting: see the module `counts/due_counts.rs`.
     ///
     /// # Errors
     /// If storage fails.

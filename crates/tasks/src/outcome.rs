@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Token};
 
 use crate::command::PurgeCursor;
-use crate::hand_over::{Receipt, RowId};
-use crate::link::LinkAnswer;
-use crate::requeue::Requeue;
 use crate::settings::GroupSettings;
 use crate::transfer::MoveState;
+use crate::workflow::hand_over::{Receipt, RowId};
+use crate::workflow::link::LinkAnswer;
+use crate::workflow::requeue::Requeue;
 
 /// The answer to one command of a log entry. The answers are in the order of the commands.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,12 @@
 //! settings, and for each priority in use a *line*: how many tasks of this priority are waiting, and which of them
 //! comes first.
 
+pub(crate) mod breaker;
+pub(crate) mod config;
+pub(crate) mod etags;
+pub(crate) mod paused;
+pub(crate) mod table;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +17,17 @@ use std::sync::Arc;
 use z4_types::{Millis, QueueName, Token};
 
 use crate::Fault;
+use crate::counts::due_counts::Steps;
+use crate::counts::prompt::Prompt;
+use crate::counts::stats::QueueStats;
+use crate::counts::tally::Tally;
 use crate::events::Stream;
 use crate::fair::{GroupLimits, Groups, Limits};
-use crate::head::Head;
 use crate::health::Health;
-use crate::paused::Paused;
-use crate::prompt::Prompt;
+use crate::queue::paused::Paused;
+use crate::rows::head::Head;
 use crate::rows::{Config, QueueRecord, RecentIndex, RecentRow, Served};
 use crate::settings::{Effective, GroupSettings};
-use crate::stats::QueueStats;
-use crate::steps::Steps;
-use crate::tally::Tally;
 
 /// The waiting tasks of a queue that have the same priority and no group. The tasks themselves are in storage,
 /// sorted by due time.

@@ -8,12 +8,12 @@
 //!   lease has ended.
 
 mod ahead;
+mod dependents;
 mod events;
 mod explain;
 mod explain_queue;
 mod export;
 mod failures;
-mod followers;
 mod footprint;
 mod forecast;
 mod groups;
@@ -26,12 +26,12 @@ mod setup;
 mod survey;
 
 pub use ahead::bodies_coming_due;
+pub use dependents::{Follower, buckets_with_followers, followers};
 pub use events::{EventFilter, EventPage, Events, Position, ResumeToken, Start, events};
 pub use explain::{AHEAD_MAX, Why, explain};
 pub use explain_queue::{GROUPS_COUNTED_MAX, HeldGroups, Hold, explain_queue};
 pub use export::{TaskLine, export, export_by_id, is_exported_row};
 pub use failures::{FailureCount, FailureDetails, Failures, failures};
-pub use followers::{Follower, buckets_with_followers, followers};
 pub use footprint::{footprint, queue_numbers, recent_bytes};
 pub use forecast::{ComingDue, Periods, coming_due};
 pub use groups::{GroupCursor, GroupInfo, GroupPage};
@@ -52,12 +52,12 @@ use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
 use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
 
 use crate::command::{OnFailure, Retry};
-use crate::index::state_row;
-use crate::keys::holder;
+use crate::counts::stats::QueueStats;
+use crate::lifecycle::index::state_row;
+use crate::lifecycle::retention::read_result;
 use crate::outcome::Pick;
-use crate::retention::read_result;
 use crate::rows::{self, Meta, QueueRecord, State, Texts, key, read_body};
-use crate::stats::QueueStats;
+use crate::workflow::unique_keys::holder;
 use crate::{Cause, Fault, LatestAttempt, Read};
 
 /// What a consumer gets with a leased task, in addition to the fields of [`Pick`].
@@ -275,7 +275,7 @@ pub fn by_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Option<T
     }
 }
 
-/// Returns the open tasks that have this key: the one that holds it, and the one that waits behind that (see `keys`).
+/// Returns the open tasks that have this key: the one that holds it, and the one that waits behind that (see `workflow/unique_keys.rs`).
 ///
 /// # Errors
 /// If storage fails.

@@ -3,19 +3,24 @@
 //! # Not here
 //! - Which rows a task has at a time: `index` moves a task between its rows, and `check` verifies them.
 
+pub(crate) mod cached_map;
 mod config;
 mod event;
 mod group;
+pub(crate) mod head;
 mod history;
 pub(crate) mod key;
 mod lease;
 mod moves;
+pub(crate) mod prefetch;
 mod queue;
 mod recent;
 mod request;
 mod run;
 mod schedule;
+pub(crate) mod signature;
 mod state;
+pub(crate) mod stored_texts;
 
 pub(crate) use config::{Config, read_policies, write_policies};
 pub(crate) use event::{ClosedStream, StreamRow, read_event, read_event_head, write_event};

@@ -17,8 +17,9 @@
 //! - This runs on one replica only, and the others copy the result. So it may change without a cluster version.
 
 mod hand_over;
+pub(crate) mod lost_rows;
+mod other_rows;
 mod queues;
-mod rest;
 mod tasks;
 mod traces;
 
@@ -26,8 +27,8 @@ use z4_machine::DamagedRows;
 use z4_types::{BucketId, BucketSet, ClusterVersion, Losses, Millis, Time};
 
 use crate::bucket::Bucket;
+use crate::counts::due_counts::STEP_MS;
 use crate::rows::{Meta, QueueRecord, Remembered, key, read_time, write_policies, write_time};
-use crate::steps::STEP_MS;
 use crate::transfer::{Attempt, MoveState, Phase};
 use crate::{Fault, Machine, Policies, move_state};
 use traces::Traces;
@@ -155,15 +156,15 @@ fn rebuild(
         rows.clear(&prefix(*letter, id))?;
     }
     let counted = queues::reset(rows, id, shard.time, floor, losses)?;
-    rest::keep_whole_streams(rows, id, losses)?;
-    rest::keep_reserved_keys(rows, id)?;
+    other_rows::keep_whole_streams(rows, id, losses)?;
+    other_rows::keep_reserved_keys(rows, id)?;
 
     let mut bucket = Bucket::open(id, rows, shard.time, &shard.policies, &shard.standard)?;
     bucket.begin(shard.time, Vec::new());
     bucket.version = shard.version;
-    rest::index_requests(rows, &bucket)?;
+    other_rows::index_requests(rows, &bucket)?;
     tasks::index_all(rows, &mut bucket, traces, floor, losses)?;
-    rest::index_schedules(rows, &mut bucket, losses)?;
+    other_rows::index_schedules(rows, &mut bucket, losses)?;
     hand_over::count_again(rows, &mut bucket)?;
     queues::balance(&mut bucket, &counted, losses)?;
 

@@ -13,7 +13,9 @@
 //!
 //! # Not here
 //! - Cron expressions, time zones and calculating slots: `z4-cron`. Watching the clock: `z4-task-shard`.
-//! - The rows of schedules: `slots.rs`.
+//! - The rows of schedules: `schedule/slots.rs`.
+
+pub(crate) mod slots;
 
 use serde::{Deserialize, Serialize};
 use z4_types::labels::SET;
@@ -21,7 +23,7 @@ use z4_types::limits::CATCH_UP_MS_DEFAULT;
 use z4_types::{Duration, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
 use crate::command::NewTask;
-use crate::paused::Paused;
+use crate::queue::paused::Paused;
 
 /// What happens when a schedule should create a task, but its last task has not finished. A dead task counts as
 /// finished here.

@@ -16,7 +16,7 @@
 //! time.
 //!
 //! # Not here
-//! - Rows, and computing what applies: `config.rs`. What the settings do: `apply/`.
+//! - Rows, and computing what applies: `queue/config.rs`. What the settings do: `apply/`.
 //! # Caveats
 //! - If a policy sets a limit, a queue cannot say "no limit". It can set a limit that is never reached.
 

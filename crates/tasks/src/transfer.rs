@@ -10,7 +10,7 @@
 //! long as the copy takes.
 //!
 //! # Our solution
-//! The source keeps serving while the rows are copied, and notes which of the copied rows change (`copy.rs`).
+//! The source keeps serving while the rows are copied, and notes which of the copied rows change (`transfer/copy.rs`).
 //! Those are sent again. When the copy has caught up, the source *freezes* the bucket, and only the changes of the last
 //! few milliseconds are left to send.
 //! ```text
@@ -32,6 +32,9 @@
 //!   `z4-registry`.
 //!
 //! Sources: ADR-0022.
+
+pub(crate) mod copy;
+pub(crate) mod regroup;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

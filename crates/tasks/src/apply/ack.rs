@@ -1,9 +1,9 @@
-//! Ack: a consumer reports that a task is done. Whether it is then kept: `retention.rs`.
+//! Ack: a consumer reports that a task is done. Whether it is then kept: `lifecycle/retention.rs`.
 
 use z4_types::{TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::index::FoundTask;
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::Settled;
 use crate::rows::State;
 use crate::{Fault, Store};

@@ -5,7 +5,7 @@
 //!
 //! 1. End tasks whose TTL is over. This comes first, so that they are not delivered once more.
 //! 2. End leases that have expired. Their tasks have failed or are interrupted (`no_report.rs`).
-//! 3. Let go of groups that wait for a failed task although their order is no longer strict (`lift.rs`).
+//! 3. Let go of groups that wait for a failed task although their order is no longer strict (`release_holds.rs`).
 //! 4. Tell tasks that others, which they had to wait for, have ended.
 //! 5. Delete old data: request ids, keys of ended tasks, finished tasks and events. This comes last, after the other
 //!    steps of all buckets.
@@ -21,11 +21,11 @@ use z4_types::{Millis, TaskId, Time, Token};
 
 use crate::bucket::Bucket;
 use crate::codec::Malformed;
-use crate::head::{First, Head, Point};
-use crate::keys::{Holder, read_end};
 use crate::outcome::Settled;
-use crate::prefetch::{load, load_tasks};
+use crate::rows::head::{First, Head, Point};
+use crate::rows::prefetch::{load, load_tasks};
 use crate::rows::{LeaseRow, State, key};
+use crate::workflow::unique_keys::{Holder, read_end};
 use crate::{Fault, Read, Store};
 
 /// What an `Advance` command has done in one bucket.
@@ -92,7 +92,7 @@ impl Bucket {
         }
         left -= done as u32;
 
-        left -= self.lift(store, left)?;
+        left -= self.release_holds(store, left)?;
         left -= self.process_endings(store, left)?;
         let due = |first: Option<Millis>, now: Millis| first.is_some_and(|at| at <= now);
         let more = due(self.first_ttl(store)?, wall)

@@ -5,7 +5,7 @@ use z4_types::{TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
-use crate::index::FoundTask;
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::{Fault, Store};
 

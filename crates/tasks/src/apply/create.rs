@@ -11,19 +11,19 @@ use z4_machine::failpoint;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{ClusterVersion, Duration, Millis, Priority, QueueName, TaskId, TaskState};
 
-use crate::after::{Blocker, final_end};
 use crate::bucket::Bucket;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{Condition, OnConflict, OnFailure, Retry};
-use crate::dedup::EarlierRequest;
-use crate::event::{EventKind, Facts};
-use crate::index::FoundTask;
-use crate::keys::{Claim, take_unused_key};
-use crate::link::Standings;
+use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
+use crate::request_ids::EarlierRequest;
 use crate::rows::key::{self, Scope};
 use crate::rows::{Defaults, State, Texts, write_body};
 use crate::settings::Effective;
+use crate::workflow::dependencies::{Blocker, final_end};
+use crate::workflow::link::Standings;
+use crate::workflow::unique_keys::{Claim, take_unused_key};
 use crate::{Fault, Store};
 
 /// In the stored answer to a batch, this stands in place of a task id if the task was refused.

@@ -8,10 +8,10 @@ use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PRO
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use super::no_report::Unreported;
-use crate::absence::Absence;
 use crate::bucket::Bucket;
 use crate::codec::cut;
-use crate::event::{EventKind, Facts};
+use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::lease_absence::Absence;
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
 use crate::{Fault, Store};

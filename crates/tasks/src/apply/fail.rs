@@ -3,15 +3,15 @@
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
-use crate::after::Ending;
 use crate::bucket::Bucket;
 use crate::command::Retry;
-use crate::event::{EventKind, Facts};
-use crate::index::FoundTask;
+use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::backoff;
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::Settled;
-use crate::retry;
+use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, Texts, key, read_unlabelled_body};
-use crate::stored_texts::StoredText;
+use crate::workflow::dependencies::Ending;
 use crate::{Fault, Store};
 
 /// When a failed task is tried again, if it has attempts left.
@@ -49,7 +49,7 @@ impl Bucket {
             state.policy = Some((present, policy));
         }
         let wait = match next_try {
-            NextTry::ByPolicy => retry::wait(&policy, state.failures, id),
+            NextTry::ByPolicy => backoff::wait(&policy, state.failures, id),
             NextTry::After(delay) => delay,
             NextTry::Now | NextTry::Never => Duration(0),
         };
@@ -114,8 +114,8 @@ impl Bucket {
         self.write_state(store, id, before, &state, texts);
 
         self.count_dead(store, id, &state)?;
-        self.tell_end(id, TaskState::Dead, None, || texts.last_error.to_owned());
-        self.record_end(store, id, state.queue, Ending::Failed)?;
+        self.notify_waiters(id, TaskState::Dead, None, || texts.last_error.to_owned());
+        self.notify_dependents(store, id, state.queue, Ending::Failed)?;
         self.emit(store, state.queue, id, EventKind::Dead, || Facts::failed(&state, texts.last_error, None))
     }
 

@@ -15,13 +15,13 @@ use z4_types::{Duration, Millis, PlantedBug, TaskId, TaskState};
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, cut, put_item};
 use crate::command::{Due, Fire, Firing, RunSchedule};
-use crate::dedup::EarlierRequest;
 use crate::outcome::{Fired, Refusal, ScheduleRun};
+use crate::request_ids::EarlierRequest;
 use crate::rows::key::Scope;
+use crate::rows::stored_texts::StoredText;
 use crate::rows::{Definition, Progress};
+use crate::schedule::slots::definition_row;
 use crate::schedule::{LastRun, Overlap, SlotFate};
-use crate::slots::definition_row;
-use crate::stored_texts::StoredText;
 use crate::{Fault, Store};
 
 /// A task that a schedule should create, and the time for which the schedule creates it.

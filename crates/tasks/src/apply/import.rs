@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use z4_types::{ClusterVersion, Millis, Reader, Renewal, TaskId, TaskState, labels};
 
-use crate::batch::part::batch_part;
 use crate::bucket::Bucket;
 use crate::codec::{Item, put_item};
 use crate::command::{Import, NewTask, OnFailure, Past};
-use crate::event::Facts;
-use crate::index::FoundTask;
-use crate::keys::{Claim, Holder, holder};
+use crate::events::event::Facts;
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
+use crate::workflow::batch::part::batch_part;
+use crate::workflow::unique_keys::{Claim, Holder, holder};
 use crate::{EventKind, Fault, Standings, Store};
 
 /// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
@@ -104,7 +104,7 @@ impl Bucket {
         }
         let history =
             found.map(|found| self.remove_for_import(store, id, found)).transpose()?.unwrap_or_default();
-        self.forget_ending(store, id)?;
+        self.delete_tombstone(store, id)?;
         if !self.quarantine.is_empty() {
             self.delete_unneeded_endings(store, id)?;
         }

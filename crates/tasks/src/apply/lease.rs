@@ -20,19 +20,19 @@ use z4_types::limits::{
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
-use crate::budget::WorkKind;
-use crate::chunks::GroupLine;
 use crate::codec::{Malformed, RawLease, cut};
-use crate::event::{EventKind, Facts};
+use crate::containment::budget::WorkKind;
+use crate::counts::prompt::block_of;
+use crate::events::event::{EventKind, Facts};
 use crate::fair::{Groups, Number, ReadAhead};
+use crate::groups::chunks::GroupLine;
 use crate::groups::heads;
-use crate::head::{First, Head, Point};
 use crate::health::Setback;
-use crate::index::{FoundTask, put_state};
+use crate::lifecycle::index::{FoundTask, put_state};
 use crate::outcome::{Leased, Outcome, Pick};
-use crate::prefetch::{load, load_lines, load_tasks};
-use crate::prompt::block_of;
 use crate::queue::Line;
+use crate::rows::head::{First, Head, Point};
+use crate::rows::prefetch::{load, load_lines, load_tasks};
 use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
 use crate::{Fault, Read, Store};
 

@@ -1,17 +1,17 @@
-//! Link, Notify and Forget: the steps by which a task waits for a task of another bucket. `link.rs` explains them.
+//! Link, Notify and Forget: the steps by which a task waits for a task of another bucket. `workflow/link.rs` explains them.
 
 use std::iter::once;
 
 use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
-use crate::after::{Ending, read_linked_edge};
 use crate::bucket::Bucket;
 use crate::codec::{Reader, on_failure_byte};
 use crate::command::OnFailure;
-use crate::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 use crate::machine::Machine;
 use crate::rows::key::{self, Scope};
 use crate::rows::{Meta, Remembered};
+use crate::workflow::dependencies::{Ending, read_linked_edge};
+use crate::workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 use crate::{Fault, Read, Store};
 
 /// How many waiting tasks one `Notify` tells. This takes a few milliseconds.
@@ -67,7 +67,7 @@ impl Machine {
 
 impl Bucket {
     fn link(&mut self, store: &mut dyn Store, task: TaskId, to: BucketId) -> Result<Standing, Fault> {
-        match self.phase_for_follower(store, task)? {
+        match self.phase_for_dependent(store, task)? {
             None => return Ok(Standing::Unknown),
             Some(TaskState::Done) => return Ok(Standing::Done),
             Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => return Ok(Standing::Failed),
@@ -76,23 +76,23 @@ impl Bucket {
         // Links are numbered by the counter of the task ids, so the bound of an ending applies to them too.
         let link = self.meta.next_counter;
         self.meta.next_counter += 1;
-        let successor = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
-        store.insert(&key::edge(task, successor), &[on_failure_byte(OnFailure::Run)]);
+        let dependent = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
+        store.insert(&key::edge(task, dependent), &[on_failure_byte(OnFailure::Run)]);
         self.queue_mut(task.queue())?.stats.awaited += 1;
         self.failpoint("link", task.queue())?;
         Ok(Standing::Open(link))
     }
 
-    /// Turns a link of a task that has ended into a notice. `successor` is the other end of the link's edge.
+    /// Turns a link of a task that has ended into a notice. `dependent` is the other end of the link's edge.
     pub(crate) fn end_link(
         &mut self,
         store: &mut dyn Store,
-        (task, successor): (TaskId, TaskId),
+        (task, dependent): (TaskId, TaskId),
         bound: TaskId,
         ending: Ending,
     ) -> Result<(), Fault> {
-        self.remove_edge(store, task, successor)?;
-        let (to, link) = (successor.bucket(), successor.counter());
+        self.remove_edge(store, task, dependent)?;
+        let (to, link) = (dependent.bucket(), dependent.counter());
         let notice = Notice { task, to, link, bound: bound.counter(), is_done: ending == Ending::Done };
         self.buffer.clear();
         notice.write(&mut self.buffer);

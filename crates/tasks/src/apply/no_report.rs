@@ -23,10 +23,10 @@ use z4_types::{Duration, PlantedBug, TaskId};
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
-use crate::news::Revocation;
+use crate::lifecycle::notifications::Revocation;
 use crate::outcome::Settled;
+use crate::rows::stored_texts::StoredText;
 use crate::rows::{Run, State, Texts};
-use crate::stored_texts::StoredText;
 use crate::{AttemptOutcome, Fault, Store};
 
 /// Why a lease ends without a report.

@@ -1,4 +1,4 @@
-//! Offer: creates the tasks of a hand-over, and stores their receipt in the same entry (`hand_over.rs`).
+//! Offer: creates the tasks of a hand-over, and stores their receipt in the same entry (`workflow/hand_over.rs`).
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::bug_log::WorkScope;
@@ -7,11 +7,11 @@ use z4_types::{ClusterVersion, QueueName};
 use crate::bucket::Bucket;
 use crate::codec::{Stored as _, encode_create, read_create};
 use crate::command::NewTask;
-use crate::hand_over::{Offer, Receipt, Source};
-use crate::link::Standings;
 use crate::outcome::{Made, Outcome, Refusal, Taken};
 use crate::rows::key;
-use crate::stored_texts::StoredText;
+use crate::rows::stored_texts::StoredText;
+use crate::workflow::hand_over::{Offer, Receipt, Source};
+use crate::workflow::link::Standings;
 use crate::{Fault, Store};
 
 impl Refusal {

@@ -10,7 +10,7 @@ use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::command::Pause;
 use crate::outcome::Refusal;
-use crate::paused::Paused;
+use crate::queue::paused::Paused;
 use crate::rows::Served;
 use crate::{Fault, Store};
 

@@ -9,10 +9,10 @@ use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::command::PauseSchedule;
 use crate::outcome::Refusal;
-use crate::paused::Paused;
+use crate::queue::paused::Paused;
 use crate::rows::Definition;
 use crate::schedule::SlotFate;
-use crate::slots::definition_row;
+use crate::schedule::slots::definition_row;
 use crate::{Fault, Store};
 
 impl Bucket {

@@ -20,16 +20,16 @@ use z4_types::limits::PURGE_TASKS_MAX;
 use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
 use crate::bucket::Bucket;
-use crate::chunks;
 use crate::codec::Malformed;
 use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, Target, WALK};
-use crate::event::{EventKind, Facts};
-use crate::index::FoundTask;
-use crate::keys::Holder;
-use crate::news::Revocation;
+use crate::events::event::{EventKind, Facts};
+use crate::groups::chunks;
+use crate::lifecycle::index::FoundTask;
+use crate::lifecycle::notifications::Revocation;
+use crate::lifecycle::recent::recent_tasks;
 use crate::outcome::{Purged, Refusal};
-use crate::recent::recent_tasks;
 use crate::rows::key;
+use crate::workflow::unique_keys::Holder;
 use crate::{Fault, Read, Store};
 
 /// How many rows one `Purge` command looks at, including those of tasks that are too new to be purged.
@@ -149,7 +149,7 @@ impl Bucket {
         // A range of purged ids would leave in doubt the tasks in it that workers finish. An undo could then not bring
         // back the tasks that wait for those.
         if !found.state.phase.is_finished() {
-            self.remember_failed(store, id, TaskState::Cancelled);
+            self.write_tombstone(store, id, TaskState::Cancelled);
         }
         self.purge_one(store, id, &found).map(Ok)
     }
@@ -159,7 +159,7 @@ impl Bucket {
         let queue = id.queue();
         if !found.state.phase.is_finished() {
             self.revoke(store, id, &found.state, Revocation::Cancelled)?;
-            self.tell_end(id, TaskState::Cancelled, None, String::new);
+            self.notify_waiters(id, TaskState::Cancelled, None, String::new);
             self.free_key(store, id, &found.state, false)?;
             self.record_finish(store, id, found.state.phase, TaskState::Cancelled)?;
             self.queue_mut(queue)?.stats.cancelled += 1;

@@ -8,7 +8,7 @@ use z4_types::{Duration, Millis, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
-use crate::event::{EventKind, Facts};
+use crate::events::event::{EventKind, Facts};
 use crate::outcome::Refusal;
 use crate::rows::State;
 use crate::{Fault, Store};

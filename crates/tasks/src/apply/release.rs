@@ -10,7 +10,7 @@ use z4_types::{ClusterVersion, Duration, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
-use crate::event::{EventKind, Facts};
+use crate::events::event::{EventKind, Facts};
 use crate::outcome::Settled;
 use crate::rows::State;
 use crate::{AttemptOutcome, Fault, Store};

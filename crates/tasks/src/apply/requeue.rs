@@ -1,11 +1,11 @@
-//! Requeue: applies one step of moving tasks to other queues (`requeue.rs`).
+//! Requeue: applies one step of moving tasks to other queues (`workflow/requeue.rs`).
 
 use z4_types::{QueueName, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
 use crate::outcome::Refusal;
-use crate::requeue::{Requeue, RequeueState, RequeueStep};
+use crate::workflow::requeue::{Requeue, RequeueState, RequeueStep};
 use crate::{Fault, Store};
 
 /// How many requeues a queue remembers.

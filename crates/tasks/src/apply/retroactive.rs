@@ -12,7 +12,7 @@ use z4_types::{Millis, Reader, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::Item;
-use crate::index::FoundTask;
+use crate::lifecycle::index::FoundTask;
 use crate::rows::{key, read_unlabelled_body};
 use crate::settings::Effective;
 use crate::{Fault, Read, Store};

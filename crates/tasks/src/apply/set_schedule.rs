@@ -12,7 +12,7 @@ use crate::command::{SetMode, SetSchedule};
 use crate::outcome::{Refusal, ScheduleSet};
 use crate::rows::{Definition, Progress, key};
 use crate::schedule::Overlap;
-use crate::slots::definition_row;
+use crate::schedule::slots::definition_row;
 use crate::{Fault, Store};
 
 impl Bucket {

@@ -12,7 +12,7 @@ use super::fail::NextTry;
 use super::no_report::Unreported;
 use crate::bucket::Bucket;
 use crate::codec::{RawReport, RawSettlement, RawVerdict};
-use crate::index::state_row;
+use crate::lifecycle::index::state_row;
 use crate::outcome::{Refusal, Settled};
 use crate::rows::{State, key};
 use crate::{AttemptOutcome, Fault, News, Store};

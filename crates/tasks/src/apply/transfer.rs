@@ -7,10 +7,10 @@ use std::sync::Arc;
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{BucketId, BucketSet, Duration, PlantedBug};
 
-use crate::copy::{Chunk, Copier, is_row_of, walk};
 use crate::machine::Machine;
 use crate::rows::key;
 use crate::transfer::HALTED;
+use crate::transfer::copy::{Chunk, Copier, is_row_of, walk};
 use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
 use crate::{Fault, Read, Store};
 

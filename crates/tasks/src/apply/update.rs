@@ -8,14 +8,14 @@
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, labels};
 
-use crate::after::first_blockers;
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, put_item};
 use crate::command::{Due, NewTask, Retry, Target, UpdateTask, Which};
-use crate::event::{EventKind, Facts};
-use crate::index::FoundTask;
+use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Refusal, Updated};
 use crate::rows::{State, key, read_body, read_defaults, read_unlabelled_body, write_body};
+use crate::workflow::dependencies::first_blockers;
 use crate::{Fault, Store};
 
 /// The new times of an open task that was changed by another create request with the same key.

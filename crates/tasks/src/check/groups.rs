@@ -6,11 +6,11 @@ use z4_types::{TaskId, TaskState};
 
 use super::{check_head, rows};
 use crate::bucket::Bucket;
-use crate::chunks::{self, GroupLine};
 use crate::codec::{Item, Malformed};
+use crate::counts::prompt::{self, block_of, is_prompt, point_of};
 use crate::fair::Number;
-use crate::head::Point;
-use crate::prompt::{self, block_of, is_prompt, point_of};
+use crate::groups::chunks::{self, GroupLine};
+use crate::rows::head::Point;
 use crate::rows::{Member, Scheduled, State, key, read_group_settings};
 use crate::{Fault, Read};
 

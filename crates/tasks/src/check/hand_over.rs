@@ -7,8 +7,8 @@ use z4_types::{TaskId, TaskState};
 use super::rows;
 use crate::bucket::Bucket;
 use crate::codec::Stored as _;
-use crate::hand_over::Outgoing;
 use crate::rows::{State, key};
+use crate::workflow::hand_over::Outgoing;
 use crate::{BatchCounts, Fault, Part, QueueStats, Read, RowId};
 
 impl Bucket {

@@ -7,7 +7,7 @@ use z4_types::{TaskId, TaskState};
 use super::rows;
 use crate::Read;
 use crate::bucket::Bucket;
-use crate::recent::read_rows;
+use crate::lifecycle::recent::read_rows;
 use crate::rows::{State, key};
 
 impl Bucket {

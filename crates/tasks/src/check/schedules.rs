@@ -10,7 +10,7 @@ use crate::bucket::Bucket;
 use crate::codec::Malformed;
 use crate::rows::key::{self, Waits};
 use crate::rows::{Definition, Progress, read_fate};
-use crate::slots::read_watch;
+use crate::schedule::slots::read_watch;
 use crate::{Fault, Read};
 
 fn text(malformed: Malformed) -> String {

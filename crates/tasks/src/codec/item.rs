@@ -7,7 +7,7 @@ use z4_types::{
     put_u64, put_u128,
 };
 
-use crate::signature::Signature;
+use crate::rows::signature::Signature;
 use crate::task::{Due, Key, NewTask, OnConflict, OnFailure, Retry};
 
 const DUE_AT: u8 = 1;

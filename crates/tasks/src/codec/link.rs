@@ -4,7 +4,7 @@ use z4_types::{Malformed, Reader, TaskId, put_len, put_u64, put_u128};
 
 use super::fields::{read_bucket, read_list};
 use crate::Fault;
-use crate::link::{LinkStep, Notice, Standing, Standings};
+use crate::workflow::link::{LinkStep, Notice, Standing, Standings};
 
 impl LinkStep {
     /// Appends the bytes of the step.

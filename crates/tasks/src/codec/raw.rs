@@ -8,17 +8,17 @@ use bytes::Bytes;
 use super::fields::{owned_queue, queue_name, read_flag};
 use super::{Stored, link, queue, schedule, update};
 use crate::Cause;
-use crate::batch::{BatchStep, OpenBatch};
 use crate::command::{
     Command, Condition, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule,
     SetGroup, SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
 };
-use crate::hand_over::{Offer, RowId};
-use crate::link::{LinkStep, Standings};
-use crate::owner::Owner;
-use crate::requeue::RequeueStep;
+use crate::lifecycle::lease_owner::Owner;
 use crate::settings::Policies;
 use crate::transfer::MoveStep;
+use crate::workflow::batch::{BatchStep, OpenBatch};
+use crate::workflow::hand_over::{Offer, RowId};
+use crate::workflow::link::{LinkStep, Standings};
+use crate::workflow::requeue::RequeueStep;
 
 pub(super) const CREATE: u8 = 1;
 pub(super) const LEASE: u8 = 2;

@@ -10,10 +10,10 @@ use z4_types::{
 
 use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
 use super::{Item, put_item};
-use crate::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
-use crate::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
-use crate::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
 use crate::task::{Condition, FollowUp, NewTask};
+use crate::workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
+use crate::workflow::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
+use crate::workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
 use crate::{Fault, Read, Store};
 
 const ROW_VERSION: u8 = 1;

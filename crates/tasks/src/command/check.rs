@@ -8,9 +8,9 @@ use z4_types::limits::{
 };
 
 use super::{FollowUp, SetMode, SetQueue, Settlement, Target, UpdateTask, Verdict, Which};
-use crate::batch::OpenBatch;
 use crate::task::NewTask;
 use crate::task::check::{Invalid, check_key, invalid};
+use crate::workflow::batch::OpenBatch;
 
 impl Target {
     /// Checks the task's key, if the caller names the task by a key instead of an id.

@@ -4,10 +4,10 @@
 //! The `match` lists every command, so that whoever adds one has to decide.
 
 use super::{Command, Firing, SetMode, SetQueue, UpdateTask};
-use crate::batch::BatchStep;
-use crate::link::LinkStep;
 use crate::settings::{Fields, GroupSettings};
 use crate::transfer::Step;
+use crate::workflow::batch::BatchStep;
+use crate::workflow::link::LinkStep;
 
 impl Command {
     /// Returns whether this command adds data that stays, or may make existing data larger. It returns false for

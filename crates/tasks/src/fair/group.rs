@@ -14,7 +14,7 @@ use super::Number;
 use super::limits::{Gate, GroupLimits, TokenBucket};
 use super::small_vec::SmallVec;
 use crate::Fault;
-use crate::head::Point;
+use crate::rows::head::Point;
 
 /// The waiting tasks of a group that have the same priority, sorted by due time and id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

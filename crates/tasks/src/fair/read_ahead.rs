@@ -10,8 +10,8 @@ use std::ops::Range;
 
 use super::{Choice, Groups, Number};
 use crate::Fault;
-use crate::cached_map::CachedMap;
-use crate::head::Point;
+use crate::rows::cached_map::CachedMap;
+use crate::rows::head::Point;
 
 /// The largest number of rows that one scan reads. With so many, the cost of starting a scan does not matter, and
 /// little work is wasted if the rows are not needed.

@@ -9,7 +9,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{Millis, TaskId, cut};
 
-use crate::cause::{Cause, without_traceback};
+use crate::lifecycle::cause::{Cause, without_traceback};
 
 const COUNTERS: usize = 4;
 const HALF_LIFE_MS: u64 = 60_000;

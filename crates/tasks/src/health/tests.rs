@@ -1,7 +1,7 @@
 //! When setbacks are too many. In a story, `.` is a success, `x` a failure, and `e` an expiry.
 
 use super::*;
-use crate::cause::Cause;
+use crate::lifecycle::cause::Cause;
 
 const TASK: TaskId = TaskId(1);
 

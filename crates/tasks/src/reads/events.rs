@@ -15,7 +15,7 @@ use z4_types::{BucketId, QueueName, TaskId};
 use super::queue_number;
 use crate::codec::{Malformed, Reader, put_u64};
 use crate::command::Invalid;
-use crate::event::{Event, EventKind};
+use crate::events::event::{Event, EventKind};
 use crate::rows::{StreamRow, key, read_event, read_event_head};
 use crate::{Fault, Read};
 

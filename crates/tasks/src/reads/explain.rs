@@ -14,15 +14,15 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
-use crate::after::{BLOCKERS_SHOWN_MAX, first_blockers};
 use crate::bucket::Bucket;
-use crate::chunks::{self, GroupLine};
 use crate::fair::{AHEAD_COUNTED_MAX, Gate, Group, Groups, Number, Reason};
-use crate::index::state_row;
+use crate::groups::chunks::{self, GroupLine};
+use crate::lifecycle::index::state_row;
 use crate::machine::Machine;
-use crate::paused::Paused;
 use crate::queue::Queue;
+use crate::queue::paused::Paused;
 use crate::rows::{Run, State, Texts, key, read_unlabelled_body};
+use crate::workflow::dependencies::{BLOCKERS_SHOWN_MAX, first_blockers};
 use crate::{Fault, Read};
 
 /// To explain why a task has to wait, we count the tasks and the groups that come before it. Each count stops at
@@ -162,7 +162,7 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
             Some(Why::Finished { state: state.phase, at: state.at })
         }
-        TaskState::Dead => Some(match crate::outgoing::moving_to(store, id)? {
+        TaskState::Dead => Some(match crate::workflow::outgoing::moving_to(store, id)? {
             Some(to) => Why::Moving { since: state.at, to },
             None => Why::Dead { since: state.at, reason: texts.last_error.to_owned() },
         }),

@@ -13,8 +13,8 @@ use z4_types::{BucketId, Millis, QueueName, Time, Token};
 
 use crate::fair::{Gate, Groups, Reason};
 use crate::machine::Machine;
-use crate::paused::Paused;
 use crate::queue::Queue;
+use crate::queue::paused::Paused;
 use crate::{Fault, Read};
 
 /// The largest number of groups that are checked to find out why a queue delivers nothing.

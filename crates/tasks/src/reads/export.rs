@@ -9,9 +9,9 @@ use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
 use z4_types::{BucketId, Duration, Millis, Priority, QueueName, SubMillis, TaskId, TaskState, cut};
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
-use crate::after::blockers_of;
 use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
 use crate::rows::{State, key, read_unlabelled_body};
+use crate::workflow::dependencies::blockers_of;
 use crate::{Fault, Read};
 
 /// A page ends with this many tasks, or when their bodies have this many bytes.

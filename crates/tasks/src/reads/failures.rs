@@ -1,4 +1,4 @@
-//! Counts the failed tasks of a queue by the cause of their last failure (`cause.rs`).
+//! Counts the failed tasks of a queue by the cause of their last failure (`lifecycle/cause.rs`).
 //!
 //! The index by date has the dead tasks, and those waiting tasks that have a state row. So we neither pass new tasks
 //! nor read a payload (ADR-0007). Only for the most frequent causes do we read an example at the end: its error, its
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::{Millis, QueueName, TaskId, TaskState};
 
 use super::queue_number;
-use crate::cause::without_traceback;
+use crate::lifecycle::cause::without_traceback;
 use crate::rows::{State, key, read_body};
 use crate::{AttemptOutcome, Cause, Fault, Location, Read, attempts};
 

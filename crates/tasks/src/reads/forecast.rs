@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Duration, Millis, QueueName};
 
 use super::{queue_number, time};
-use crate::due::due_later_in_step;
+use crate::counts::due::due_later_in_step;
+use crate::counts::due_counts::{STEP_MS, each_row, step_of};
 use crate::rows::{Counted, QueueRecord, key};
-use crate::steps::{STEP_MS, each_row, step_of};
 use crate::{Fault, Read};
 
 /// A row of periods of equal length, one directly after the other.

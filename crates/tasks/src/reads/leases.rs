@@ -157,7 +157,7 @@ impl Machine {
         Ok(overdue)
     }
 
-    /// Returns for how long `lease` has been spared while its holder could have extended it. See `absence.rs`.
+    /// Returns for how long `lease` has been spared while its holder could have extended it. See `lifecycle/lease_absence.rs`.
     #[must_use]
     pub fn absence(&self, lease: &Lease, now: Time) -> Duration {
         let Some(bucket) = self.bucket(lease.id.bucket()) else { return Duration(0) };

@@ -28,10 +28,10 @@ use super::prompt::{self, made_between};
 use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
-use crate::meter::MeteredStore;
-use crate::recent::recent_tasks;
+use crate::containment::meter::MeteredStore;
+use crate::lifecycle::recent::recent_tasks;
+use crate::rows::signature::Signature;
 use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
-use crate::signature::Signature;
 use crate::{Fault, Read};
 
 /// A page of tasks ends early when its payloads and texts have this many bytes, but it has at least one task. The

@@ -10,7 +10,7 @@
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use super::list::{Collector, Row, read_states};
-use crate::prompt::{BLOCK, block_of, is_prompt};
+use crate::counts::prompt::{BLOCK, block_of, is_prompt};
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::{Fault, Read};
 

@@ -18,9 +18,9 @@ use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time}
 use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::codec::{Item, Malformed};
-use crate::meter::MeteredStore;
+use crate::containment::meter::MeteredStore;
+use crate::rows::signature::Signature;
 use crate::rows::{State, Texts, key, read_body};
-use crate::signature::Signature;
 use crate::{Fault, LatestAttempt, Read};
 
 /// A call of [`Scan::read`] ends once the payloads and results have this many bytes.

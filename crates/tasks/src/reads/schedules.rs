@@ -8,8 +8,8 @@ use z4_types::{BucketId, BucketSet, QueueName};
 
 use super::{queue_number, queue_record};
 use crate::rows::{Definition, Progress, key, read_fate};
+use crate::schedule::slots::definition_row;
 use crate::schedule::{ScheduleInfo, SlotRecord};
-use crate::slots::definition_row;
 use crate::{Fault, Read};
 
 /// A page of schedules ends when it has this many bytes, because schedules contain payloads, which may be large.

@@ -1,20 +1,20 @@
 //! Reads the numbers of all queues of a bucket, for those who watch every queue (ADR-0033).
 //!
 //! This is called every few seconds for each of many thousand queues. For most of them it reads only memory, because
-//! the first waiting task and the counts by due time are remembered (`head.rs`, `steps.rs`).
+//! the first waiting task and the counts by due time are remembered (`rows/head.rs`, `counts/due_counts.rs`).
 
 use z4_types::limits::LATE_AFTER;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, TaskState};
 
 use super::leases::oldest_leased;
-use crate::batch::home::oldest_unclosed;
+use crate::counts::stats::{DueCounts, QueueStats};
 use crate::health::{Setback, Skip, Troubles};
-use crate::index::state_row;
+use crate::lifecycle::index::state_row;
 use crate::machine::Machine;
-use crate::outgoing::oldest;
 use crate::queue::Queue;
 use crate::rows::{State, key};
-use crate::stats::{DueCounts, QueueStats};
+use crate::workflow::batch::home::oldest_unclosed;
+use crate::workflow::outgoing::oldest;
 use crate::{Fault, Read};
 
 /// A batch that is open for longer than this has probably lost its creator.

@@ -3,9 +3,9 @@
 use z4_types::Millis;
 
 use crate::codec::{Malformed, Reader, Stored as _, put_long_text, put_u64};
-use crate::paused::Paused;
-use crate::requeue::Requeue;
+use crate::queue::paused::Paused;
 use crate::settings::{Policies, Settings};
+use crate::workflow::requeue::Requeue;
 
 const VERSION: u8 = 1;
 

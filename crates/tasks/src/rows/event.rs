@@ -3,7 +3,7 @@
 use z4_types::{Millis, Priority, TaskId, Token};
 
 use crate::codec::{Malformed, Reader, put_u32, put_u64};
-use crate::event::{Event, EventKind, Facts};
+use crate::events::event::{Event, EventKind, Facts};
 
 const VERSION: u8 = 1;
 

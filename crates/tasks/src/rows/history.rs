@@ -28,7 +28,7 @@ pub(crate) struct History {
     /// How many attempts have got a row, including those that were overwritten.
     pub(crate) recorded: u32,
     pub(crate) failure: Option<LastFailure>,
-    /// For a recent task: the number of its row in their index (`recent.rs`).
+    /// For a recent task: the number of its row in their index (`lifecycle/recent.rs`).
     pub(crate) recent_row: Option<u64>,
 }
 

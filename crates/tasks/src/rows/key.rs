@@ -55,7 +55,7 @@ pub(crate) enum Scope {
     Task = 1,
     /// Not a request: the id is that of a task of another bucket, whose notice has arrived.
     Notice = 2,
-    /// Not a request: the id is that of a task that was cancelled (`gone.rs`).
+    /// Not a request: the id is that of a task that was cancelled (`lifecycle/tombstones.rs`).
     Cancelled = 3,
     /// Not a request: the id is that of a task that has expired.
     Expired = 4,
@@ -63,7 +63,7 @@ pub(crate) enum Scope {
     Purged = 5,
     /// Not a request: the id is that of a dead task that was deleted.
     Dead = 6,
-    /// The request has opened a batch (`batch.rs`).
+    /// The request has opened a batch (`workflow/batch.rs`).
     Opened = 7,
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn read_closed_stream(key: &[u8]) -> Result<u64, Malformed> {
 }
 
 /// Returns the key of the row that counts the waiting tasks of a queue that are due in a certain step of ten
-/// seconds (see `steps`).
+/// seconds (see `counts/due_counts.rs`).
 pub(crate) fn step(queue: u32, step: u64) -> [u8; 13] {
     key!(13, b'W', queue.to_be_bytes(), step.to_be_bytes())
 }
@@ -434,9 +434,9 @@ pub(crate) fn read_key_end(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
     read_ttl(key)
 }
 
-/// Returns the key of the row that says that the task `successor` waits for the task `predecessor`.
-pub(crate) fn edge(predecessor: TaskId, successor: TaskId) -> [u8; 33] {
-    key!(33, b'A', by_queue(predecessor), by_queue(successor))
+/// Returns the key of the row that says that the task `dependent` waits for the task `predecessor`.
+pub(crate) fn edge(predecessor: TaskId, dependent: TaskId) -> [u8; 33] {
+    key!(33, b'A', by_queue(predecessor), by_queue(dependent))
 }
 
 /// Returns the range of keys that [`edge`] can create for this predecessor.

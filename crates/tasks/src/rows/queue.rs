@@ -6,8 +6,8 @@ use z4_types::{ClusterVersion, Millis, QueueName, Time, Token};
 use super::RecentIndex;
 use super::moves::Moves;
 use crate::codec::{Malformed, Reader, put_u32, put_u64};
+use crate::counts::stats::QueueStats;
 use crate::fair::TokenBucket;
-use crate::stats::QueueStats;
 
 const META_VERSION: u8 = 1;
 const QUEUE_VERSION: u8 = 1;
@@ -109,7 +109,7 @@ impl Meta {
 }
 
 /// How many waiting tasks of a queue are due. Due times are divided into steps of ten seconds. This has the counts
-/// up to the current step. Each later step has a row of its own for its count (see `steps`).
+/// up to the current step. Each later step has a row of its own for its count (see `counts/due_counts.rs`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     /// The number of the current ten-second step. Invariant: not later than the step of the wall clock.

@@ -6,7 +6,7 @@ use crate::codec::{
     Malformed, RawSchedule, Reader, put_long_text, put_schedule, put_some_time, put_u64, put_u128,
     read_some_time,
 };
-use crate::paused::Paused;
+use crate::queue::paused::Paused;
 use crate::schedule::{LastRun, Schedule, ScheduleCounts, SlotFate, SlotRecord};
 
 const VERSION: u8 = 1;

@@ -9,7 +9,7 @@ use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_re
 use crate::command::{Due, Retry};
 use crate::fair::Number;
 use crate::rows::key;
-use crate::signature::Signature;
+use crate::rows::signature::Signature;
 
 const BODY_VERSION: u8 = 1;
 const STATE_VERSION: u8 = 1;
@@ -304,7 +304,7 @@ pub(crate) struct State {
     /// The number of attempts and the back-off that were set when somebody redrove the task. They replace the
     /// values in the body of the task.
     pub(crate) policy: Option<(u32, Retry)>,
-    /// How many other tasks this one still waits for (see `after`). 0 if it is not blocked.
+    /// How many other tasks this one still waits for (see `workflow/dependencies.rs`). 0 if it is not blocked.
     pub(crate) blockers: u32,
     /// How often in a row a lease has ended without a report.
     pub(crate) interruptions: u8,

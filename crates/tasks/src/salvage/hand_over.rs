@@ -8,8 +8,8 @@ use z4_types::{TaskId, TaskState};
 use super::prefix;
 use crate::bucket::Bucket;
 use crate::codec::Stored as _;
-use crate::hand_over::Outgoing;
 use crate::rows::key;
+use crate::workflow::hand_over::Outgoing;
 use crate::{BatchCounts, Fault, Part, QueueStats};
 
 /// Call this after the tasks were added.

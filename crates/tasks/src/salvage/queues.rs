@@ -11,8 +11,8 @@ use z4_types::{BucketId, Losses, QueueName, Time, Token};
 
 use super::{first_key, prefix, read_meta};
 use crate::bucket::Bucket;
+use crate::counts::due_counts::step_of;
 use crate::rows::{Counted, QueueRecord, Served, key, read_queue_id};
-use crate::steps::step_of;
 use crate::{Fault, QueueStats};
 
 /// Writes a record without tasks for each queue, and the counters of the bucket. Returns how many tasks the queues had,

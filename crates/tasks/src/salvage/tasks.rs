@@ -10,15 +10,15 @@ use z4_types::{Losses, Millis, TaskId, TaskState};
 
 use super::traces::{Trace, Traces, is_body_lost};
 use super::{has_gap, prefix};
-use crate::after::{Ending, read_edge};
 use crate::bucket::Bucket;
 use crate::codec::{Item, on_failure_byte};
 use crate::command::OnFailure;
 use crate::fair::Groups;
-use crate::index::{FoundTask, put_state};
-use crate::keys::{Holder, holder};
-use crate::retention::Finished;
+use crate::lifecycle::index::{FoundTask, put_state};
+use crate::lifecycle::retention::Finished;
 use crate::rows::{Member, OwnedTexts, State, key, read_body};
+use crate::workflow::dependencies::{Ending, read_edge};
+use crate::workflow::unique_keys::{Holder, holder};
 use crate::{Fault, Owner};
 
 /// A bucket whose tasks are being added.
@@ -72,7 +72,7 @@ pub(super) fn index_all(
         }
         Ok(())
     })?;
-    this.tell_successors(rows)
+    this.notify_all_dependents(rows)
 }
 
 /// Returns whether others still wait for a task in this state.
@@ -346,7 +346,7 @@ impl Indexer<'_> {
     }
 
     /// Gives an ending to each task that others still wait for, but that has ended or is lost.
-    fn tell_successors(&mut self, rows: &mut dyn DamagedRows) -> Result<(), Fault> {
+    fn notify_all_dependents(&mut self, rows: &mut dyn DamagedRows) -> Result<(), Fault> {
         let mut bounds = BTreeMap::new();
         rows.each(&prefix(b'Y', self.bucket.id), &mut |_, row, _| {
             bounds.extend([key::read_ending(row)?]);
@@ -354,20 +354,20 @@ impl Indexer<'_> {
         })?;
 
         rows.each(&prefix(b'A', self.bucket.id), &mut |rows, row, value| {
-            let (predecessor, successor) = key::read_edge(row)?;
+            let (predecessor, dependent) = key::read_edge(row)?;
             let task = crate::task_of(predecessor);
             let phase = self.bucket.phase(rows, predecessor)?;
             let has_ending =
-                bounds.get(&predecessor).is_some_and(|bound| successor.counter() < bound.counter());
+                bounds.get(&predecessor).is_some_and(|bound| dependent.counter() < bound.counter());
             if has_ending || phase.is_some_and(is_open) {
                 return Ok(());
             }
 
             // A task that has left no trace would pass for one that is done.
             if phase == Some(TaskState::Done) && !is_body_lost(rows, task)? {
-                return self.bucket.record_end(rows, predecessor, predecessor.queue(), Ending::Done);
+                return self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), Ending::Done);
             }
-            if successor.bucket() != self.bucket.id {
+            if dependent.bucket() != self.bucket.id {
                 self.note(
                     "task-awaited",
                     task,
@@ -376,11 +376,11 @@ impl Indexer<'_> {
             } else if read_edge(value)? != OnFailure::Run {
                 self.note(
                     "task-cancelled",
-                    successor,
+                    dependent,
                     &format!("is cancelled with all that depend on it, because it waits for {task}"),
                 );
             }
-            self.bucket.record_end(rows, predecessor, predecessor.queue(), Ending::Failed)
+            self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), Ending::Failed)
         })
     }
 
@@ -393,8 +393,8 @@ impl Indexer<'_> {
     ) -> Result<(), Fault> {
         // Whoever waits for its result must not think that it is done.
         if !phase.is_some_and(TaskState::is_finished) {
-            self.bucket.forget_ending(rows, id)?;
-            self.bucket.remember_failed(rows, id, TaskState::Cancelled);
+            self.bucket.delete_tombstone(rows, id)?;
+            self.bucket.write_tombstone(rows, id, TaskState::Cancelled);
         }
         *self.losses.tasks.entry(queue_name(self.bucket, id.queue()).to_owned()).or_default() += 1;
         self.note("task-lost", id, text);

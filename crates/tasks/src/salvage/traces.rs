@@ -6,10 +6,11 @@ use z4_machine::DamagedRows;
 use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, TaskState};
 
 use super::prefix;
-use crate::keys::Holder;
-use crate::retention::Finished;
+use crate::groups::chunks;
+use crate::lifecycle::retention::Finished;
 use crate::rows::{LeaseRow, RecentRow, Scheduled, State, key, read_queue_id};
-use crate::{Fault, Machine, Owner, chunks};
+use crate::workflow::unique_keys::Holder;
+use crate::{Fault, Machine, Owner};
 
 /// What is known about one task.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use z4_types::{
 
 use super::cold::Cold;
 use crate::command::{Command, Import, Key, NewTask, OnConflict, Purge, Settlement, Target, Verdict};
-use crate::meter::MeteredStore;
+use crate::containment::meter::MeteredStore;
 use crate::outcome::{Outcome, Pick, Refusal};
 use crate::{
     BatchStep, EntryBuilder, LinkAnswer, LinkStep, ListFilter, Machine, MemoryStore, Notice, Offer,

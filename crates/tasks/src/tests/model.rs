@@ -25,8 +25,9 @@ use super::strict::StrictStore;
 use crate::command::{
     Command, Due, NewTask, OnFailure, Retry, Settlement, Target, UpdateTask, Verdict, Which,
 };
+use crate::lifecycle::backoff;
 use crate::outcome::{Fired, Leased, Made, Outcome, Pick, Refusal, ScheduleRun, Settled, Updated};
-use crate::{EntryBuilder, GroupSettings, Machine, Policies, Settings, get, retry};
+use crate::{EntryBuilder, GroupSettings, Machine, Policies, Settings, get};
 use compare::compare;
 use keys::Claimed;
 use steps::{command, step, time_step};
@@ -128,7 +129,7 @@ impl Model {
             // Work that is left over is done by the next command.
             return Ok(outcome);
         }
-        self.lift();
+        self.release_holds();
         self.process_endings(64);
         self.evict();
         self.open_streams();
@@ -330,7 +331,7 @@ impl Model {
             self.gone.failed.insert(id, self.now);
         }
         if was != State::Dead {
-            self.record_end(id, end == TaskState::Done);
+            self.notify_dependents(id, end == TaskState::Done);
         }
         let keeps = self.effective(&self.tasks[position].queue).retention.age.0 > 0;
         if keeps {
@@ -675,7 +676,7 @@ impl Model {
         let wait = match delay {
             _ if is_final => Duration(0),
             Some(delay) => delay,
-            None => retry::wait(&task.retry, task.failures + 1, task.id),
+            None => backoff::wait(&task.retry, task.failures + 1, task.id),
         };
         let due = self.now + wait.0;
         if let Some(due) = self.yield_to_next(position, due) {
@@ -687,7 +688,7 @@ impl Model {
         if is_final || task.failures >= task.max_attempts {
             (task.state, task.ttl_at) = (State::Dead, u64::MAX);
             let id = task.id;
-            self.record_end(id, false);
+            self.notify_dependents(id, false);
             return Settled::Dead;
         }
         self.again(position, due);

@@ -5,7 +5,7 @@ use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId};
 
 use crate::command::{Command, NewTask, SetMode, SetQueue};
 use crate::outcome::Outcome;
-use crate::stored_texts::StoredText;
+use crate::rows::stored_texts::StoredText;
 use crate::{
     EntryBuilder, EntryCompressor, Machine, MemoryStore, Offer, Patch, RequeueOrder, RequeueState,
     RequeueStep, RowId, Settings, Source, decode_entry, encode,
@@ -53,7 +53,7 @@ fn stored_texts_have_the_released_words() {
     ];
     let facts = examples.map(|(name, text)| (name.to_owned(), text.to_string())).into();
     z4_golden::pin("tasks-texts", &facts, TEXTS_ADVICE);
-    z4_golden::assert_all_texts_occur(include_str!("../stored_texts.rs"), &facts);
+    z4_golden::assert_all_texts_occur(include_str!("../rows/stored_texts.rs"), &facts);
 }
 
 /// Returns a log with the formats of cluster version 2 that no script has.

@@ -37,7 +37,7 @@
 //! A & B                               both commands in the same entry
 //! ```
 //! Tasks are numbered in the order of their creation. `get`, `update`, `run`, `redrive` and `cancelif` also accept
-//! QUEUE:KEY. For schedules see `script/schedules.rs`, and for hand-overs and batches `script/steps.rs`.
+//! QUEUE:KEY. For schedules see `script/schedules.rs`, and for hand-overs and batches `script/workflows.rs`.
 
 mod commands;
 mod events;
@@ -46,7 +46,7 @@ mod line;
 mod numbers;
 mod print;
 mod schedules;
-mod steps;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

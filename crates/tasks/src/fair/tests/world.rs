@@ -7,7 +7,7 @@ use std::sync::Arc;
 use z4_types::{Duration, Millis};
 
 use crate::fair::{Choice, GroupLimits, Groups, Limits, Number, ReadAhead};
-use crate::head::Point;
+use crate::rows::head::Point;
 
 /// A leased task.
 #[derive(Debug, Clone, PartialEq, Eq)]

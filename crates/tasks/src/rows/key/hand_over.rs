@@ -5,7 +5,7 @@ use z4_types::{BucketId, QueueName, TaskId};
 
 use super::{by_queue, span, take};
 use crate::codec::{Malformed, Stored as _};
-use crate::hand_over::{RowId, Source};
+use crate::workflow::hand_over::{RowId, Source};
 
 /// The callbacks that a batch can have.
 #[derive(Debug, Clone, Copy)]

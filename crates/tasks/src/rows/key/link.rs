@@ -1,4 +1,4 @@
-//! The keys of the rows that link tasks of different buckets (`link.rs`).
+//! The keys of the rows that link tasks of different buckets (`workflow/link.rs`).
 
 use z4_types::{BucketId, TaskId};
 
@@ -8,12 +8,12 @@ use crate::codec::Malformed;
 /// The range of keys with the notices of all buckets.
 pub(crate) const NOTICES: [[u8; 1]; 2] = [*b"o", *b"p"];
 
-/// Returns the key of the row that says that `successor`, a task of `bucket`, waits for a task of another bucket.
-pub(crate) fn linked_edge(bucket: BucketId, predecessor: TaskId, successor: TaskId) -> Vec<u8> {
-    [&b"a"[..], &bucket.number().to_be_bytes(), &by_queue(predecessor), &by_queue(successor)].concat()
+/// Returns the key of the row that says that `dependent`, a task of `bucket`, waits for a task of another bucket.
+pub(crate) fn linked_edge(bucket: BucketId, predecessor: TaskId, dependent: TaskId) -> Vec<u8> {
+    [&b"a"[..], &bucket.number().to_be_bytes(), &by_queue(predecessor), &by_queue(dependent)].concat()
 }
 
-/// Reads the predecessor and the successor in a key that was created by [`linked_edge`].
+/// Reads the predecessor and the dependent in a key that was created by [`linked_edge`].
 pub(crate) fn read_linked_edge(key: &[u8]) -> Result<(TaskId, TaskId), Malformed> {
     Ok((read_by_queue(key, 3)?, read_by_queue(key, 19)?))
 }

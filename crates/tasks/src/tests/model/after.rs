@@ -1,4 +1,4 @@
-//! Tasks that wait for others: a set of pairs, and the tasks whose successors have not been told yet.
+//! Tasks that wait for others: a set of pairs, and the tasks whose dependents have not been told yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,7 @@ impl Model {
     }
 
     /// Notes that a task has ended or is dead, so that tasks that wait for it can be updated.
-    pub(super) fn record_end(&mut self, id: TaskId, is_done: bool) {
+    pub(super) fn notify_dependents(&mut self, id: TaskId, is_done: bool) {
         self.waits.edges.retain(|edge| edge.1 != id);
         if self.waits.edges.iter().any(|edge| edge.0 == id) {
             let bound = TaskId::new(Millis(self.now), id.queue(), self.counter + 1);
@@ -80,8 +80,8 @@ impl Model {
             let told =
                 self.waits.edges.iter().filter(|edge| edge.0 == id && edge.1.counter() < bound.counter());
             let told: Vec<TaskId> = told.map(|edge| edge.1).collect();
-            for &successor in told.iter().take(left) {
-                self.tell(id, successor, is_done);
+            for &dependent in told.iter().take(left) {
+                self.tell(id, dependent, is_done);
             }
             if told.len() <= left {
                 self.waits.endings.remove(&(id, bound));
@@ -90,16 +90,16 @@ impl Model {
         }
     }
 
-    fn tell(&mut self, id: TaskId, successor: TaskId, is_done: bool) {
-        self.waits.edges.remove(&(id, successor));
-        let position = self.open(successor).expect("it waits");
+    fn tell(&mut self, id: TaskId, dependent: TaskId, is_done: bool) {
+        self.waits.edges.remove(&(id, dependent));
+        let position = self.open(dependent).expect("it waits");
         let task = &mut self.tasks[position];
         assert_eq!(task.state, State::Blocked, "only those who wait are told");
         if !is_done && task.new.on_failure == OnFailure::Cancel {
             return self.end(position, TaskState::Cancelled);
         }
         task.revision += 1;
-        if self.waits.count(successor) == 0 {
+        if self.waits.count(dependent) == 0 {
             task.state = State::Waiting;
             task.place = task.place.max(self.now);
         }

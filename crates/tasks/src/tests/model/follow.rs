@@ -59,7 +59,7 @@ impl Model {
 
     /// Called after the limits of groups have changed. In groups that are not serial any more, tasks no longer wait
     /// for a failed one. The failed task is then sorted by the time of its next try, like all others.
-    pub(super) fn lift(&mut self) {
+    pub(super) fn release_holds(&mut self) {
         for place in 0..self.tasks.len() {
             if self.tasks[place].state != State::Waiting || self.is_serial(&self.tasks[place]) {
                 continue;

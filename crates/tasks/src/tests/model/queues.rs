@@ -76,7 +76,7 @@ impl Model {
                 self.gone.purge(id, self.now);
             }
             if !matches!(state, State::Dead | State::Finished { .. }) {
-                self.record_end(id, false);
+                self.notify_dependents(id, false);
             }
         }
         if purge.states.and(TaskStates::FINISHED) == TaskStates::FINISHED {

@@ -10,7 +10,7 @@ use z4_types::{ClusterVersion, Duration, Millis, QueueName, Time};
 use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
-use crate::meter::MeteredStore;
+use crate::containment::meter::MeteredStore;
 use crate::outcome::Outcome;
 use crate::{EntryBuilder, Machine, Owner, Policies, Read};
 

@@ -15,9 +15,9 @@ use super::leader::BucketMove;
 use super::promises::StoredTask;
 use super::values::QUEUES;
 use super::{bugs, kinds, print};
-use crate::budget::WORK_SCALE;
 use crate::command::{Command, PurgeCursor};
-use crate::meter::MeteredStore;
+use crate::containment::budget::WORK_SCALE;
+use crate::containment::meter::MeteredStore;
 use crate::outcome::{Outcome, Settled};
 use crate::{
     EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, Read as _,

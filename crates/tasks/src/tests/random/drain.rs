@@ -4,8 +4,8 @@ use z4_types::{Duration, QueueName, TaskState, TaskStates};
 
 use super::cluster::Cluster;
 use super::values::{NAMES, QUEUES};
-use crate::budget::WORK_SCALE;
 use crate::command::{Command, Pause, Purge, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict};
+use crate::containment::budget::WORK_SCALE;
 use crate::outcome::Outcome;
 use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch};
 

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{TaskId, TaskState};
 
 use super::cluster::{Cluster, buckets};
-use crate::after::{blockers_of, final_end, is_awaited};
 use crate::codec::Stored as _;
 use crate::command::{Command, OnFailure};
+use crate::workflow::dependencies::{blockers_of, final_end, is_awaited};
 
-use crate::outgoing::moving_to;
 use crate::rows::key;
+use crate::workflow::outgoing::moving_to;
 use crate::{Read as _, TaskInfo, task_of};
 
 /// A task with its ties to others.

@@ -20,7 +20,7 @@ impl Runner {
     /// never used. `!` before the number forges the id of the final end of that task.
     fn id_in(&self, word: &str, queue: &QueueName) -> TaskId {
         if let Some(number) = word.strip_prefix('!') {
-            return crate::after::final_end(self.id_in(number, queue));
+            return crate::workflow::dependencies::final_end(self.id_in(number, queue));
         }
         numbers::task(word.parse().expect("a task's number"), queue)
     }

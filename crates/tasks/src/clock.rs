@@ -1,0 +1,3 @@
+//! The two clocks of a bucket.
+
+pub(crate) mod change;

@@ -1,0 +1,176 @@
+//! What a shard does when somebody changes the wall clock.
+//!
+//! Waiting tasks are sorted by the wall clock time at which they are due. So a task with a date ("deliver at
+//! 8:00") is always right, in whichever direction the clock is changed, and without any work. Two kinds of tasks
+//! are not right any more and must be moved in the rows:
+//!
+//! ```text
+//!                              clock set forward                clock set back
+//!   due at a date              due, if the date has come        waits for the date again
+//!   waiting for its retry      moved: waits as long as planned  moved: waits as long as planned
+//!   already due, has no date   nothing to do                    moved: stays due
+//! ```
+//! - **Retries.** A task that failed waits for a duration, say ten minutes. Its place in the row order was
+//!   computed from that duration and the old clock. The rows `r` list these tasks. Until all of them have been
+//!   moved, the bucket leases no tasks: after a change forward, some would be delivered too early.
+//! - **Tasks that were due.** A task without a date is due when it is created, say at 12:00. If the clock is then
+//!   set back to 11:00, the task would have to wait for an hour. So it is moved to 11:00. Moving a task twice does
+//!   no harm.
+//!
+//! There can be millions of such tasks, so each entry moves only a limited number.
+//!
+//! # Invariants
+//! - Only tasks that were created before the change are moved. The counter in a task's id tells; the time in the
+//!   id may be out of order after such a change.
+//! # Caveats
+//! - When the clock is set back, the entry that notices it counts the due tasks of every queue again. It reads the
+//!   keys of all tasks between the new time and the old one, which takes a third of a second for a million tasks.
+//! - A task that still waits for its delay keeps its due time when the clock is set back, so it waits longer.
+//!
+//! Source: ADR-0012.
+
+use z4_types::{Millis, TaskId, TaskState, Time};
+
+use crate::bucket::Bucket;
+use crate::lifecycle::index::FoundTask;
+use crate::reads::in_line;
+use crate::rows::{StepBack, key};
+use crate::{Fault, Store};
+
+impl Bucket {
+    /// Notes that somebody has changed the wall clock. Waiting tasks are sorted by due time, so some are now in the
+    /// wrong place; the next log entries move them. `before` is the time before the change, as this bucket counts
+    /// it.
+    pub(crate) fn clock_changed(&mut self, store: &mut dyn Store, before: Time) -> Result<(), Fault> {
+        let time = self.time();
+        // What the wall clock would show now if nobody had changed it.
+        let unset = Time::new(time.elapsed, before.ahead_ms()).wall;
+        self.meta.moves.retries = Some(TaskId::new(Millis(0), self.first_queue(), 0));
+        if time.wall < unset {
+            let (made_before, after) = (self.meta.next_counter, time.wall);
+            let done = (after, TaskId(u128::MAX));
+            self.meta.moves.remember(StepBack {
+                before: unset,
+                after,
+                made_before,
+                queue: self.first_queue(),
+                done,
+            });
+        }
+        for number in self.queues.numbers() {
+            let Some(queue) = self.queues.get_mut(number) else { continue };
+            if let Some(groups) = &mut queue.groups {
+                groups.step(time.ahead_ms(), time.elapsed);
+            }
+            self.recount(store, number)?;
+            self.touch(number)?;
+        }
+        Ok(())
+    }
+
+    /// Moves some of the tasks that are in the wrong place in the order by due time, because the wall clock was
+    /// changed. Looks at no more than `limit` tasks, and returns how many it looked at.
+    pub(crate) fn move_some(&mut self, store: &mut dyn Store, limit: usize) -> Result<usize, Fault> {
+        if let Some(from) = self.meta.moves.retries {
+            return self.move_retries(store, from, limit);
+        }
+        let Some(&step) = self.meta.moves.back.first() else { return Ok(0) };
+        let (looked_at, left) = self.move_back(store, step, limit)?;
+        match left {
+            Some(left) => self.meta.moves.back[0] = left,
+            None => drop(self.meta.moves.back.remove(0)),
+        }
+        Ok(looked_at)
+    }
+
+    fn move_retries(&mut self, store: &mut dyn Store, from: TaskId, limit: usize) -> Result<usize, Fault> {
+        let (mut found, mut malformed) = (Vec::new(), None);
+        store.scan(&key::retry(from), Some(&key::span(b'r', self.id)[1]), &mut |key, _| {
+            match key::read_id(key) {
+                Ok(id) => found.push(id),
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none() && found.len() < limit
+        })?;
+        if let Some(error) = malformed {
+            return Err(error.into());
+        }
+        for &id in &found {
+            let task = self.find(store, id)?;
+            let task =
+                task.filter(|task| task.state.phase == TaskState::Waiting && task.state.retry_at.0 > 0);
+            let task = task.ok_or_else(|| {
+                Fault::corrupt(format!("task {id} is listed as waiting for a retry, but is not"))
+            })?;
+            let place = self.time().wall_at(task.state.retry_at).min(Millis::MAX_NAMEABLE);
+            self.replace(store, id, &task, place)?;
+        }
+        self.meta.moves.retries = match found.last() {
+            Some(last) if found.len() == limit => Some(TaskId(last.0 + 1)),
+            _ => None,
+        };
+        if self.meta.moves.retries.is_none() {
+            // All queues were closed to consumers until now: wake those that wait.
+            self.queues.numbers().into_iter().try_for_each(|number| self.touch(number))?;
+        }
+        Ok(found.len())
+    }
+
+    /// Moves some of the tasks that were already due when the clock was set back, so that they stay due. Returns
+    /// how many tasks were checked, and what remains to be done.
+    fn move_back(
+        &mut self,
+        store: &mut dyn Store,
+        step: StepBack,
+        limit: usize,
+    ) -> Result<(usize, Option<StepBack>), Fault> {
+        if step.queue - self.first_queue() >= self.queues.given_out() {
+            return Ok((0, None));
+        }
+        let next = || Some(StepBack { queue: step.queue + 1, done: (step.after, TaskId(u128::MAX)), ..step });
+        let Some(queue) = self.queues.get(step.queue) else { return Ok((0, next())) };
+        if queue.stats.waiting == 0 {
+            return Ok((0, next()));
+        }
+        let end = Millis(step.before.0 + 1);
+        let found = in_line(store, step.queue, step.done, end, limit)?;
+        for &(_, id) in &found {
+            let task = self.find(store, id)?;
+            let task = task.ok_or_else(|| {
+                Fault::corrupt(format!("task {id} is listed as waiting, but does not exist"))
+            })?;
+            let state = &task.state;
+            // A failed task that holds up its serial group moves too, or later tasks of the group would overtake
+            // it.
+            let moves = !state.is_dated || state.at > Millis(0);
+            if id.counter() < step.made_before && moves && state.retry_at == Millis(0) {
+                self.replace(store, id, &task, step.after)?;
+            }
+        }
+        let left = match found.last() {
+            Some(&done) if found.len() == limit => Some(StepBack { done, ..step }),
+            _ => next(),
+        };
+        Ok((found.len(), left))
+    }
+
+    /// Changes the due time of a waiting task, which also changes its place in the order of its queue.
+    fn replace(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        task: &FoundTask,
+        place: Millis,
+    ) -> Result<(), Fault> {
+        let mut state = task.state;
+        if state.next_try == place {
+            return Ok(());
+        }
+        let texts = if task.has_state { self.texts(store, id)? } else { Default::default() };
+        self.unschedule(store, id, &state)?;
+        state.next_try = place;
+        self.write_state(store, id, task.has_state.then_some(&task.state), &state, texts.as_texts());
+        self.schedule(store, id, &FoundTask { state, has_state: true })?;
+        if state.at > Millis(0) { self.hold_group(store, id, &state, state.at) } else { Ok(()) }
+    }
+}

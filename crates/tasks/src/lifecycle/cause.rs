@@ -1,0 +1,141 @@
+//! The cause of a failure: a hash that is equal for failures that come from the same bug.
+//!
+//! "row 17 has no price" and "row 18 has no price" are one problem. So we do not group by the text, but as Sentry does:
+//! 1. With a stack trace, by the class of the exception and the program's own functions (`cause/trace.rs`). Line
+//!    numbers and folders are left out, because each deployment changes them.
+//! 2. Otherwise by the text, without what differs from task to task: quoted values, addresses, paths, and words with
+//!    digits. A status code stays, because "HTTP 404" and "HTTP 503" are different problems.
+//!
+//! # Invariants
+//! - No row depends on this code. The host that receives a failure computes its cause, and the log entry carries it. So
+//!   a release may improve the grouping (ADR-0052).
+//! # Caveats
+//! - Without a trace, a value that is a plain word is not recognised: "no user ann" and "no user bob" are two causes.
+
+#[cfg(test)]
+mod tests;
+mod trace;
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+pub use trace::Location;
+pub(crate) use trace::without_traceback;
+
+/// How many of the innermost frames count. Those further out may have been cut from a long trace.
+const FRAMES_MAX: usize = 8;
+/// How many words of a text count. What follows is usually data, such as the body of an answer.
+const WORDS_MAX: usize = 24;
+/// A number of up to three digits is kept if it follows one of these words.
+const BEFORE_CODES: [&str; 7] = ["http", "status", "code", "error", "errno", "signal", "exit"];
+/// Stands for one or several values that were taken out.
+const VALUE: &str = "*";
+
+/// Names the cause of a failure. [`Cause::of`] never returns 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Cause(pub u64);
+
+impl Cause {
+    /// Returns the cause of a failure. Both texts may be empty.
+    #[must_use]
+    pub fn of(error: &str, stack_trace: &str) -> Self {
+        // Older clients have only the error to put their trace into.
+        let stack_trace = if stack_trace.is_empty() { error } else { stack_trace };
+        let frames = trace::own_frames(stack_trace);
+
+        // A frame without a function is only a file, which is too little to tell two bugs apart.
+        let has_function = frames.iter().any(|frame| !frame.function.is_empty());
+        let class = class_of(error).or_else(|| stack_trace.lines().rev().find_map(class_of));
+        let mut parts = match class {
+            Some(class) if has_function => vec![class],
+            _ => constant_words(without_traceback(error)),
+        };
+
+        for frame in frames.iter().take(FRAMES_MAX) {
+            parts.extend([frame.file_name(), frame.function, frame.code]);
+        }
+        Self(xxh3_64(parts.join("\n").as_bytes()).max(1))
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for Cause {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        u64::from_str_radix(text, 16).map(Self)
+    }
+}
+
+/// Returns the class of an exception from a line such as "shop.OutOfStock: item 7". JavaScript's plain `Error` is not
+/// one, because programs use it for everything.
+fn class_of(line: &str) -> Option<&str> {
+    let class = line.split_once(": ").map_or(line, |(class, _)| class);
+    let is_name = class.chars().all(|c| c.is_ascii_alphanumeric() || "._:$<>\\".contains(c));
+    let last_part = class.rsplit(['.', ':', '\\']).next()?;
+    let is_camel_case = last_part.starts_with(char::is_uppercase)
+        && last_part.ends_with(char::is_alphabetic)
+        && last_part.contains(char::is_lowercase);
+    (is_name && is_camel_case && class != "Error").then_some(class)
+}
+
+/// Returns the first words of an error, with [`VALUE`] for those that differ from task to task.
+fn constant_words(error: &str) -> Vec<&str> {
+    // The texts of z4 itself end with the name of a consumer (`rows/stored_texts.rs`).
+    let mut rest = error.split_once(" (consumer ").map_or(error, |(text, _)| text);
+    let mut words: Vec<&str> = Vec::new();
+    while words.len() < WORDS_MAX {
+        let is_assigned = rest.starts_with('=');
+        rest = rest.trim_start_matches(is_separator);
+        if rest.is_empty() {
+            break;
+        }
+
+        let quoted = quoted_length(rest);
+        let (word, after) = rest.split_at(quoted.or_else(|| rest.find(is_separator)).unwrap_or(rest.len()));
+        rest = after;
+
+        let before = words.last().copied().unwrap_or_default();
+        let is_value = quoted.is_some() || is_assigned || looks_like_value(word);
+        if !is_value || is_code(before, word) {
+            words.push(word);
+        } else if before != VALUE {
+            words.push(VALUE);
+        }
+    }
+    words
+}
+
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || ",;:=()[]<>".contains(c)
+}
+
+/// Returns the length of the quotation or JSON object that `text` begins with. Its end may have been cut off.
+fn quoted_length(text: &str) -> Option<usize> {
+    let end = match text.chars().next()? {
+        quote @ ('"' | '\'' | '`') => text[1..].find(quote).map(|at| at + 2),
+        '{' => text.rfind('}').map(|at| at + 1),
+        _ => return None,
+    };
+    Some(end.unwrap_or(text.len()))
+}
+
+fn looks_like_value(word: &str) -> bool {
+    // One of 2,500 hashes with eight digits happens to have only letters.
+    let is_hash = word.len() >= 6 && word.chars().all(|c| c.is_ascii_hexdigit());
+    is_hash || word.contains(|c: char| c.is_ascii_digit() || "@/\\".contains(c))
+}
+
+fn is_code(before: &str, word: &str) -> bool {
+    let is_short_number = word.len() <= 3 && word.chars().all(|c| c.is_ascii_digit());
+    is_short_number && BEFORE_CODES.iter().any(|known| before.eq_ignore_ascii_case(known))
+}

@@ -1,0 +1,403 @@
+//! The end of a task, and how long finished tasks are kept.
+//!
+//! By default a queue keeps its latest finished tasks (`lifecycle/recent.rs`). With a retention, it keeps all of them for some
+//! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this.
+//! Which of them is next?
+//!
+//! Each of these queues is in an index in memory, with a time at which it must next delete a task. This time may
+//! be too early, but never too late. Whoever looks at the first queue in the index reads its oldest row, corrects
+//! the time, and looks again, until the first time is right. So after a restart it takes one read per queue, and
+//! not one per task.
+//!
+//! A task can also ask to be kept for a time of its own. Then it is deleted as if its TTL were over.
+//!
+//! # Invariants
+//! - All replicas delete the same tasks in the same entry, because the time in the index is always corrected
+//!   before it is used.
+//! - Each entry deletes at most `EVICTIONS_PER_ENTRY` tasks, and two for each one that it has ended. So deleting
+//!   is faster than adding, but no entry takes long. `Advance` commands delete more.
+
+use std::fmt::Display;
+
+use z4_types::limits::AWAITED_RESULT_MS;
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
+
+use crate::bucket::Bucket;
+use crate::codec::{Malformed, Reader};
+use crate::lifecycle::index::{FoundTask, delete_attempts};
+use crate::lifecycle::notifications::Revocation;
+use crate::queue::decrease;
+use crate::rows::head::{First, Head, locate};
+use crate::rows::{State, key};
+use crate::workflow::dependencies::{Ending, final_end, is_awaited};
+use crate::{Fault, Read, Store};
+
+/// How many old finished tasks are deleted at the end of each log entry, in addition to two for each task that has
+/// finished in this entry.
+const EVICTIONS_PER_ENTRY: u32 = 64;
+
+const HAS_RESULT: u8 = 1;
+/// The other bits of the flags count the rows of attempts.
+const ATTEMPTS_SHIFT: u8 = 1;
+
+/// The value of a row in the index of finished tasks that are kept. The key of the row says when the task ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Finished {
+    pub(crate) phase: TaskState,
+    pub(crate) has_result: bool,
+    pub(crate) attempt_rows: u8,
+    pub(crate) deliver_at: Millis,
+}
+
+impl Finished {
+    pub(crate) fn of(state: &State) -> Self {
+        Self {
+            phase: state.phase,
+            has_result: state.result_bytes.is_some(),
+            attempt_rows: state.history.places_used(),
+            deliver_at: state.deliver_at,
+        }
+    }
+
+    pub(crate) fn write(self) -> [u8; 10] {
+        let mut value = [0; 10];
+        let flags = self.attempt_rows << ATTEMPTS_SHIFT | if self.has_result { HAS_RESULT } else { 0 };
+        value[..2].copy_from_slice(&[self.phase as u8, flags]);
+        value[2..].copy_from_slice(&self.deliver_at.0.to_le_bytes());
+        value
+    }
+
+    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(value);
+        let phase = TaskState::from_number(reader.u8("finished state")?);
+        let flags = reader.u8("finished flags")?;
+        Ok(Self {
+            phase: phase.ok_or(Malformed("unknown finished state"))?,
+            has_result: flags & HAS_RESULT != 0,
+            attempt_rows: flags >> ATTEMPTS_SHIFT,
+            deliver_at: Millis(reader.u64("finished deliver_at")?),
+        })
+    }
+}
+
+impl State {
+    /// Returns the state of this task after it has ended at the wall time `at`.
+    fn ended(&self, phase: TaskState, at: Millis, result: Option<&[u8]>) -> Self {
+        let mut history = self.history;
+        let is_cut_short = history.is_unrecorded && phase != TaskState::Done;
+        if is_cut_short {
+            history.run_micros = history.micros_until(at);
+        }
+        let result_bytes = result.map(|result| result.len() as u32);
+        Self {
+            phase,
+            at,
+            ttl_at: Millis::NEVER,
+            result_bytes,
+            blockers: 0,
+            retry_at: Millis(0),
+            history,
+            ..*self
+        }
+    }
+}
+
+impl Bucket {
+    /// Ends a task. It is kept with the state `phase` and the result, unless its queue keeps no finished tasks.
+    pub(crate) fn end(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        phase: TaskState,
+        result: Option<&[u8]>,
+    ) -> Result<(), Fault> {
+        self.end_because(store, id, found, phase, result, None)
+    }
+
+    /// Ends a task like [`Bucket::end`], and stores `reason` as its last error.
+    pub(crate) fn end_because(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        phase: TaskState,
+        result: Option<&[u8]>,
+        reason: Option<&dyn Display>,
+    ) -> Result<(), Fault> {
+        let FoundTask { state, has_state } = found;
+        self.emit_end(store, id, state, phase)?;
+        self.notify_waiters(id, phase, result, || reason.map(ToString::to_string).unwrap_or_default());
+        if phase != TaskState::Done {
+            let why = if phase == TaskState::Expired { Revocation::Expired } else { Revocation::Cancelled };
+            self.revoke(store, id, state, why)?;
+            let has_died = state.phase == TaskState::Dead && phase == TaskState::Expired;
+            self.write_tombstone(store, id, if has_died { TaskState::Dead } else { phase });
+        }
+        self.record_finish(store, id, state.phase, phase)?;
+        self.free_key(store, id, state, true)?;
+
+        let queue = self.queue(state.queue)?;
+        let effective = &queue.effective;
+        let has_no_retention = state.keep.0 == 0 && effective.keeps_recent;
+        let is_result_awaited =
+            result.is_some() && queue.stats.awaited > 0 && is_awaited(store, final_end(id))?;
+        let keep =
+            if is_result_awaited && has_no_retention { Duration(AWAITED_RESULT_MS) } else { state.keep };
+        let is_retained = keep.0 > 0 || effective.retention.age.0 > 0;
+        let is_recent = !is_retained && effective.keeps_recent && self.policies.recent_bytes > 0;
+        if !is_retained && !is_recent {
+            return self.remove(store, id, found);
+        }
+
+        let mut texts = if *has_state { self.texts(store, id)? } else { Default::default() };
+        if let Some(reason) = reason {
+            texts.last_error = reason.to_string();
+        }
+        self.remove_from_indexes(store, id, state)?;
+        self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
+        self.ended += 1;
+
+        let mut ended = State { keep, ..state.ended(phase, self.time().wall, result) };
+        if is_recent {
+            self.add_recent(store, id, &mut ended, texts.bytes())?;
+        } else if keep.0 > 0 {
+            let until = (ended.at + keep).min(Millis::MAX_NAMEABLE);
+            self.set_ttl(store, id, &mut ended, until);
+        }
+        self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
+        if is_retained {
+            self.add_retained(store, id, &ended)?;
+        }
+
+        if let Some(result) = result {
+            self.buffer.clear();
+            self.buffer.push(RESULT_VERSION);
+            self.buffer.extend_from_slice(result);
+            store.insert(&key::result(id), &self.buffer);
+        }
+        Ok(())
+    }
+
+    /// Tells the dependents and the batch of a task that it finishes.
+    #[inline]
+    pub(crate) fn record_finish(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        from: TaskState,
+        to: TaskState,
+    ) -> Result<(), Fault> {
+        let ending = if to == TaskState::Done { Ending::Done } else { Ending::Failed };
+        if from == TaskState::Dead {
+            // The dependents that do not wait for a retry were told when it died.
+            self.stop_moving(store, id)?;
+        } else {
+            self.notify_dependents(store, id, id.queue(), ending)?;
+        }
+        if self.version >= ClusterVersion::SECOND {
+            self.notify_dependents(store, final_end(id), id.queue(), ending)?;
+        }
+        self.count_in_batch(store, id, from, to)
+    }
+
+    /// Keeps the result of a recent task for longer, because a dependent has come after its end.
+    pub(crate) fn keep_result(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+        let is_at_risk = |state: &State| state.result_bytes.is_some() && state.history.recent_row.is_some();
+        let Some(recent) = self.find(store, id)?.map(|found| found.state).filter(is_at_risk) else {
+            return Ok(());
+        };
+        let texts = self.texts(store, id)?;
+        self.remove_from_indexes(store, id, &recent)?;
+
+        let mut kept = State { keep: Duration(AWAITED_RESULT_MS), ..recent };
+        kept.history.recent_row = None;
+        let until = (kept.at + kept.keep).min(Millis::MAX_NAMEABLE);
+        self.set_ttl(store, id, &mut kept, until);
+        self.write_state(store, id, Some(&recent), &kept, texts.as_texts());
+        self.add_retained(store, id, &kept)
+    }
+
+    /// Adds a task to the index of finished tasks.
+    fn add_retained(&mut self, store: &mut dyn Store, id: TaskId, ended: &State) -> Result<(), Fault> {
+        let at = ended.retained_from();
+        store.insert(&key::finished(ended.queue, at, id), &Finished::of(ended).write());
+
+        let queue = self.queue_mut(ended.queue)?;
+        queue.stats.finished += 1;
+        queue.finished.get_mut().inserted((at.0, id.0));
+
+        let retention = queue.effective.retention;
+        let has_too_many = retention.count.is_some_and(|count| queue.stats.finished > count);
+        self.evict_no_later(ended.queue, if has_too_many { Millis(0) } else { at + retention.age })
+    }
+
+    /// Makes sure that a queue is looked at by the time `at`.
+    pub(crate) fn evict_no_later(&self, number: u32, at: Millis) -> Result<(), Fault> {
+        if self.queue(number)?.evict_at.get().is_none_or(|known| known > at) {
+            self.evict_by(number, Some(at));
+        }
+        Ok(())
+    }
+
+    /// Deletes a finished task from the index of finished tasks.
+    pub(crate) fn forget_finished(
+        &mut self,
+        store: &mut dyn Store,
+        queue: u32,
+        ended_at: Millis,
+        id: TaskId,
+    ) -> Result<(), Fault> {
+        store.delete(&key::finished(queue, ended_at, id));
+        let record = self.queue_mut(queue)?;
+        decrease(&mut record.stats.finished, "finished")?;
+        if record.stats.finished == 0 {
+            record.finished.set(Head::EMPTY);
+            self.evict_by(queue, None);
+        } else {
+            record.finished.get_mut().deleted((ended_at.0, id.0));
+        }
+        Ok(())
+    }
+
+    /// Sets the time at which a queue must next delete a finished task. `None`: the queue has no finished tasks.
+    pub(crate) fn evict_by(&self, number: u32, at: Option<Millis>) {
+        let Some(queue) = &self.queues[number] else { return };
+        let mut order = self.evictions.borrow_mut();
+        if let Some(before) = queue.evict_at.replace(at) {
+            order.remove(&(before, number));
+        }
+        if let Some(at) = at {
+            order.insert((at, number));
+        }
+    }
+
+    /// Returns the queue that must delete a finished task next, and when. The time is 0 if a queue has more
+    /// finished tasks than it may keep.
+    pub(crate) fn first_eviction(&self, store: &dyn Read) -> Result<Option<(Millis, u32)>, Fault> {
+        loop {
+            let first = self.evictions.borrow().first().copied();
+            let Some((at, number)) = first else { return Ok(None) };
+            let exact = self.evicts_at(store, number)?;
+            if exact == at {
+                return Ok(first);
+            }
+            // Each round corrects the time of one queue. If that queue is still the first one, the next round
+            // returns it.
+            self.evict_by(number, Some(exact));
+        }
+    }
+
+    /// Returns when this queue must next delete a finished task.
+    fn evicts_at(&self, store: &dyn Read, number: u32) -> Result<Millis, Fault> {
+        let queue = self.queue(number)?;
+        let retention = queue.effective.retention;
+        if retention.count.is_some_and(|count| queue.stats.finished > count) {
+            return Ok(Millis(0));
+        }
+
+        let of_recent = queue.evicts_recent_at().unwrap_or(Millis::NEVER);
+        if queue.stats.finished == queue.stats.recent {
+            return Ok(of_recent);
+        }
+
+        let first = locate(
+            store,
+            &queue.finished,
+            |(at, id)| key::finished(number, Millis(at), TaskId(id)),
+            &key::finished_end(number),
+            |key| key::read_finished(key).map(|(at, id)| (at.0, id.0)),
+        )?;
+        let first = first.ok_or_else(|| {
+            Fault::corrupt(format!("queue {} counts finished tasks, but has none", queue.name))
+        })?;
+        Ok(of_recent.min(first + retention.age))
+    }
+
+    /// Deletes some old finished tasks, at the end of a log entry.
+    pub(crate) fn evict_some_finished(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+        let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.ended);
+        self.evict_finished(store, limit).map(|_| ())
+    }
+
+    /// Deletes up to `limit` finished tasks that are too old, or exceed the number that their queue keeps. Returns
+    /// how many it has deleted.
+    pub(crate) fn evict_finished(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+        let mut left = limit;
+        while left > 0 {
+            let Some((at, number)) = self.first_eviction(store)?.filter(|(at, _)| *at <= self.time().wall)
+            else {
+                break;
+            };
+            self.failpoint("cleanup", number)?;
+            if self.queue(number)?.evicts_recent_at().is_some_and(|at| at <= self.time().wall) {
+                left = left.saturating_sub(self.evict_recent(store, number, true)?.max(1));
+                continue;
+            }
+
+            let evicted = self.collect_finished(store, number, left)?;
+            if evicted.is_empty() {
+                return Err(Fault::corrupt(format!(
+                    "queue {number} must delete a finished task at {at}, but has none"
+                )));
+            }
+            left -= evicted.len() as u32;
+            for (ended_at, id, row) in evicted {
+                if ended_at == Millis::MAX_NAMEABLE {
+                    // It has a `keep` of its own, and so more rows.
+                    self.expire(store, id, None)?;
+                    continue;
+                }
+                store.delete(&key::body(id));
+                store.delete(&key::state(id));
+                store.delete(&key::by_date(number, row.phase, row.deliver_at, id));
+                delete_attempts(store, id, row.attempt_rows);
+                if row.has_result {
+                    store.delete(&key::result(id));
+                }
+                self.forget_finished(store, number, ended_at, id)?;
+            }
+        }
+        Ok(limit - left)
+    }
+
+    /// Returns the finished tasks of a queue that must be deleted, the oldest first.
+    fn collect_finished(
+        &self,
+        store: &dyn Read,
+        number: u32,
+        limit: u32,
+    ) -> Result<Vec<(Millis, TaskId, Finished)>, Fault> {
+        let queue = self.queue(number)?;
+        let retention = queue.effective.retention;
+        let over = retention.count.map_or(0, |count| queue.stats.finished.saturating_sub(count));
+        let (at, id) = match queue.finished.get().first() {
+            First::Nothing => return Ok(Vec::new()),
+            First::At(point) | First::From(point) => point,
+        };
+        let (mut found, mut malformed) = (Vec::new(), None);
+        let from = key::finished(number, Millis(at), TaskId(id));
+        store.scan(&from, Some(&key::finished_end(number)), &mut |key, value| {
+            match key::read_finished(key).and_then(|(at, id)| Ok((at, id, Finished::read(value)?))) {
+                Ok(row) if (found.len() as u64) < over || row.0 + retention.age <= self.time().wall => {
+                    found.push(row);
+                }
+                Ok(_) => return false,
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none() && found.len() < limit as usize
+        })?;
+        malformed.map_or(Ok(found), |error| Err(error.into()))
+    }
+}
+
+/// The version of the format in which results are stored.
+const RESULT_VERSION: u8 = 1;
+
+/// Reads the stored result of a task.
+pub(crate) fn read_result(value: &[u8]) -> Result<&[u8], Malformed> {
+    match value.split_first() {
+        Some((&RESULT_VERSION, result)) => Ok(result),
+        _ => Err(Malformed("unknown result version")),
+    }
+}

@@ -1,0 +1,43 @@
+//! What is kept in memory about schedules: which tasks their slots wait for, and when the next slot is.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use z4_types::{BucketId, TaskId};
+
+use crate::codec::Malformed;
+use crate::rows::head::Head;
+use crate::rows::key;
+use crate::{Fault, Read};
+
+/// What is kept in memory about the schedules of a bucket.
+#[derive(Debug)]
+pub(crate) struct Slots {
+    /// Some schedules create their next task only when the last one has ended. These are the tasks that they wait
+    /// for, each with the name of the schedule, which is in the same queue. Invariant: equal to the stored rows.
+    pub(crate) watched: BTreeMap<TaskId, Box<str>>,
+    /// What is known about the next time of any schedule, so that it need not be searched in storage.
+    pub(crate) head: Cell<Head>,
+}
+
+impl Slots {
+    /// Reads which tasks the schedules of a bucket wait for.
+    pub(crate) fn open(bucket: BucketId, store: &dyn Read) -> Result<Self, Fault> {
+        let (mut watched, mut malformed) = (BTreeMap::new(), None);
+        let [from, to] = key::span(b'i', bucket);
+        store.scan(&from, Some(&to), &mut |key, value| {
+            match key::read_watch(key).and_then(|id| Ok((id, read_watch(value)?))) {
+                Ok((id, name)) => drop(watched.insert(id, name.into())),
+                Err(error) => malformed = Some(error),
+            }
+            malformed.is_none()
+        })?;
+        let slots = Self { watched, head: Cell::new(Head::UNKNOWN) };
+        malformed.map_or(Ok(slots), |error| Err(error.into()))
+    }
+}
+
+/// Reads the stored name of the schedule that waits for a task.
+pub(crate) fn read_watch(value: &[u8]) -> Result<&str, Malformed> {
+    std::str::from_utf8(value).map_err(|_| Malformed("name of a schedule in a watch row"))
+}

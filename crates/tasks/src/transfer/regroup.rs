@@ -1,0 +1,202 @@
+//! Makes the rows of one shard from the saved rows of several (ADR-0041).
+//!
+//! Buckets move. So when a single shard is restored, it may hold buckets that other shards had in the backup, and it
+//! may have given away some of its own. The rows of a bucket can be copied as they are, except for its difference to
+//! the elapsed time of its shard. The three rows that belong to no bucket are made anew.
+//!
+//! # Not here
+//! - Reading the files and merging their rows: `z4-backup`.
+
+use std::borrow::Cow;
+
+use z4_types::{BucketSet, ClusterVersion, Time};
+
+use crate::machine::{known, move_state};
+use crate::rows::{Meta, key, read_policies, read_time, write_time};
+use crate::transfer::copy::is_row_of;
+use crate::{Fault, MemoryStore, MoveState, QueueInfo, Read as _, Store as _, queues_in};
+
+/// The few rows of a saved shard that say which buckets and queues it has.
+pub struct Outline(MemoryStore);
+
+impl Default for Outline {
+    fn default() -> Self {
+        Self(MemoryStore::new())
+    }
+}
+
+impl Outline {
+    /// Keeps the row if it is one of those.
+    pub fn note(&mut self, key: &[u8], value: &[u8]) {
+        if key.first().is_some_and(|letter| b"JMNOQm".contains(letter)) {
+            self.0.put(key, value);
+        }
+    }
+
+    fn time(&self) -> Result<(ClusterVersion, Time), Fault> {
+        Ok(self.0.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?)
+    }
+}
+
+/// Says which rows of the saved shards make up a shard with some buckets. Saved shards are named by their position.
+pub struct Regrouping {
+    /// The queues of these buckets.
+    pub queues: Vec<QueueInfo>,
+    /// The rows that belong to no bucket, in the order of their keys.
+    pub own_rows: Vec<(Vec<u8>, Vec<u8>)>,
+    /// What each saved shard gives. Invariant: no bucket is in two of them.
+    shares: Vec<BucketSet>,
+    /// For each saved shard, what to add to [`Meta::ahead_ms`].
+    shifts_ms: Vec<i64>,
+}
+
+impl Regrouping {
+    /// Finds the `wanted` buckets in all task shards of one backup.
+    ///
+    /// # Errors
+    /// If a row is malformed.
+    pub fn new(saved: &[Outline], wanted: &BucketSet) -> Result<Self, Fault> {
+        let shares = shares(saved, wanted)?;
+        let mut queues = Vec::new();
+        for (outline, share) in saved.iter().zip(&shares) {
+            queues.extend(queues_in(&outline.0, share, &|_| true, None, usize::MAX)?);
+        }
+
+        // Each bucket keeps the distance between its two clocks. With the latest wall time, neither of them goes back.
+        let times = saved.iter().map(Outline::time).collect::<Result<Vec<_>, _>>()?;
+        let version = times.iter().map(|(version, _)| *version).max().unwrap_or_default();
+        let latest = times.iter().map(|(_, time)| *time).max_by_key(|time| time.wall).unwrap_or_default();
+        let shifts_ms =
+            times.iter().map(|(_, time)| latest.ahead_ms().wrapping_sub(time.ahead_ms())).collect();
+
+        // The shard has never taken part in a move. So if a running shard has one of these buckets too, that one wins.
+        let state = MoveState { closed: BucketSet::ALL.without(wanted), ..MoveState::default() };
+        let mut own_rows = vec![
+            (key::MOVE.to_vec(), state.encode()),
+            (key::TIME.to_vec(), write_time(version, latest).to_vec()),
+        ];
+        own_rows.extend(newest_policies(saved)?.map(|row| (key::POLICIES.to_vec(), row)));
+
+        Ok(Self { queues, own_rows, shares, shifts_ms })
+    }
+
+    /// Returns whether any row of the saved shard `source` is needed.
+    #[must_use]
+    pub fn needs(&self, source: usize) -> bool {
+        self.shares[source] != BucketSet::NONE
+    }
+
+    /// Returns the value that a row of the saved shard `source` gets, or `None` if the row is left out.
+    ///
+    /// # Errors
+    /// If it is malformed.
+    pub fn convert<'a>(
+        &self,
+        source: usize,
+        key: &[u8],
+        value: &'a [u8],
+    ) -> Result<Option<Cow<'a, [u8]>>, Fault> {
+        if !is_row_of(&self.shares[source], key) {
+            return Ok(None);
+        }
+        if key != key::meta(key::read_bucket(key)?) {
+            return Ok(Some(value.into()));
+        }
+
+        let mut meta = Meta::read(value)?;
+        meta.ahead_ms = meta.ahead_ms.wrapping_add(self.shifts_ms[source]);
+        let mut shifted = Vec::new();
+        meta.write(&mut shifted);
+        Ok(Some(shifted.into()))
+    }
+}
+
+/// Gives each bucket to the shard with its newest complete rows. While a bucket moves, two shards have rows of it.
+fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, Fault> {
+    let mut claims = Vec::new();
+    for (source, Outline(rows)) in saved.iter().enumerate() {
+        let state = move_state(rows)?;
+        let served = BucketSet::from_iter(known(rows)?).without(&state.closed);
+        let (_, complete) = state.claim(&served);
+        claims.push((state.epoch(), source, complete));
+    }
+    claims.sort_by_key(|(epoch, ..)| std::cmp::Reverse(*epoch));
+
+    let mut shares = vec![BucketSet::NONE; saved.len()];
+    let mut missing = *wanted;
+    for (_, source, complete) in claims {
+        shares[source] = complete.intersection(&missing);
+        missing = missing.without(&complete);
+    }
+    Ok(shares)
+}
+
+fn newest_policies(saved: &[Outline]) -> Result<Option<Vec<u8>>, Fault> {
+    let mut newest = None;
+    for Outline(rows) in saved {
+        if let Some(row) = rows.get(&key::POLICIES)? {
+            newest = newest.max(Some((read_policies(&row)?.version, row.into_owned())));
+        }
+    }
+    Ok(newest.map(|(_, row)| row))
+}
+
+#[cfg(test)]
+mod tests {
+    use z4_types::{BucketId, Millis};
+
+    use super::*;
+    use crate::{Attempt, Frozen, Phase};
+
+    const BUCKET: BucketId = BucketId::new(7).expect("it exists");
+
+    fn meta_row() -> Vec<u8> {
+        let mut row = Vec::new();
+        Meta::NEW.write(&mut row);
+        row
+    }
+
+    /// Returns a shard that has rows of the bucket, and has come so far with moving it.
+    fn saved(phase: Phase, elapsed: u64, wall: u64) -> Outline {
+        let buckets = BucketSet::from_iter([BUCKET]);
+        let closed = if matches!(phase, Phase::Done | Phase::Sending(_)) { BucketSet::NONE } else { buckets };
+        let state = MoveState { closed, attempt: Attempt { number: 1, count: 1 }, buckets, phase };
+        let time = Time { elapsed: Millis(elapsed), wall: Millis(wall) };
+
+        let mut outline = Outline::default();
+        outline.note(&key::MOVE, &state.encode());
+        outline.note(&key::TIME, &write_time(ClusterVersion::FIRST, time));
+        outline.note(&key::meta(BUCKET), &meta_row());
+        outline
+    }
+
+    #[test]
+    fn a_moving_bucket_comes_from_the_shard_with_its_newest_complete_rows() {
+        let released = || Phase::Released(Frozen { at: Time::default(), policies: Default::default() });
+        let receiving = || Phase::Receiving(1, Millis(0));
+        for (source, target, expected) in [
+            (Phase::Sending(0), receiving(), [true, false]),
+            (released(), receiving(), [true, false]),
+            (released(), Phase::Done, [false, true]),
+            (Phase::Deleting(Vec::new()), Phase::Done, [false, true]),
+        ] {
+            let saved = [saved(source, 0, 0), saved(target, 0, 0)];
+            let all = Regrouping::new(&saved, &BucketSet::ALL).unwrap();
+            assert_eq!([all.needs(0), all.needs(1)], expected);
+
+            let none = Regrouping::new(&saved, &BucketSet::NONE).unwrap();
+            assert_eq!([none.needs(0), none.needs(1)], [false; 2]);
+        }
+    }
+
+    #[test]
+    fn the_elapsed_time_of_a_bucket_goes_on_in_a_younger_shard() {
+        let saved = [saved(Phase::Done, 9_000, 50_000), saved(Phase::Clearing(Vec::new()), 100, 50_020)];
+        let regrouping = Regrouping::new(&saved, &BucketSet::ALL).unwrap();
+
+        let (_, time) = read_time(&regrouping.own_rows[1].1).unwrap();
+        let row = meta_row();
+        let meta = Meta::read(&regrouping.convert(0, &key::meta(BUCKET), &row).unwrap().unwrap()).unwrap();
+        assert_eq!(meta.time_at(time), Time { elapsed: Millis(9_020), wall: Millis(50_020) });
+    }
+}

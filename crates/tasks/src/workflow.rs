@@ -1,0 +1,14 @@
+//! Relationships between tasks: unique keys, dependencies, batches, follow-ups and dead letters.
+//!
+//! Each feature owns its rows. `lifecycle.rs` calls it when a task changes state. A log entry can change only one
+//! bucket, so relationships between buckets use one of two protocols: `workflow/link.rs` reports a task's outcome, and
+//! `workflow/hand_over.rs` creates a task exactly once.
+
+pub(crate) mod batch;
+pub(crate) mod dead_letters;
+pub(crate) mod dependencies;
+pub(crate) mod hand_over;
+pub(crate) mod link;
+pub(crate) mod outgoing;
+pub(crate) mod requeue;
+pub(crate) mod unique_keys;

@@ -1,0 +1,178 @@
+//! Dead-letter queues: a dead task moves to another queue, and can be sent back.
+//!
+//! The task stays dead where it is until its copy exists (`workflow/outgoing.rs`), and then counts as cancelled. Meanwhile it
+//! can be seen and cancelled, but not redriven or changed, because the copy may be on its way. A task that is sent back
+//! is first made dead, and then takes the same path.
+//!
+//! # Caveats
+//! - The copy has no attempts, due time, TTL or key. The key is free while the task is away.
+//!
+//! Sources: ADR-0057.
+
+use z4_types::limits::REASON_BYTES_MAX;
+use z4_types::{ClusterVersion, QueueName, Reader, TaskId, TaskState, cut, labels};
+
+use crate::bucket::Bucket;
+use crate::codec::Item;
+use crate::command::{Due, Key, NewTask, OnFailure, Target};
+use crate::lifecycle::index::state_row;
+use crate::outcome::Refusal;
+use crate::rows::stored_texts::StoredText;
+use crate::rows::{QueueRecord, State, key, read_unlabelled_body};
+use crate::workflow::dependencies::is_awaited;
+use crate::workflow::hand_over::Content;
+use crate::workflow::outgoing::moving_to;
+use crate::workflow::unique_keys::holder;
+use crate::{Fault, Read, Store};
+
+/// How often a task moves to a dead-letter queue at most. This ends a loop that the settings have made.
+pub const DEAD_LETTER_MOVES_MAX: u32 = 4;
+
+impl Bucket {
+    /// Begins to move a task that is dying to its dead-letter queue, if it should go there.
+    pub(crate) fn move_if_wanted(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+        let queue = self.queue(id.queue())?;
+        let Some(to) = queue.effective.dead_letter_queue.clone().filter(|to| *to != queue.name) else {
+            return Ok(());
+        };
+
+        let is_needed_here = self.is_needed(store, id)?;
+        let task = content(store, id)?;
+        let is_loop = labels::get(&task.metadata, labels::DEAD_QUEUE) == Some(to.as_str());
+        if is_needed_here || is_loop || number(&task, labels::DEAD_MOVES) >= DEAD_LETTER_MOVES_MAX {
+            return Ok(());
+        }
+        self.add_outgoing(store, id.queue(), to, Content::DeadLetter(id))
+    }
+
+    /// Begins to move a dead letter to the queue `to`.
+    pub(crate) fn send_back(
+        &mut self,
+        store: &mut dyn Store,
+        target: &Target,
+        to: QueueName,
+    ) -> Result<Result<(), Refusal>, Fault> {
+        let (id, found) = match self.target(store, target)? {
+            Ok(task) => task,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        if found.state.phase == TaskState::Leased {
+            return Ok(Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.at) }));
+        }
+        match moving_to(store, id)? {
+            Some(already) if already == to => return Ok(Ok(())),
+            Some(to) => return Ok(Err(Refusal::TaskMoving { id, to })),
+            None => {}
+        }
+        if self.version >= ClusterVersion::THIRD && self.has_ties(store, id, &found.state)? {
+            return Ok(Err(Refusal::TaskNotMovable(id)));
+        }
+
+        self.add_outgoing(store, id.queue(), to, Content::SentBack(id))?;
+        self.kill(store, id, &found, StoredText::SentBack).map(Ok)
+    }
+
+    /// Returns whether a task has a key, dependencies, dependents or a batch. A real dead letter arrives with none of
+    /// these, but any task can be requeued, or be given the labels of a dead letter.
+    fn has_ties(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<bool, Fault> {
+        if state.has_key || state.phase == TaskState::Blocked {
+            return Ok(true);
+        }
+        Ok(is_awaited(store, id)? || self.is_needed(store, id)?)
+    }
+
+    /// Returns a refusal if a dead task is on its way to another queue.
+    pub(crate) fn refuse_if_moving(&self, store: &dyn Read, id: TaskId) -> Result<Option<Refusal>, Fault> {
+        if self.queue(id.queue())?.stats.outgoing == 0 {
+            return Ok(None);
+        }
+        Ok(moving_to(store, id)?.map(|to| Refusal::TaskMoving { id, to }))
+    }
+
+    /// Ends a dead task whose copy now exists in the queue `to`.
+    pub(crate) fn end_moved(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        to: &QueueName,
+    ) -> Result<(), Fault> {
+        let found = self.find(store, id)?.ok_or_else(|| lost(id))?;
+        let key = if found.state.has_key { content(store, id)?.key } else { None };
+        let reason = StoredText::Moved { to, error: &self.texts(store, id)?.last_error }.to_string();
+        self.end_because(
+            store,
+            id,
+            &found,
+            TaskState::Cancelled,
+            None,
+            Some(&cut(&reason, REASON_BYTES_MAX)),
+        )?;
+        self.queue_mut(id.queue())?.stats.cancelled += 1;
+
+        // A window would refuse the task itself when it comes back. Cluster version 2 could also move a task that
+        // shared its key, which then belongs to the other task.
+        if let Some(key) = key
+            && let Some(holder) = holder(store, id.queue(), &key.name)?
+            && (holder.id == id || self.version < ClusterVersion::THIRD)
+        {
+            self.forget_key(store, id.queue(), &key.name)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the copy of a dead task for its dead-letter queue.
+pub(crate) fn copy(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+    let mut task = content(store, id)?;
+    let moves = number(&task, labels::DEAD_MOVES);
+    let earlier_deliveries = number(&task, labels::DEAD_DELIVERIES);
+    let task_key = task.key.take();
+    let mut set = |name, value| labels::set(&mut task.metadata, name, value);
+
+    if moves == 0 {
+        let record = store.get(&key::queue(id.queue()))?.ok_or_else(|| lost(id))?;
+        set(labels::DEAD_QUEUE, QueueRecord::read(&record)?.name.to_string());
+        set(labels::DEAD_TASK, id.to_string());
+    }
+    if let Some(key) = task_key {
+        set(labels::DEAD_KEY, key.name);
+    }
+    let state = state_row(store, id)?.ok_or_else(|| lost(id))?;
+    let (state, texts) = State::read(id, &state)?;
+    set(labels::DEAD_ERROR, texts.last_error.to_owned());
+    set(labels::DEAD_DELIVERIES, earlier_deliveries.saturating_add(state.deliveries).to_string());
+    set(labels::DEAD_MOVES, moves.saturating_add(1).to_string());
+    Ok(task)
+}
+
+/// Returns the task that a dead letter is a copy of.
+pub(crate) fn original(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+    let mut task = content(store, id)?;
+    let key = labels::get(&task.metadata, labels::DEAD_KEY);
+    task.key = key.map(|name| Box::new(Key { name: name.to_owned(), ..Key::default() }));
+    task.metadata.retain(|(name, _)| !name.starts_with(labels::DEAD_PREFIX));
+    Ok(task)
+}
+
+/// Returns what a task takes along. The defaults of its queue stay behind.
+fn content(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+    let body = store.get(&key::body(id))?.ok_or_else(|| lost(id))?;
+    let mut task = Item::read(&mut Reader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
+    task.metadata.retain(|(name, _)| name != labels::BATCH);
+    Ok(NewTask {
+        due: Due::Now,
+        ttl: None,
+        request: None,
+        after: Vec::new(),
+        on_failure: OnFailure::default(),
+        ..task
+    })
+}
+
+fn number(task: &NewTask, label: &str) -> u32 {
+    labels::get(&task.metadata, label).and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+fn lost(id: TaskId) -> Fault {
+    Fault::corrupt(format!("task {id} moves to another queue, but has lost a row"))
+}

@@ -1,0 +1,511 @@
+//! Dependencies between tasks: a task can wait until others have ended.
+//!
+//! A task can name other tasks as its *predecessors* (`after`). As long as one of them is open, the
+//! task is *blocked*. It is in no line and no group, and can only be found by its id and in lists. For each
+//! predecessor there is a row, an *edge* from the predecessor to its dependent.
+//!
+//! A task can have a million dependents, so we cannot tell them all in the entry that ends the task. Instead, that
+//! entry only adds a row which says how the task has ended, its *ending*. Its edges are then processed in small
+//! steps: a few at the end of each entry, and many by each Advance. Each processed edge is deleted, and its
+//! dependent waits for one task less. With the last one, the dependent becomes due. If a predecessor has failed,
+//! the dependent is cancelled or continues, as its creator has chosen.
+//! ```text
+//!   ack of a ──▶ ending of a: done   ──▶ edge a → b1: b1 still waits for another task
+//!                                        edge a → b2: that was the last one, b2 is due
+//!                                        no edges left: the ending is deleted
+//! ```
+//! The ending also has a bound: the next unused task id. A dead task can be redriven and end again. Only dependents
+//! that were created before the bound belong to this ending.
+//!
+//! A dependent with the policy `Wait` does not care about deaths. Its edge comes from the *final end* of the task,
+//! which has an id of its own ([`final_end`]), and gets its ending only when the task finishes (ADR-0058).
+//!
+//! # Invariants
+//! - A blocked task has at least one edge that leads to it, and counts them. Other tasks have none.
+//! - The predecessor of an edge is open, or it has an ending whose bound is above the dependent, or it is in
+//!   another bucket.
+//! - Only tasks that were created before can be predecessors. So there are no cycles.
+//! - In a queue whose tasks have no dependents, the end of a task costs only one comparison more.
+//! # Not here
+//! - Predecessors that have ended and are no longer stored: `lifecycle/tombstones.rs`.
+//! - How the end of a task gets to a dependent in another bucket: `workflow/link.rs`.
+//! # Caveats
+//! - A task still counts as blocked until the edges of its predecessors have been processed.
+//! - When a blocked task becomes due, its group is created even if the shard has too many groups already.
+
+use std::collections::BTreeSet;
+
+use z4_machine::bug_log::WorkScope;
+use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
+
+use crate::bucket::Bucket;
+use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
+use crate::command::{NewTask, OnFailure};
+use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::index::FoundTask;
+use crate::outcome::Refusal;
+use crate::queue::decrease;
+use crate::rows::stored_texts::StoredText;
+use crate::rows::{State, key, read_unlabelled_body};
+use crate::workflow::link::{Standing, Standings};
+use crate::{Fault, Read, Store};
+
+/// How many dependents are told at the end of each entry that a task has ended. `Advance` commands tell the rest.
+const EDGES_PER_ENTRY: u32 = 64;
+
+/// How many of the tasks that a blocked task waits for are named when somebody asks why it does not run.
+pub const BLOCKERS_SHOWN_MAX: usize = 8;
+
+/// The highest bit of the time in an id. No task has it before the year 6429.
+const FINAL_END: u128 = 1 << 127;
+
+/// Returns the id that stands for the final end of a task in edges, links and notices.
+pub(crate) fn final_end(task: TaskId) -> TaskId {
+    TaskId(task.0 | FINAL_END)
+}
+
+/// Returns the task that an id of [`NewTask::awaited`] is about.
+#[must_use]
+pub fn task_of(awaited: TaskId) -> TaskId {
+    TaskId(awaited.0 & !FINAL_END)
+}
+
+impl OnFailure {
+    /// Returns what a task with this policy waits for: the next end of its predecessor, or the final one.
+    pub(crate) fn awaited(self, predecessor: TaskId) -> TaskId {
+        if self == Self::Wait { final_end(predecessor) } else { predecessor }
+    }
+}
+
+impl NewTask {
+    /// Returns the ids under which the tasks in `after` are linked. They have the same queues as these.
+    pub fn awaited(&self) -> impl Iterator<Item = TaskId> {
+        self.after.iter().map(|id| self.on_failure.awaited(*id))
+    }
+}
+
+/// Returns whether there is an edge from this id.
+pub(crate) fn is_awaited(store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+    let mut is_awaited = false;
+    let (from, to) = key::edges(id);
+    store.scan(&from, Some(&to), &mut |_, _| {
+        is_awaited = true;
+        false
+    })?;
+    Ok(is_awaited)
+}
+
+/// How a task has ended, from the view of the tasks that wait for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// A consumer has acked the task.
+    Done = 1,
+    /// The task is dead, was cancelled or purged, or has expired.
+    Failed = 2,
+}
+
+/// An open task for which a new task has to wait.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Blocker {
+    pub(crate) id: TaskId,
+    /// The number of its link, if it is in another bucket.
+    pub(crate) link: Option<u64>,
+}
+
+/// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the
+/// link.
+pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), Malformed> {
+    let mut reader = Reader::new(value);
+    let edge = (read_on_failure(reader.u8("failure policy")?)?, reader.u64("link")?);
+    reader.end("bytes behind an edge").map(|()| edge)
+}
+
+/// Reads the value of the row that links a task to one that waits for it: what happens to the waiting task if the
+/// other one fails.
+pub(crate) fn read_edge(value: &[u8]) -> Result<OnFailure, Malformed> {
+    match value {
+        [byte] => read_on_failure(*byte),
+        _ => Err(Malformed("an edge's value is one byte")),
+    }
+}
+
+/// Reads the value of the row that says how a task has ended.
+pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, Malformed> {
+    match value {
+        [1] => Ok(Ending::Done),
+        [2] => Ok(Ending::Failed),
+        _ => Err(Malformed("unknown ending")),
+    }
+}
+
+impl Bucket {
+    /// Returns which tasks a new task has to wait for, without those that have ended, or the reason why the task
+    /// cannot be created. `replaced` is a task that will be cancelled because the new one has the same key.
+    ///
+    /// `known_open` collects the tasks that this command has found open. Each lookup can read a payload, and all tasks
+    /// of a batch may wait for the same ones.
+    pub(crate) fn blockers(
+        &mut self,
+        store: &mut dyn Store,
+        item: &Item<'_>,
+        replaced: Option<TaskId>,
+        standings: &Standings,
+        known_open: &mut BTreeSet<TaskId>,
+    ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
+        let mut open: Vec<Blocker> = Vec::new();
+        let Some(after) = &item.after else { return Ok(Ok(open)) };
+        // A predecessor that is named twice has only one edge.
+        let mut seen = BTreeSet::new();
+        for task in after.ids().filter(|task| seen.insert(after.on_failure.awaited(*task))) {
+            let id = after.on_failure.awaited(task);
+            if id.bucket() != self.id {
+                match standings.get(&id) {
+                    None => return Ok(Err(Refusal::AfterElsewhere(task))),
+                    Some(Standing::Unknown) => return Ok(Err(Refusal::AfterUnknown(task))),
+                    Some(Standing::Failed) if after.on_failure != OnFailure::Run => {
+                        return Ok(Err(Refusal::AfterFailed(task)));
+                    }
+                    Some(Standing::Failed | Standing::Done) => {}
+                    Some(Standing::Open(link)) => open.push(Blocker { id, link: Some(*link) }),
+                }
+                continue;
+            }
+            if id.counter() >= self.meta.next_counter {
+                return Ok(Err(Refusal::AfterFuture(task)));
+            }
+            // A caller can forge the id of a final end. It would name a task without being equal to `replaced`.
+            if task != task_of(task) && self.version >= ClusterVersion::THIRD {
+                return Ok(Err(Refusal::AfterUnknown(task)));
+            }
+            if known_open.contains(&id) && replaced != Some(task) {
+                open.push(Blocker { id, link: None });
+                continue;
+            }
+            let Some(phase) = self.phase_for_dependent(store, id)? else {
+                return Ok(Err(Refusal::AfterUnknown(task)));
+            };
+            match phase {
+                _ if replaced == Some(task) => {}
+                TaskState::Leased if PlantedBug::BlockedTaskRuns.is_on() => continue,
+                TaskState::Waiting | TaskState::Leased | TaskState::Blocked => {
+                    known_open.insert(id);
+                    open.push(Blocker { id, link: None });
+                    continue;
+                }
+                TaskState::Done => continue,
+                TaskState::Dead | TaskState::Cancelled | TaskState::Expired => {}
+            }
+            if after.on_failure != OnFailure::Run {
+                return Ok(Err(Refusal::AfterFailed(task)));
+            }
+        }
+        Ok(Ok(open))
+    }
+
+    /// Returns the state of a task, also if it has ended and is no longer stored. For its final end, a dead task is
+    /// still waiting.
+    pub(crate) fn phase(&self, store: &dyn Store, id: TaskId) -> Result<Option<TaskState>, Fault> {
+        let task = task_of(id);
+        if task != id && self.version >= ClusterVersion::SECOND {
+            let phase = self.phase(store, task)?;
+            let can_be_redriven = phase == Some(TaskState::Dead)
+                && self.find(store, task)?.is_some()
+                && self.refuse_if_moving(store, task)?.is_none();
+            return Ok(if can_be_redriven { Some(TaskState::Waiting) } else { phase });
+        }
+        self.find(store, id)?.map_or_else(|| self.ending(store, id), |found| Ok(Some(found.state.phase)))
+    }
+
+    /// Does the same as [`Bucket::phase`] for a new dependent, which may need the task's result.
+    pub(crate) fn phase_for_dependent(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+    ) -> Result<Option<TaskState>, Fault> {
+        let phase = self.phase(store, id)?;
+        if phase == Some(TaskState::Done) && id == final_end(id) {
+            self.keep_result(store, task_of(id))?;
+        }
+        Ok(phase)
+    }
+
+    /// Adds the rows of a new task that has to wait for others: its state, and an edge from each of the others.
+    pub(crate) fn block(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+        blockers: &[Blocker],
+        on_failure: OnFailure,
+    ) -> Result<(), Fault> {
+        let policy = [on_failure_byte(on_failure)];
+        for &Blocker { id: predecessor, link } in blockers {
+            if let Some(link) = link {
+                store.insert(
+                    &key::linked_edge(self.id, predecessor, id),
+                    &[&policy[..], &link.to_le_bytes()].concat(),
+                );
+            } else {
+                store.insert(&key::edge(predecessor, id), &policy);
+                self.queue_mut(predecessor.queue())?.stats.awaited += 1;
+            }
+        }
+        self.write_state(store, id, None, state, crate::rows::Texts::default());
+        self.queue_mut(state.queue)?.stats.blocked += 1;
+        Ok(())
+    }
+
+    /// Removes the edges from other tasks to a blocked task, because it no longer waits for them.
+    pub(crate) fn unblock(&mut self, store: &mut dyn Store, id: TaskId, state: &State) -> Result<(), Fault> {
+        decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
+        for predecessor in edges_to(store, id, usize::MAX)? {
+            self.remove_edge(store, predecessor, id)?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the row that links a task to one that waits for it, and returns its value. `None` if there is no such
+    /// row.
+    pub(crate) fn remove_edge(
+        &mut self,
+        store: &mut dyn Store,
+        predecessor: TaskId,
+        id: TaskId,
+    ) -> Result<Option<OnFailure>, Fault> {
+        let Some(edge) = find_edge(store, self.id, predecessor, id)? else { return Ok(None) };
+        if predecessor.bucket() == self.id {
+            store.delete(&key::edge(predecessor, id));
+            decrease(&mut self.queue_mut(predecessor.queue())?.stats.awaited, "edge")?;
+        } else {
+            store.delete(&key::linked_edge(self.id, predecessor, id));
+        }
+        Ok(Some(edge))
+    }
+
+    /// Notes that a task has ended or is dead, so that the tasks which wait for it will be told.
+    #[inline]
+    pub(crate) fn notify_dependents(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        queue: u32,
+        ending: Ending,
+    ) -> Result<(), Fault> {
+        if self.queue(queue)?.stats.awaited == 0 {
+            return Ok(());
+        }
+        self.add_ending(store, id, ending)
+    }
+
+    fn add_ending(&mut self, store: &mut dyn Store, id: TaskId, ending: Ending) -> Result<(), Fault> {
+        if is_awaited(store, id)? {
+            // Tasks that are created from now on do not belong to this ending: a dead task can be redriven and end
+            // again. The bound has no time, so that the endings of a task stay in order if the clock is set back.
+            let bound = TaskId::new(Millis(0), id.queue(), self.meta.next_counter);
+            store.put(&key::ending(id, bound), &[ending as u8]);
+            // A quarantine may hide the new row.
+            self.endings.set(self.quarantine.is_empty().then_some(true));
+        }
+        Ok(())
+    }
+
+    /// Deletes the endings of a task that a quarantine has kept after their dependents were removed. An import gives
+    /// tasks their old ids, so these endings would apply to the dependents that it brings back.
+    pub(crate) fn delete_unneeded_endings(
+        &mut self,
+        store: &mut dyn Store,
+        task: TaskId,
+    ) -> Result<(), Fault> {
+        for id in [task, final_end(task)] {
+            let mut rows = Vec::new();
+            store.scan(
+                &key::ending(id, TaskId(0)),
+                Some(&key::ending(id, TaskId(u128::MAX))),
+                &mut |key, _| {
+                    rows.push(key.to_vec());
+                    true
+                },
+            )?;
+            if !rows.is_empty() && !is_awaited(store, id)? {
+                rows.iter().for_each(|row| store.delete(row));
+                self.endings.set(None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether tasks have ended and those that wait for them must still be told.
+    pub(crate) fn has_endings(&self, store: &dyn Read) -> Result<bool, Fault> {
+        if let Some(known) = self.endings.get() {
+            return Ok(known);
+        }
+        let found = self.first_ending(store)?.is_some();
+        self.endings.set(Some(found));
+        Ok(found)
+    }
+
+    /// Returns the first task that has ended and whose dependents must still be told, and how it has ended. The
+    /// second id is a bound: only dependents that were created before it are meant.
+    fn first_ending(&self, store: &dyn Read) -> Result<Option<(TaskId, TaskId, Ending)>, Fault> {
+        let mut first = None;
+        let [from, to] = key::span(b'Y', self.id);
+        self.runnable(store, None).scan(&from, Some(&to), &mut |key, value| {
+            first = Some(key::read_ending(key).and_then(|(id, bound)| Ok((id, bound, read_ending(value)?))));
+            false
+        })?;
+        Ok(first.transpose()?)
+    }
+
+    /// Tells a limited number of waiting tasks that others have ended. This is done at the end of each entry.
+    pub(crate) fn process_some_endings(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+        self.isolated(WorkScope::Timers(self.id), |bucket| bucket.process_endings(store, EDGES_PER_ENTRY))
+            .map(|_| ())
+    }
+
+    /// Tells up to `limit` waiting tasks that one of the tasks they wait for has ended. Returns how many were told.
+    pub(crate) fn process_endings(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+        let mut left = limit;
+        while left > 0 && !self.budget.is_used_up() && self.has_endings(store)? {
+            let Some((predecessor, bound, ending)) = self.first_ending(store)? else {
+                self.endings.set(Some(false));
+                break;
+            };
+            let (_, to) = key::edges(predecessor);
+            let (mut found, mut malformed, mut all) = (Vec::new(), None, true);
+            store.scan(
+                &key::edge(predecessor, TaskId(0)),
+                Some(&to),
+                &mut |key, _| match key::read_edge(key) {
+                    // Compares only the counters. Ids start with a time, and the clock may have been set back.
+                    Ok((_, dependent)) if dependent.counter() >= bound.counter() => true,
+                    Ok(_) if found.len() as u32 == left => {
+                        all = false;
+                        false
+                    }
+                    Ok((_, dependent)) => {
+                        found.push(dependent);
+                        true
+                    }
+                    Err(error) => {
+                        malformed = Some(error);
+                        false
+                    }
+                },
+            )?;
+            if let Some(error) = malformed {
+                return Err(error.into());
+            }
+            let done = self.each_within_budget(store, &found, |bucket, store, dependent| {
+                bucket.isolated(WorkScope::TaskDependents(task_of(predecessor), bucket.id), |bucket| {
+                    if dependent.bucket() == bucket.id {
+                        bucket.process_edge(store, predecessor, dependent, ending)
+                    } else {
+                        bucket.end_link(store, (predecessor, dependent), bound, ending)
+                    }
+                })?;
+                Ok(())
+            })?;
+            left -= done as u32;
+            if all && done == found.len() {
+                store.delete(&key::ending(predecessor, bound));
+                self.endings.set(None);
+                self.budget.end_step(store);
+            }
+        }
+        Ok(limit - left)
+    }
+
+    /// Tells a waiting task that one of the tasks it waits for has ended.
+    pub(crate) fn process_edge(
+        &mut self,
+        store: &mut dyn Store,
+        predecessor: TaskId,
+        id: TaskId,
+        ending: Ending,
+    ) -> Result<(), Fault> {
+        let on_failure = self.remove_edge(store, predecessor, id)?;
+        self.failpoint("dependent", id.queue())?;
+        let on_failure = on_failure.ok_or_else(|| {
+            Fault::corrupt(format!("there is no edge from task {predecessor} to task {id}"))
+        })?;
+        let found = self.find(store, id)?.filter(|found| found.state.phase == TaskState::Blocked);
+        let found = found.ok_or_else(|| {
+            Fault::corrupt(format!(
+                "there is an edge from task {predecessor} to task {id}, which is not blocked"
+            ))
+        })?;
+        if ending == Ending::Failed && on_failure != OnFailure::Run {
+            let reason = StoredText::PredecessorFailed(task_of(predecessor));
+            self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
+            self.queue_mut(found.state.queue)?.stats.cancelled += 1;
+            return Ok(());
+        }
+        let mut state = found.state;
+        state.blockers = state
+            .blockers
+            .checked_sub(1)
+            .ok_or_else(|| Fault::corrupt(format!("task {id} has more edges than it counts")))?;
+        let texts = self.texts(store, id)?;
+        if state.blockers > 0 {
+            self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
+            return Ok(());
+        }
+        decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
+        // The task is due from now on. Otherwise it would seem to be late.
+        let now = self.time().wall;
+        // A task without a date or a delay does not wait for the time of its creation if the clock was set back.
+        let is_immediate = !state.is_dated && state.next_try == id.created_at();
+        let due = if is_immediate { now } else { state.next_try.max(now) }.min(Millis::MAX_NAMEABLE);
+        state.is_dated &= due == state.next_try;
+        (state.phase, state.next_try) = (TaskState::Waiting, due);
+        self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
+        self.schedule(store, id, &FoundTask { state, has_state: true })?;
+        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
+    }
+}
+
+/// Returns the failure policy of the edge between two tasks, if `bucket` has that edge.
+fn find_edge(
+    store: &dyn Read,
+    bucket: BucketId,
+    predecessor: TaskId,
+    id: TaskId,
+) -> Result<Option<OnFailure>, Fault> {
+    let edge = if predecessor.bucket() == bucket {
+        store.get(&key::edge(predecessor, id))?.map(|value| read_edge(&value))
+    } else {
+        store
+            .get(&key::linked_edge(bucket, predecessor, id))?
+            .map(|value| read_linked_edge(&value).map(|edge| edge.0))
+    };
+    Ok(edge.transpose()?)
+}
+
+/// Returns the tasks that a blocked task still waits for, in the order in which its creator listed them.
+pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, Fault> {
+    first_blockers(store, id, usize::MAX)
+}
+
+/// Returns the first `limit` tasks of [`blockers_of`], without looking for the others.
+pub(crate) fn first_blockers(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
+    Ok(edges_to(store, id, limit)?.into_iter().map(task_of).collect())
+}
+
+/// Returns where the first `limit` edges to a blocked task come from.
+fn edges_to(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
+    let value =
+        store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+    let item = read_unlabelled_body(&value)?;
+    let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.awaited()).collect();
+    drop(value);
+    let (mut open, mut seen) = (Vec::with_capacity(named.len()), BTreeSet::new());
+    for predecessor in named {
+        if open.len() == limit {
+            break;
+        }
+        if seen.insert(predecessor) && find_edge(store, id.bucket(), predecessor, id)?.is_some() {
+            open.push(predecessor);
+        }
+    }
+    Ok(open)
+}
