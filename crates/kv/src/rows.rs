@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use z4_machine::{Fault, Millis, Read, Visit};
+use z4_machine::{Fault, Millis, Read, ReadExt as _};
 use z4_types::{Malformed, Reader};
 
 use crate::codec::{flag, flags};
@@ -277,25 +277,14 @@ impl Span {
     }
 }
 
-/// Visits rows in order, with a visitor that can fail.
+/// Visits rows in order. A client can send a reversed range, which has no rows.
 pub(crate) fn scan(
     rows: &dyn Read,
     from: &[u8],
     to: &[u8],
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
+    visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    if from >= to {
-        return Ok(());
-    }
-    let mut failed = None;
-    let visit: &mut Visit<'_> = &mut |key, value| {
-        visit(key, value).unwrap_or_else(|fault| {
-            failed = Some(fault);
-            false
-        })
-    };
-    rows.scan(from, Some(to), visit)?;
-    failed.map_or(Ok(()), Err)
+    if from >= to { Ok(()) } else { rows.try_scan(from, to, visit) }
 }
 
 #[cfg(test)]

@@ -102,5 +102,5 @@ pub use damaged::{DamagedRows, Mend, WithGap};
 pub use files::Files;
 pub use in_memory::{InMemory, Value};
 pub use memory_store::MemoryStore;
-pub use rows::{Read, Store, Visit};
+pub use rows::{Read, ReadExt, Store, Visit};
 pub use z4_types::{Fault, Index, Millis, Term, Time};

@@ -69,3 +69,48 @@ pub trait Store: Read {
     /// only after ten minutes instead of five seconds.
     fn expect_long_call(&mut self) {}
 }
+
+/// Reads with visitors that can fail. These cannot be methods of [`Read`], which must work as a trait object.
+pub trait ReadExt: Read {
+    /// Like [`Read::scan`], but also stops at the first error from `visit`.
+    ///
+    /// # Errors
+    /// If storage or `visit` fails.
+    #[inline]
+    fn try_scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
+    ) -> Result<(), Fault> {
+        let mut result = Ok(());
+        self.scan(from, Some(to), &mut |key, value| {
+            visit(key, value).unwrap_or_else(|fault| {
+                result = Err(fault);
+                false
+            })
+        })?;
+        result
+    }
+
+    /// Like [`Read::get_many`], but skips the remaining rows after an error from `found`.
+    ///
+    /// # Errors
+    /// If storage or `found` fails.
+    #[inline]
+    fn try_get_many(
+        &self,
+        keys: &[&[u8]],
+        mut found: impl FnMut(usize, &[u8]) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
+        let mut result = Ok(());
+        self.get_many(keys, &mut |position, value| {
+            if result.is_ok() {
+                result = found(position, value);
+            }
+        })?;
+        result
+    }
+}
+
+impl<T: Read + ?Sized> ReadExt for T {}

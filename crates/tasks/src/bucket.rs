@@ -18,6 +18,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use z4_machine::ReadExt as _;
 use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
@@ -269,18 +270,13 @@ impl Bucket {
 
     /// Reads the records of all queues.
     fn read_queues(&mut self, store: &dyn Read) -> Result<(), Fault> {
-        let (mut records, mut malformed) = (Vec::new(), None);
+        let mut records = Vec::new();
         let [from, to] = key::span(b'Q', self.id);
-        store.scan(&from, Some(&to), &mut |key, value| {
-            match key::read_queue(key).and_then(|number| Ok((number, QueueRecord::read(value)?))) {
-                Ok(record) => records.push(record),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+        store.try_scan(&from, &to, |key, value| {
+            records.push((key::read_queue(key)?, QueueRecord::read(value)?));
+            Ok(true)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         for (number, record) in records {
             if u32::from(number as u16) >= self.meta.next_queue {
                 return Err(Fault::corrupt(format!("queue {number} has a number that was never assigned")));

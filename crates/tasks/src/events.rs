@@ -35,6 +35,7 @@ mod streams;
 
 pub(crate) use streams::{Stream, Streams};
 
+use z4_machine::ReadExt as _;
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
@@ -268,28 +269,19 @@ impl Bucket {
 
     /// Reads the event streams of all queues from their rows. Call it after the queues have been read.
     pub(crate) fn read_streams(&mut self, store: &dyn Read) -> Result<(), Fault> {
-        let (mut rows, mut malformed) = (Vec::new(), None);
+        let mut rows = Vec::new();
         let [from, to] = key::span(b'V', self.id);
-        store.scan(&from, Some(&to), &mut |key, value| {
-            match key::read_queue(key).and_then(|number| Ok((number, StreamRow::read(value)?))) {
-                Ok(row) => rows.push(row),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+        store.try_scan(&from, &to, |key, value| {
+            rows.push((key::read_queue(key)?, StreamRow::read(value)?));
+            Ok(true)
         })?;
+
         let [from, to] = key::span(b'w', self.id);
-        store.scan(&from, Some(&to), &mut |key, value| {
-            match key::read_closed_stream(key).and_then(|stream| Ok((stream, ClosedStream::read(value)?))) {
-                Ok((stream, remains)) => {
-                    self.streams.remains.insert(stream, remains);
-                }
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+        store.try_scan(&from, &to, |key, value| {
+            self.streams.remains.insert(key::read_closed_stream(key)?, ClosedStream::read(value)?);
+            Ok(true)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         for (number, row) in rows {
             let queue = self.queues.get_mut(number);
             let queue = queue.ok_or_else(|| {

@@ -19,6 +19,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use z4_machine::ReadExt as _;
 use z4_machine::bug_log::{self, BugLog, Quarantine};
 use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
 
@@ -537,15 +538,12 @@ pub fn move_state(store: &dyn Read) -> Result<MoveState, Fault> {
 
 /// Returns the buckets that have any rows in this store.
 pub(crate) fn known(store: &dyn Read) -> Result<Vec<BucketId>, Fault> {
-    let (mut known, mut malformed) = (Vec::new(), None);
-    store.scan(b"m", Some(b"n"), &mut |key, _| {
-        match key::read_bucket(key) {
-            Ok(id) => known.push(id),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none()
+    let mut known = Vec::new();
+    store.try_scan(b"m", b"n", |key, _| {
+        known.push(key::read_bucket(key)?);
+        Ok(true)
     })?;
-    malformed.map_or(Ok(known), |error| Err(error.into()))
+    Ok(known)
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
+use z4_machine::ReadExt as _;
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
 use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
 
@@ -219,29 +220,25 @@ pub fn hydrate(store: &dyn Read, picks: &[Pick]) -> Result<Vec<Option<Body>>, Fa
     let keys: Vec<[u8; 17]> = order.iter().map(|&pick| key::body(picks[pick].id)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
     let mut bodies = vec![None; picks.len()];
-    let mut malformed = None;
-    store.get_many(&keys, &mut |position, value| {
+    store.try_get_many(&keys, |position, value| {
         let pick = order[position];
-        match read_body(value) {
-            Ok(item) => {
-                let created_at = picks[pick].id.created_at();
-                let attempts = picks[pick].max_attempts.or(item.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
-                let is_last_attempt = picks[pick].failures.saturating_add(1) >= attempts;
-                bodies[pick] = Some(Body {
-                    payload: Bytes::copy_from_slice(item.payload),
-                    metadata: item.metadata(),
-                    priority: item.priority.unwrap_or_default(),
-                    created_at,
-                    group: item.group.map(SmolStr::new),
-                    care: Care::of(&picks[pick], is_last_attempt),
-                    is_last_attempt,
-                    key: item.key.map(|key| key.name.to_owned()),
-                });
-            }
-            Err(error) => malformed = Some(error),
-        }
+        let item = read_body(value)?;
+        let created_at = picks[pick].id.created_at();
+        let attempts = picks[pick].max_attempts.or(item.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT);
+        let is_last_attempt = picks[pick].failures.saturating_add(1) >= attempts;
+        bodies[pick] = Some(Body {
+            payload: Bytes::copy_from_slice(item.payload),
+            metadata: item.metadata(),
+            priority: item.priority.unwrap_or_default(),
+            created_at,
+            group: item.group.map(SmolStr::new),
+            care: Care::of(&picks[pick], is_last_attempt),
+            is_last_attempt,
+            key: item.key.map(|key| key.name.to_owned()),
+        });
+        Ok(())
     })?;
-    malformed.map_or(Ok(bodies), |error| Err(error.into()))
+    Ok(bodies)
 }
 
 /// Returns a description of a task, or `None` if it does not exist.
@@ -336,7 +333,6 @@ pub fn queues_in(
     // Names are sorted within each bucket. We go through all buckets and keep the first `limit` names. In each
     // bucket we stop at the first name that is after all of these.
     let mut first: BTreeMap<String, u32> = BTreeMap::new();
-    let mut malformed = None;
     let mut next = buckets.first();
     while let Some(bucket) = next {
         next = next_bucket(store, bucket)?;
@@ -348,23 +344,20 @@ pub fn queues_in(
             // The first possible key after that name.
             from.push(0);
         }
-        store.scan(&from, Some(&key::span(b'N', bucket)[1]), &mut |key, value| {
-            match (key::read_name(key), rows::read_queue_id(value)) {
-                (Ok(name), Ok(number)) => {
-                    if first.len() >= limit && first.last_key_value().is_none_or(|(last, _)| name > &**last) {
-                        return false;
-                    }
-                    first.extend(wanted(name).then(|| (name.to_owned(), number)));
-                    if first.len() > limit {
-                        first.pop_last();
-                    }
-                }
-                (Err(error), _) | (_, Err(error)) => malformed = Some(error),
+        store.try_scan(&from, &key::span(b'N', bucket)[1], |key, value| {
+            let name = key::read_name(key)?;
+            if first.len() >= limit && first.last_key_value().is_none_or(|(last, _)| name > &**last) {
+                return Ok(false);
             }
-            malformed.is_none()
+            if wanted(name) {
+                first.insert(name.to_owned(), rows::read_queue_id(value)?);
+            }
+            if first.len() > limit {
+                first.pop_last();
+            }
+            Ok(true)
         })?;
     }
-    malformed.map_or(Ok(()), |error| Err(Fault::from(error)))?;
     first.into_values().map(|number| queue_record(store, number)).collect()
 }
 
@@ -380,15 +373,13 @@ pub fn queues_from(
     wanted: &dyn Fn(&str) -> bool,
     limit: usize,
 ) -> Result<Vec<QueueInfo>, Fault> {
-    let (mut numbers, mut malformed) = (Vec::new(), None);
-    store.scan(&key::name_from(bucket, from), Some(&key::span(b'N', bucket)[1]), &mut |key, value| {
-        match (key::read_name(key), rows::read_queue_id(value)) {
-            (Ok(name), Ok(number)) => numbers.extend(wanted(name).then_some(number)),
-            (Err(error), _) | (_, Err(error)) => malformed = Some(error),
+    let mut numbers = Vec::new();
+    store.try_scan(&key::name_from(bucket, from), &key::span(b'N', bucket)[1], |key, value| {
+        if wanted(key::read_name(key)?) {
+            numbers.push(rows::read_queue_id(value)?);
         }
-        malformed.is_none() && numbers.len() < limit
+        Ok(numbers.len() < limit)
     })?;
-    malformed.map_or(Ok(()), |error| Err(Fault::from(error)))?;
     numbers.into_iter().map(|number| queue_record(store, number)).collect()
 }
 

@@ -12,6 +12,7 @@
 //! - Whether an answer still counts depends only on its age, and not on whether it has been deleted yet.
 //! - Each row with an answer has exactly one row in the index by age, from which old ones are found.
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Millis, PlantedBug, RequestId, TaskId};
 
@@ -125,23 +126,14 @@ impl Bucket {
         let (at, request) = self.requests.get().low();
         let from = key::eviction(self.id, Millis(at), RequestId(request), Scope::Batch);
         let last = self.time().elapsed - Duration(REQUEST_WINDOW_MS);
-        let (mut found, mut malformed) = (Vec::new(), None);
-        store.scan(
-            &from,
-            Some(&key::span(b'E', self.id)[1]),
-            &mut |key, _| match key::read_eviction(key) {
-                Ok(row) if row.0 <= last && found.len() < limit as usize => {
-                    found.push(row);
-                    true
-                }
-                Ok(_) => false,
-                Err(error) => {
-                    malformed = Some(error);
-                    false
-                }
-            },
-        )?;
-        malformed.map_or(Ok(found), |error| Err(error.into()))
+        let mut found = Vec::new();
+        store.try_scan(&from, &key::span(b'E', self.id)[1], |key, _| {
+            let row @ (at, ..) = key::read_eviction(key)?;
+            let is_wanted = at <= last && found.len() < limit as usize;
+            found.extend(is_wanted.then_some(row));
+            Ok(is_wanted)
+        })?;
+        Ok(found)
     }
 
     pub(crate) fn forget_eviction(

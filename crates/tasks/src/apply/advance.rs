@@ -16,6 +16,7 @@
 
 use std::cell::Cell;
 
+use z4_machine::ReadExt as _;
 use z4_machine::bug_log::WorkScope;
 use z4_types::{Millis, TaskId, Time, Token};
 
@@ -185,18 +186,16 @@ fn collect<T, K: AsRef<[u8]>>(
         First::At(point) | First::From(point) => point,
     };
     let mut rows = Vec::new();
-    let mut stopped: Option<Result<Head, Malformed>> = None;
-    store.scan(from(low).as_ref(), Some(to), &mut |key, value| {
-        match read(key, value) {
-            Ok((point, row)) if Millis(point.0) <= now && rows.len() < limit as usize => {
-                rows.push(row);
-                return true;
-            }
-            Ok((point, _)) => stopped = Some(Ok(Head::at(point))),
-            Err(malformed) => stopped = Some(Err(malformed)),
+    let mut next = Head::EMPTY;
+    store.try_scan(from(low).as_ref(), to, |key, value| {
+        let (point, row) = read(key, value)?;
+        if Millis(point.0) <= now && rows.len() < limit as usize {
+            rows.push(row);
+            return Ok(true);
         }
-        false
+        next = Head::at(point);
+        Ok(false)
     })?;
-    head.set(stopped.transpose()?.unwrap_or(Head::EMPTY));
+    head.set(next);
     Ok(rows)
 }

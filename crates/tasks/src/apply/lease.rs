@@ -13,6 +13,7 @@
 //!   of a serial group counts as one task for its concurrency.
 //! - One command leases at most `LEASE_TASKS_MAX` tasks, and ends at most as many expired ones.
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::{
     CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN,
     LEASE_TASKS_MAX, TIME_LIMIT_SLACK_MS,
@@ -20,7 +21,7 @@ use z4_types::limits::{
 use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
-use crate::codec::{Malformed, RawLease, cut};
+use crate::codec::{RawLease, cut};
 use crate::containment::budget::WorkKind;
 use crate::counts::prompt::block_of;
 use crate::events::event::{EventKind, Facts};
@@ -397,16 +398,12 @@ fn fetch(
     rows: &mut Vec<(Point, Scheduled)>,
 ) -> Result<(), Fault> {
     let end = rows.len() + count;
-    let mut malformed = None;
     let from = key::schedule(queue, priority, Millis(from.0), TaskId(from.1));
-    store.scan(&from, Some(&key::schedule_end(queue, priority)), &mut |key, value| {
-        match key::read_schedule(key).and_then(|(at, id)| Ok(((at.0, id.0), Scheduled::read(value)?))) {
-            Ok(row) => rows.push(row),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none() && rows.len() < end
-    })?;
-    malformed.map_or(Ok(()), |error| Err(error.into()))
+    store.try_scan(&from, &key::schedule_end(queue, priority), |key, value| {
+        let (at, id) = key::read_schedule(key)?;
+        rows.push(((at.0, id.0), Scheduled::read(value)?));
+        Ok(rows.len() < end)
+    })
 }
 
 /// Adds the due tasks of one priority to `candidates`, as far as the budget allows. Notes in `line` which task comes
@@ -424,21 +421,19 @@ fn collect(
         First::At(point) | First::From(point) => point,
     };
     let from = key::schedule(queue, line.priority, Millis(at), TaskId(id));
-    let mut stopped: Option<Result<Head, Malformed>> = None;
-    store.scan(&from, Some(&key::schedule_end(queue, line.priority)), &mut |key, value| {
-        match key::read_schedule(key).and_then(|(at, id)| Ok((at, id, Scheduled::read(value)?))) {
-            Ok((place, id, row)) => {
-                if place <= budget.now && budget.take(&row) {
-                    candidates.push(Candidate { group: None, priority: line.priority, place, id, row });
-                    return true;
-                }
-                stopped = Some(Ok(Head::at((place.0, id.0))));
-            }
-            Err(malformed) => stopped = Some(Err(malformed)),
+    let mut next = Head::EMPTY;
+    store.try_scan(&from, &key::schedule_end(queue, line.priority), |key, value| {
+        let (place, id) = key::read_schedule(key)?;
+        let row = Scheduled::read(value)?;
+        if place <= budget.now && budget.take(&row) {
+            candidates.push(Candidate { group: None, priority: line.priority, place, id, row });
+            return Ok(true);
         }
-        false
+        next = Head::at((place.0, id.0));
+        Ok(false)
     })?;
+
     // The tasks picked here are removed by the caller. Then the one at which the scan stopped is the first.
-    line.head.set(stopped.transpose()?.unwrap_or(Head::EMPTY));
+    line.head.set(next);
     Ok(())
 }

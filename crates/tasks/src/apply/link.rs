@@ -2,6 +2,7 @@
 
 use std::iter::once;
 
+use z4_machine::ReadExt as _;
 use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
 use crate::bucket::Bucket;
@@ -109,19 +110,17 @@ impl Bucket {
         }
 
         self.remember_notice(store, notice)?;
-        let (mut waiting, mut malformed) = (Vec::new(), None);
+        let mut waiting = Vec::new();
         let [first, end] = [0, u128::MAX].map(|id| key::linked_edge(self.id, notice.task, TaskId(id)));
-        store.scan(&first, Some(&end), &mut |key, value| {
-            match key::read_linked_edge(key).and_then(|(_, id)| Ok((id, read_linked_edge(value)?))) {
-                Ok((id, (_, link))) if link < notice.bound => waiting.push(id),
-                Ok(_) => {}
-                Err(error) => malformed = Some(error),
+        store.try_scan(&first, &end, |key, value| {
+            let (_, id) = key::read_linked_edge(key)?;
+            let (_, link) = read_linked_edge(value)?;
+            if link < notice.bound {
+                waiting.push(id);
             }
-            malformed.is_none() && waiting.len() < limit
+            Ok(waiting.len() < limit)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         let ending = if notice.is_done { Ending::Done } else { Ending::Failed };
         let done = self.each_within_budget(store, &waiting, |bucket, store, id| {
             bucket.process_edge(store, notice.task, id, ending)

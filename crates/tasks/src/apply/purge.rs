@@ -16,6 +16,7 @@
 //! - A task that moves to a place which the purge has already passed is not found. To empty a queue for certain,
 //!   pause it first.
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::PURGE_TASKS_MAX;
 use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
@@ -198,28 +199,21 @@ impl Batch {
         };
         let from = [&prefix, from].concat();
         let start = if place == IN_GROUPS { chunks::row_of(&from) } else { from.clone() };
-        let (mut stopped, mut malformed) = (None, None);
-        store.scan(&start, Some(&to), &mut |key, value| {
-            let noted = if place == IN_GROUPS {
-                self.note_chunk(bucket, key, value, &from)
+        let mut stopped = None;
+        store.try_scan(&start, &to, |key, value| {
+            if place == IN_GROUPS {
+                stopped = self.note_chunk(bucket, key, value, &from)?;
             } else if !self.spend() {
-                Ok(Some(key.to_vec()))
+                stopped = Some(key.to_vec());
             } else if place == KEYS {
-                self.note_key(key, value).map(|()| None)
+                self.note_key(key, value)?;
             } else {
-                let id = if place == LEASED { key::read_id(key) } else { id_of_key(key) };
-                id.map(|id| {
-                    self.found.extend(Some(id).filter(|id| id.counter() < self.before.counter()));
-                    None
-                })
-            };
-            match noted {
-                Ok(stop) => stopped = stop,
-                Err(error) => malformed = Some(error),
+                let id = if place == LEASED { key::read_id(key)? } else { id_of_key(key)? };
+                self.found.extend(Some(id).filter(|id| id.counter() < self.before.counter()));
             }
-            stopped.is_none() && malformed.is_none()
+            Ok(stopped.is_none())
         })?;
-        malformed.map_or(Ok(stopped.map(|key| key[prefix.len()..].to_vec())), |error| Err(error.into()))
+        Ok(stopped.map(|key| key[prefix.len()..].to_vec()))
     }
 
     /// Counts one more row. Returns false if the limit was reached.

@@ -29,6 +29,7 @@
 //!
 //! Source: ADR-0012.
 
+use z4_machine::ReadExt as _;
 use z4_types::{Millis, TaskId, TaskState, Time};
 
 use crate::bucket::Bucket;
@@ -84,17 +85,12 @@ impl Bucket {
     }
 
     fn move_retries(&mut self, store: &mut dyn Store, from: TaskId, limit: usize) -> Result<usize, Fault> {
-        let (mut found, mut malformed) = (Vec::new(), None);
-        store.scan(&key::retry(from), Some(&key::span(b'r', self.id)[1]), &mut |key, _| {
-            match key::read_id(key) {
-                Ok(id) => found.push(id),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none() && found.len() < limit
+        let mut found = Vec::new();
+        store.try_scan(&key::retry(from), &key::span(b'r', self.id)[1], |key, _| {
+            found.push(key::read_id(key)?);
+            Ok(found.len() < limit)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         for &id in &found {
             let task = self.find(store, id)?;
             let task =

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::{Duration, Millis, QueueName};
 
 use crate::bucket::Bucket;
-use crate::codec::Malformed;
 use crate::counts::due_counts::{STEP_MS, read_count, step_of};
 use crate::counts::stats::DueCounts;
 use crate::rows::{Counted, key};
@@ -51,34 +51,27 @@ impl Bucket {
         last: u64,
     ) -> Result<BTreeMap<u64, u64>, Fault> {
         let (from, to) = (Millis(first * STEP_MS), Millis((last + 1) * STEP_MS));
-        let (mut counts, mut malformed) = (BTreeMap::new(), None);
-        let mut add = |row: Result<(Millis, u64), Malformed>| {
-            match row {
-                Ok((at, count)) => *counts.entry(step_of(at)).or_default() += count,
-                Err(error) => malformed = Some(error),
-            }
-            true
+        let mut counts = BTreeMap::new();
+        let mut add = |at: Millis, count: u64| {
+            *counts.entry(step_of(at)).or_default() += count;
+            Ok(true)
         };
+
         let none = z4_types::TaskId(0);
         for line in &self.queue(number)?.lines {
-            let (from, to) = (
-                key::schedule(number, line.priority, from, none),
-                key::schedule(number, line.priority, to, none),
-            );
-            store.scan(
-                &from,
-                Some(&to),
-                &mut |key, _| add(key::read_schedule(key).map(|(at, _)| (at, 1))),
-            )?;
+            let [from, to] = [from, to].map(|at| key::schedule(number, line.priority, at, none));
+            store.try_scan(&from, &to, |key, _| add(key::read_schedule(key)?.0, 1))?;
         }
-        store.scan(&key::timed(number, from, none), Some(&key::timed(number, to, none)), &mut |key, _| {
-            add(key::read_timed(key).map(|(at, _)| (at, 1)))
+
+        // Tasks with a group are in one of two other indexes.
+        store.try_scan(&key::timed(number, from, none), &key::timed(number, to, none), |key, _| {
+            add(key::read_timed(key)?.0, 1)
         })?;
         let first_made = |at| key::prompt(number, z4_types::TaskId::new(at, 0, 0));
-        store.scan(&first_made(from), Some(&first_made(to)), &mut |key, value| {
-            add(key::read_prompt(key).and_then(|block| Ok((block.created_at(), read_count(value)?))))
+        store.try_scan(&first_made(from), &first_made(to), |key, value| {
+            add(key::read_prompt(key)?.created_at(), read_count(value)?)
         })?;
-        malformed.map_or(Ok(counts), |error| Err(error.into()))
+        Ok(counts)
     }
 
     /// Returns how many tasks of a queue are due by the end of the ten-second step that contains `now`.

@@ -27,6 +27,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::Millis;
 
 use crate::codec::{Malformed, Reader};
@@ -274,12 +275,9 @@ pub(crate) fn each_row(
     if from > last {
         return Ok(());
     }
-    let mut malformed = None;
-    store.scan(&key::step(queue, from), Some(&to), &mut |key, value| {
-        let row = key::read_step(key).and_then(|step| Ok((step, read_count(value)?)));
-        row.map_err(|error| malformed = Some(error)).is_ok_and(|(step, count)| visit(step, count))
-    })?;
-    malformed.map_or(Ok(()), |error| Err(error.into()))
+    store.try_scan(&key::step(queue, from), &to, |key, value| {
+        Ok(visit(key::read_step(key)?, read_count(value)?))
+    })
 }
 
 pub(crate) fn read_count(value: &[u8]) -> Result<u64, Malformed> {

@@ -30,6 +30,7 @@
 
 mod fronts;
 
+use z4_machine::ReadExt as _;
 use z4_types::{Millis, TaskId};
 
 use crate::codec::Malformed;
@@ -193,15 +194,9 @@ pub(crate) fn scan(
 ) -> Result<(), Fault> {
     let GroupLine { queue, group: Number(group), priority } = line;
     let start = line.row(from);
-    let mut malformed = None;
-    store.scan(&start, Some(&key::in_group_end(queue, group, priority)), &mut |key, value| {
-        let more = read_row(key, value, &mut |_, point, row| point < from || visit(point, row));
-        more.unwrap_or_else(|error| {
-            malformed = Some(error);
-            false
-        })
-    })?;
-    malformed.map_or(Ok(()), |error| Err(error.into()))
+    store.try_scan(&start, &key::in_group_end(queue, group, priority), |key, value| {
+        Ok(read_row(key, value, &mut |_, point, row| point < from || visit(point, row))?)
+    })
 }
 
 /// Returns whether two tasks of the same group and priority are stored in the same row.

@@ -21,6 +21,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::{Millis, TaskId, TaskState, Token};
 
 use crate::bucket::Bucket;
@@ -128,26 +129,26 @@ impl Bucket {
         let mut ids = ids.to_vec();
         ids.sort_unstable_by_key(key::order);
         let mut all = BTreeMap::new();
-        let mut malformed = None;
         for row in [key::leased, key::state] {
             let keys: Vec<_> = ids.iter().map(|id| row(*id)).collect();
             let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-            store.get_many(&keys, &mut |at, value| match State::read(ids[at], value) {
-                Ok((state, _)) => drop(all.insert(ids[at], FoundTask { state, has_state: true })),
-                Err(error) => malformed = Some(error),
+            store.try_get_many(&keys, |at, value| {
+                let (state, _) = State::read(ids[at], value)?;
+                all.insert(ids[at], FoundTask { state, has_state: true });
+                Ok(())
             })?;
             ids.retain(|id| !all.contains_key(id));
         }
+
+        // The remaining tasks have never changed, so their bodies determine their states.
         let keys: Vec<_> = ids.iter().map(|id| key::body(*id)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
-        store.get_many(&keys, &mut |at, value| match read_unlabelled_body(value) {
-            Ok(item) => {
-                let state = State::pristine(ids[at], &item);
-                all.insert(ids[at], FoundTask { state, has_state: false });
-            }
-            Err(error) => malformed = Some(error),
+        store.try_get_many(&keys, |at, value| {
+            let state = State::pristine(ids[at], &read_unlabelled_body(value)?);
+            all.insert(ids[at], FoundTask { state, has_state: false });
+            Ok(())
         })?;
-        malformed.map_or(Ok(all), |error| Err(error.into()))
+        Ok(all)
     }
 
     /// Deletes all rows of a task, whatever its state is.

@@ -19,6 +19,7 @@
 
 use std::fmt::Display;
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::AWAITED_RESULT_MS;
 use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
 
@@ -375,19 +376,18 @@ impl Bucket {
             First::Nothing => return Ok(Vec::new()),
             First::At(point) | First::From(point) => point,
         };
-        let (mut found, mut malformed) = (Vec::new(), None);
+
+        let mut found = Vec::new();
         let from = key::finished(number, Millis(at), TaskId(id));
-        store.scan(&from, Some(&key::finished_end(number)), &mut |key, value| {
-            match key::read_finished(key).and_then(|(at, id)| Ok((at, id, Finished::read(value)?))) {
-                Ok(row) if (found.len() as u64) < over || row.0 + retention.age <= self.time().wall => {
-                    found.push(row);
-                }
-                Ok(_) => return false,
-                Err(error) => malformed = Some(error),
+        store.try_scan(&from, &key::finished_end(number), |key, value| {
+            let (ended_at, id) = key::read_finished(key)?;
+            let must_go = (found.len() as u64) < over || ended_at + retention.age <= self.time().wall;
+            if must_go {
+                found.push((ended_at, id, Finished::read(value)?));
             }
-            malformed.is_none() && found.len() < limit as usize
+            Ok(must_go && found.len() < limit as usize)
         })?;
-        malformed.map_or(Ok(found), |error| Err(error.into()))
+        Ok(found)
     }
 }
 

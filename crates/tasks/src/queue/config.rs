@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use z4_machine::ReadExt as _;
 use z4_types::{Millis, QueueName};
 
 use crate::bucket::Bucket;
@@ -55,18 +56,13 @@ impl Bucket {
 
     /// Reads the settings of all queues from their rows. Call it after the queues have been read.
     pub(crate) fn read_settings(&mut self, store: &dyn Read) -> Result<(), Fault> {
-        let (mut configs, mut malformed) = (Vec::new(), None);
+        let mut configs = Vec::new();
         let [from, to] = key::span(b'C', self.id);
-        store.scan(&from, Some(&to), &mut |key, value| {
-            match key::read_queue(key).and_then(|number| Ok((number, Config::read(value)?))) {
-                Ok(config) => configs.push(config),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+        store.try_scan(&from, &to, |key, value| {
+            configs.push((key::read_queue(key)?, Config::read(value)?));
+            Ok(true)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         for (number, config) in configs {
             let queue = self.queues.get_mut(number);
             let queue = queue.ok_or_else(|| {

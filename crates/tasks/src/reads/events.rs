@@ -10,6 +10,7 @@
 //!   end of this range. The number of rows that are read is limited, not the number of events that match.
 
 use serde::{Deserialize, Serialize};
+use z4_machine::ReadExt as _;
 use z4_types::{BucketId, QueueName, TaskId};
 
 use super::queue_number;
@@ -199,24 +200,19 @@ pub fn events(
         Start::At(position) => position.next,
     };
     let mut page = EventPage { events: Vec::new(), next: Position { stream, next: from }, more: false };
-    let (mut looked, mut bytes, mut malformed) = (0, 0, None);
-    store.scan(
+    let (mut looked, mut bytes) = (0, 0);
+    store.try_scan(
         &key::event(bucket, stream, from),
-        Some(&key::event(bucket, stream, row.next)),
-        &mut |key, value| {
-            match key::read_event(key).and_then(|(_, sequence)| show(sequence, value, filter)) {
-                Ok(event) => page.events.extend(event),
-                Err(error) => malformed = Some(error),
-            }
+        &key::event(bucket, stream, row.next),
+        |key, value| {
+            let (_, sequence) = key::read_event(key)?;
+            page.events.extend(show(sequence, value, filter)?);
             page.next.next += 1;
             looked += 1;
             bytes += value.len();
-            malformed.is_none() && looked < ROWS_MAX && bytes < PAGE_BYTES_MAX && page.events.len() < limit
+            Ok(looked < ROWS_MAX && bytes < PAGE_BYTES_MAX && page.events.len() < limit)
         },
     )?;
-    if let Some(error) = malformed {
-        return Err(error.into());
-    }
     page.more = page.next.next < row.next;
     Ok(Events::Page(page))
 }

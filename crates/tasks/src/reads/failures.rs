@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use z4_machine::ReadExt as _;
 use z4_types::{Millis, QueueName, TaskId, TaskState};
 
 use super::queue_number;
@@ -148,15 +149,14 @@ impl Group {
 
 /// Returns the first `limit` tasks of the index by date.
 fn first_by_date(store: &dyn Read, queue: u32, phase: TaskState, limit: usize) -> Result<Vec<TaskId>, Fault> {
-    let ([from, to], mut ids, mut malformed) = (key::span_by_date(queue, phase), Vec::new(), None);
-    store.scan(&from, Some(&to), &mut |key, _| {
-        match key::read_by_date(key) {
-            Ok((_, id)) => ids.push(id),
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none() && ids.len() < limit
+    let [from, to] = key::span_by_date(queue, phase);
+    let mut ids = Vec::new();
+    store.try_scan(&from, &to, |key, _| {
+        let (_, id) = key::read_by_date(key)?;
+        ids.push(id);
+        Ok(ids.len() < limit)
     })?;
-    malformed.map_or(Ok(ids), |error| Err(error.into()))
+    Ok(ids)
 }
 
 /// Visits the states and last errors of tasks of one queue that are not leased, the oldest task first.
@@ -168,17 +168,15 @@ fn each_state(
     ids.sort_unstable();
     let keys: Vec<[u8; 17]> = ids.iter().map(|id| key::state(*id)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
-    let (mut visited, mut malformed) = (0, None);
-    store.get_many(&keys, &mut |at, value| match State::read(ids[at], value) {
-        Ok((state, texts)) => {
-            visited += 1;
-            visit(ids[at], &state, texts.last_error);
-        }
-        Err(error) => malformed = Some(error),
+    let mut visited = 0;
+    store.try_get_many(&keys, |at, value| {
+        let (state, texts) = State::read(ids[at], value)?;
+        visited += 1;
+        visit(ids[at], &state, texts.last_error);
+        Ok(())
     })?;
-    match malformed {
-        Some(error) => Err(error.into()),
-        None if visited < ids.len() => Err(Fault::corrupt("an index has a task that has no state row")),
-        None => Ok(()),
+    if visited < ids.len() {
+        return Err(Fault::corrupt("an index has a task that has no state row"));
     }
+    Ok(())
 }

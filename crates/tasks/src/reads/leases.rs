@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use z4_machine::ReadExt as _;
 use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
 
@@ -43,18 +44,15 @@ pub fn leases(
         |lease: Lease| key::lease(lease.id.bucket(), lease.until, Token(lease.token.0.saturating_add(1)));
     let from = after.map(next);
     let from = from.as_ref().map_or(&b"L"[..], |key| &key[..]);
-    let (mut last, mut count, mut malformed) = (None, 0, None);
-    store.scan(from, Some(b"M"), &mut |key, value| {
-        match read(key, value) {
-            Ok(lease) => {
-                visit(lease);
-                (last, count) = (Some(lease), count + 1);
-            }
-            Err(error) => malformed = Some(error),
-        }
-        malformed.is_none() && count < limit
+    let (mut last, mut count) = (None, 0);
+    store.try_scan(from, b"M", |key, value| {
+        let lease = read(key, value)?;
+        visit(lease);
+        last = Some(lease);
+        count += 1;
+        Ok(count < limit)
     })?;
-    malformed.map_or(Ok(last.filter(|_| count >= limit)), |error| Err(error.into()))
+    Ok(last.filter(|_| count >= limit))
 }
 
 /// Visits the leases of a bucket by their ends, as long as `visit` returns true.
@@ -71,13 +69,8 @@ fn leases_from(
     from: Millis,
     mut visit: impl FnMut(Lease) -> bool,
 ) -> Result<(), Fault> {
-    let mut malformed = None;
-    store.scan(
-        &key::lease(bucket, from, Token(0)),
-        Some(&key::span(b'L', bucket)[1]),
-        &mut |key, value| read(key, value).map_err(|error| malformed = Some(error)).is_ok_and(&mut visit),
-    )?;
-    malformed.map_or(Ok(()), |error| Err(error.into()))
+    let from = key::lease(bucket, from, Token(0));
+    store.try_scan(&from, &key::span(b'L', bucket)[1], |key, value| Ok(visit(read(key, value)?)))
 }
 
 /// Returns the queue of a leased task and the name of its consumer, or `None` if it is not leased.
@@ -102,19 +95,13 @@ pub(super) fn oldest_leased(
         return Ok(());
     }
 
-    let mut read_row = |key: &[u8], value: &[u8]| {
+    store.try_scan(&key::leased(TaskId::new(Millis(0), queue, 0)), b"U", |key, value| {
         let id = key::read_id(key)?;
         let (state, texts) = State::read(id, value)?;
         visit(id, &state, texts.consumer);
-        Ok::<_, Malformed>(())
-    };
-    let mut result = Ok(());
-    store.scan(&key::leased(TaskId::new(Millis(0), queue, 0)), Some(b"U"), &mut |key, value| {
-        result = read_row(key, value);
         left -= 1;
-        result.is_ok() && left > 0
-    })?;
-    Ok(result?)
+        Ok(left > 0)
+    })
 }
 
 impl Machine {

@@ -7,6 +7,7 @@
 //! - For each task that it shows, a list may read a whole block of bodies, including those of other queues.
 //! - The bodies can be large. So on a metered store, the page becomes shorter once it has cost [`PAGE_WORK_MAX`].
 
+use z4_machine::ReadExt as _;
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use super::list::{Collector, Row, read_states};
@@ -64,18 +65,16 @@ fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result
 /// Returns the waiting tasks between two ids of the same block that have a group and were due when they were
 /// created. For each task, also returns the length of its payload in bytes.
 fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Result<Vec<(TaskId, u32)>, Fault> {
-    let (mut made, mut malformed) = (Vec::new(), None);
-    store.scan(&key::body(from), Some(&key::body(to)), &mut |key, value| {
-        match key::read_id(key).and_then(|id| Ok((id, read_unlabelled_body(value)?))) {
-            Ok((id, item)) if item.group.is_some() => made.push((id, State::pristine(id, &item))),
-            Ok(_) => {}
-            Err(error) => malformed = Some(error),
+    let mut made = Vec::new();
+    store.try_scan(&key::body(from), &key::body(to), |key, value| {
+        let id = key::read_id(key)?;
+        let item = read_unlabelled_body(value)?;
+        if item.group.is_some() {
+            made.push((id, State::pristine(id, &item)));
         }
-        malformed.is_none()
+        Ok(true)
     })?;
-    if let Some(error) = malformed {
-        return Err(error.into());
-    }
+
     let states = read_states(store, made.iter().map(|(id, _)| *id))?;
     let mut waiting = Vec::with_capacity(made.len());
     for (id, pristine) in made {

@@ -12,6 +12,7 @@
 
 use std::ops::Range;
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
 
@@ -326,16 +327,15 @@ impl<'a> Scan<'a> {
             visit(position, &Details::new(&item, &state, texts, self.time));
             Ok(())
         };
-        let (mut shown, mut malformed) = (0, None);
-        self.store.get_many(&keys, &mut |at, body| match show(order[at], body) {
-            Ok(()) => shown += 1,
-            Err(error) => malformed = Some(error),
+        let mut shown = 0;
+        self.store.try_get_many(&keys, |at, body| {
+            shown += 1;
+            Ok(show(order[at], body)?)
         })?;
-        match malformed {
-            Some(error) => Err(error.into()),
-            None if shown < order.len() => Err(Fault::corrupt("an index has a task that has no body row")),
-            None => Ok(passed),
+        if shown < order.len() {
+            return Err(Fault::corrupt("an index has a task that has no body row"));
         }
+        Ok(passed)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::labels::SET;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{BucketId, BucketSet, QueueName};
@@ -188,22 +189,18 @@ impl Page {
             from.extend_from_slice(after.as_bytes());
             from.push(0);
         }
-        let (mut rows, mut malformed) = (Vec::new(), None);
-        store.scan(&from, Some(&to), &mut |key, value| {
+        let mut rows = Vec::new();
+        store.try_scan(&from, &to, |key, value| {
             if self.found.len() + rows.len() >= self.limit || self.bytes >= PAGE_BYTES {
                 self.has_more = true;
-                return false;
+                return Ok(false);
             }
             self.bytes += value.len();
-            match key::read_schedule_of(key) {
-                Ok((_, name)) => rows.push((name.to_owned(), value.to_vec())),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+            let (_, name) = key::read_schedule_of(key)?;
+            rows.push((name.to_owned(), value.to_vec()));
+            Ok(true)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+
         for (name, value) in rows {
             self.found.push(describe(store, number, queue, &name, &value)?);
         }
@@ -229,21 +226,14 @@ pub fn schedule_history(
     let first = rows.saturating_sub(SCHEDULE_HISTORY_MAX);
     let end = before.map_or(rows, |before| before.clamp(first, rows));
     let from = end.saturating_sub(limit as u64).max(first);
-    let (mut found, mut malformed) = (Vec::new(), None);
-    store.scan(
-        &key::history(number, name, from),
-        Some(&key::history(number, name, end)),
-        &mut |key, value| {
-            let row = key::read_history(key).and_then(|(.., row)| read_fate(row.unwrap_or_default(), value));
-            match row {
-                Ok(row) => found.push(row),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
-        },
-    )?;
+    let mut found = Vec::new();
+    store.try_scan(&key::history(number, name, from), &key::history(number, name, end), |key, value| {
+        let (.., row) = key::read_history(key)?;
+        found.push(read_fate(row.unwrap_or_default(), value)?);
+        Ok(true)
+    })?;
     found.reverse();
-    malformed.map_or(Ok(Some(found)), |error| Err(error.into()))
+    Ok(Some(found))
 }
 
 /// Creates the description of a schedule from its rows.

@@ -23,6 +23,7 @@ mod watches;
 
 pub(crate) use watches::{Slots, read_watch};
 
+use z4_machine::ReadExt as _;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Millis, TaskId, TaskState};
 
@@ -68,22 +69,15 @@ impl Bucket {
         if self.next_slot(store)?.is_none_or(|at| at > now) {
             return Ok(Vec::new());
         }
-        let (mut found, mut malformed) = (Vec::new(), None);
+        let mut found = Vec::new();
         let from = key::slots_from(self.id, Millis(self.slots.head.get().low().0));
-        self.runnable(store, None).scan(
-            &from,
-            Some(&key::slots_from(self.id, now + z4_types::Duration(1))),
-            &mut |key, _| {
-                match key::read_slot(key) {
-                    Ok((at, queue, waits, name)) => found.push((at, queue, waits, name.to_owned())),
-                    Err(error) => malformed = Some(error),
-                }
-                malformed.is_none() && found.len() < limit
-            },
-        )?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
+        let to = key::slots_from(self.id, now + z4_types::Duration(1));
+        self.runnable(store, None).try_scan(&from, &to, |key, _| {
+            let (at, queue, waits, name) = key::read_slot(key)?;
+            found.push((at, queue, waits, name.to_owned()));
+            Ok(found.len() < limit)
+        })?;
+
         let due = found.into_iter().map(|(slot, number, waits, name)| {
             let value = definition_row(store, number, &name)?;
             let Definition { etag, schedule, .. } = Definition::read(&value)?;

@@ -35,6 +35,7 @@
 
 use std::collections::BTreeSet;
 
+use z4_machine::ReadExt as _;
 use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
@@ -370,31 +371,20 @@ impl Bucket {
                 self.endings.set(Some(false));
                 break;
             };
-            let (_, to) = key::edges(predecessor);
-            let (mut found, mut malformed, mut all) = (Vec::new(), None, true);
-            store.scan(
-                &key::edge(predecessor, TaskId(0)),
-                Some(&to),
-                &mut |key, _| match key::read_edge(key) {
-                    // Compares only the counters. Ids start with a time, and the clock may have been set back.
-                    Ok((_, dependent)) if dependent.counter() >= bound.counter() => true,
-                    Ok(_) if found.len() as u32 == left => {
-                        all = false;
-                        false
-                    }
-                    Ok((_, dependent)) => {
-                        found.push(dependent);
-                        true
-                    }
-                    Err(error) => {
-                        malformed = Some(error);
-                        false
-                    }
-                },
-            )?;
-            if let Some(error) = malformed {
-                return Err(error.into());
-            }
+
+            let (from, to) = key::edges(predecessor);
+            let mut found = Vec::new();
+            let mut all = true;
+            store.try_scan(&from, &to, |key, _| {
+                let (_, dependent) = key::read_edge(key)?;
+                // Compares only the counters. Ids start with a time, and the clock may have been set back.
+                if dependent.counter() < bound.counter() {
+                    all = found.len() < left as usize;
+                    found.extend(all.then_some(dependent));
+                }
+                Ok(all)
+            })?;
+
             let done = self.each_within_budget(store, &found, |bucket, store, dependent| {
                 bucket.isolated(WorkScope::TaskDependents(task_of(predecessor), bucket.id), |bucket| {
                     if dependent.bucket() == bucket.id {

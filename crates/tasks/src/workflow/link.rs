@@ -33,6 +33,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use z4_machine::ReadExt as _;
 use z4_types::{BucketId, BucketSet, TaskId};
 
 use crate::machine::Machine;
@@ -149,25 +150,20 @@ impl Machine {
         busy: &BucketSet,
         limit: usize,
     ) -> Result<Vec<Notice>, Fault> {
-        let (mut notices, mut malformed) = (Vec::new(), None);
+        let mut notices = Vec::new();
         let mut from = Some(first.to_vec()).filter(|_| !self.policies.is_held);
         while let Some(start) = from.take().filter(|start| **start < *end) {
-            store.scan(&start, Some(end), &mut |_, value| match Notice::read_row(value) {
-                Ok(notice) if self.serves(notice.task.bucket()) && !busy.contains(notice.to) => {
-                    notices.push(notice);
-                    notices.len() < limit
-                }
-                Ok(notice) => {
+            store.try_scan(&start, end, |_, value| {
+                let notice = Notice::read_row(value)?;
+                if !self.serves(notice.task.bucket()) || busy.contains(notice.to) {
                     from = Some(key::notice(notice.task.bucket(), notice.to, u64::MAX));
-                    false
+                    return Ok(false);
                 }
-                Err(error) => {
-                    malformed = Some(error);
-                    false
-                }
+                notices.push(notice);
+                Ok(notices.len() < limit)
             })?;
         }
-        malformed.map_or(Ok(notices), |error| Err(error.into()))
+        Ok(notices)
     }
 
     /// Returns the notices that tasks of this shard wait for, from the row `from` on, and the row to go on with. After

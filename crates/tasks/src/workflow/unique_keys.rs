@@ -30,6 +30,7 @@
 //! - Cluster version 2 could break the invariants by sending back a task that waited behind another. Its rows may
 //!   therefore name a dead next task, omit an open task, or have a stale window. Version 3 tolerates these (ADR-0070).
 
+use z4_machine::ReadExt as _;
 use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
 use crate::apply::Debounced;
@@ -465,17 +466,11 @@ impl Bucket {
     /// Deletes the reserved keys of a queue that has no open task. If there are too many for one log entry, returns
     /// false and deletes nothing.
     pub(crate) fn forget_keys(&mut self, store: &mut dyn Store, queue: u32) -> Result<bool, Fault> {
-        let (mut names, mut malformed) = (Vec::new(), None);
-        store.scan(&key::task_key(queue, ""), Some(&key::task_key(queue + 1, "")), &mut |key, _| {
-            match key::read_task_key(key) {
-                Ok(name) => names.push(name.to_owned()),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none() && names.len() <= FORGOTTEN_WITH_QUEUE_MAX
+        let mut names = Vec::new();
+        store.try_scan(&key::task_key(queue, ""), &key::task_key(queue + 1, ""), |key, _| {
+            names.push(key::read_task_key(key)?.to_owned());
+            Ok(names.len() <= FORGOTTEN_WITH_QUEUE_MAX)
         })?;
-        if let Some(error) = malformed {
-            return Err(error.into());
-        }
         if names.len() > FORGOTTEN_WITH_QUEUE_MAX {
             return Ok(false);
         }

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use z4_machine::ReadExt as _;
 use z4_types::{BucketId, TaskId};
 
 use crate::codec::Malformed;
@@ -23,17 +24,13 @@ pub(crate) struct Slots {
 impl Slots {
     /// Reads which tasks the schedules of a bucket wait for.
     pub(crate) fn open(bucket: BucketId, store: &dyn Read) -> Result<Self, Fault> {
-        let (mut watched, mut malformed) = (BTreeMap::new(), None);
+        let mut watched = BTreeMap::new();
         let [from, to] = key::span(b'i', bucket);
-        store.scan(&from, Some(&to), &mut |key, value| {
-            match key::read_watch(key).and_then(|id| Ok((id, read_watch(value)?))) {
-                Ok((id, name)) => drop(watched.insert(id, name.into())),
-                Err(error) => malformed = Some(error),
-            }
-            malformed.is_none()
+        store.try_scan(&from, &to, |key, value| {
+            watched.insert(key::read_watch(key)?, read_watch(value)?.into());
+            Ok(true)
         })?;
-        let slots = Self { watched, head: Cell::new(Head::UNKNOWN) };
-        malformed.map_or(Ok(slots), |error| Err(error.into()))
+        Ok(Self { watched, head: Cell::new(Head::UNKNOWN) })
     }
 }
 
