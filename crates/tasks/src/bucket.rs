@@ -23,6 +23,7 @@ use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
 use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
 
+use crate::clock::{BucketTime, Elapsed};
 use crate::containment::budget::{WorkBudget, WorkKind};
 use crate::counts::tally::Tally;
 use crate::events::Streams;
@@ -107,7 +108,7 @@ pub(crate) struct Bucket {
     pub(crate) id: BucketId,
     /// The time of the last log entry, as this bucket counts it. See [`Bucket::set_time`]. It is in a cell, because
     /// it is also set before a read.
-    now: Cell<Time>,
+    now: Cell<BucketTime>,
     pub(crate) meta: Meta,
     /// The value of `meta` that the rows contain. If `meta` has changed since, the rows must be updated.
     stored: Meta,
@@ -187,7 +188,7 @@ pub(crate) struct Bucket {
     /// once.
     pub(crate) buffer: Vec<u8>,
     /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
-    pub(crate) opened_at: Millis,
+    pub(crate) opened_at: Elapsed,
     /// The quarantine of the shard.
     pub(crate) quarantine: Arc<Quarantine>,
     /// The unit of work that is running. It stays set if the work fails.
@@ -297,7 +298,7 @@ impl Bucket {
 
     /// Returns the time of the shard's last log entry.
     #[inline]
-    pub(crate) fn time(&self) -> Time {
+    pub(crate) fn time(&self) -> BucketTime {
         self.now.get()
     }
 
@@ -374,14 +375,14 @@ impl Bucket {
                 }
                 let resumed = match queue.paused(now) {
                     Some(Paused { until: None, .. }) => return Ok(None),
-                    Some(Paused { until: Some(until), .. }) => *until,
+                    Some(Paused { until: Some(until), .. }) => Elapsed(until.0),
                     None if queue.is_half_open(now) && queue.served.probe != Token(0) => return Ok(None),
-                    None => Millis(0),
+                    None => Elapsed(0),
                 };
                 let free = match queue.limits.gate(queue.stats.leased, queue.served.bucket, now) {
                     Gate::Full { .. } => return Ok(None),
                     Gate::Token { at } => at,
-                    Gate::Open => Millis(0),
+                    Gate::Open => Elapsed(0),
                 };
                 let in_groups = queue.groups.as_ref().and_then(|groups| groups.next_time(now));
                 let ungrouped = self.earliest_ungrouped(store, number)?.map(|at| time.elapsed_at(at));
@@ -453,8 +454,8 @@ impl Bucket {
     }
 
     /// Returns when the first lease ends, in elapsed time.
-    pub(crate) fn first_lease(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
-        let from = |(until, token): Point| key::lease(self.id, Millis(until), Token(token as u64));
+    pub(crate) fn first_lease(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
+        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), Token(token as u64));
         locate(
             &self.runnable(store, Some(&self.leases)),
             &self.leases,
@@ -477,9 +478,9 @@ impl Bucket {
     }
 
     /// Returns when the oldest remembered request was made, in elapsed time.
-    pub(crate) fn first_request(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn first_request(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
         let from = |(at, request): Point| {
-            key::eviction(self.id, Millis(at), z4_types::RequestId(request), key::Scope::Batch)
+            key::eviction(self.id, Elapsed(at), z4_types::RequestId(request), key::Scope::Batch)
         };
         locate(store, &self.requests, from, &key::span(b'E', self.id)[1], |key| {
             key::read_eviction(key).map(|(at, request, _)| (at.0, request.0))

@@ -25,6 +25,7 @@ use z4_machine::bug_log;
 use z4_types::{BucketId, Millis, TaskId, TaskState};
 
 use crate::bucket::{Bucket, Counts};
+use crate::clock::Elapsed;
 use crate::counts::due_counts::step_of;
 use crate::counts::stats::QueueStats;
 use crate::lifecycle::retention::Finished;
@@ -138,7 +139,7 @@ impl Bucket {
             ensure!(
                 state.key(id)[..] == *key,
                 "the state row of task {id} is in the wrong place for state {}",
-                state.phase
+                state.phase()
             );
             ensure!(state_rows.insert(id, state).is_none(), "task {id} has two state rows");
             if let Some((key, dated)) = state.by_date(id) {
@@ -187,29 +188,29 @@ impl Bucket {
                 state.has_key == item.key.is_some(),
                 "the body and the state of task {id} disagree about its key"
             );
-            if let Some(asked) = item.key.filter(|_| !state.phase.is_finished()) {
+            if let Some(asked) = item.key.filter(|_| !state.phase().is_finished()) {
                 let name = key::task_key(queue, asked.name);
                 let row = keys.get(&name).ok_or_else(|| format!("the key of open task {id} has no row"))?;
                 let holder = Holder::read(row).map_err(text)?;
-                ensure!(holder.until == Millis(0), "open task {id} has a key whose task has ended");
+                ensure!(holder.until == Elapsed(0), "open task {id} has a key whose task has ended");
                 match holder.next {
                     None => ensure!(holder.id == id, "another task has the key of task {id}"),
                     Some(_) if holder.id == id => {
                         ensure!(
-                            state.phase == TaskState::Leased,
+                            state.phase() == TaskState::Leased,
                             "another task waits for the key of task {id}, which is not leased"
                         );
                     }
                     Some(next) => {
                         ensure!(next == id, "two other tasks have the key of task {id}");
-                        ensure!(state.phase == TaskState::Blocked, "task {id} does not wait for its key");
+                        ensure!(state.phase() == TaskState::Blocked, "task {id} does not wait for its key");
                     }
                 }
                 *holders.entry(name).or_insert(0) += 1;
             }
             ensure!(state.payload_bytes == item.payload_bytes(), "task {id} has a wrong payload length");
             ensure!(
-                row.is_some() || (state.deliveries == 0 && state.phase == TaskState::Waiting),
+                row.is_some() || (state.deliveries == 0 && state.phase() == TaskState::Waiting),
                 "task {id} was delivered or has ended, but has no state row"
             );
             ensure!(
@@ -218,22 +219,17 @@ impl Bucket {
                 state.revision
             );
             // Deliveries prove nothing here: an imported task keeps them, but not its token.
-            ensure!(state.token.0 > 0 || state.phase != TaskState::Leased, "leased task {id} has no token");
+            ensure!(state.token.0 > 0 || state.phase() != TaskState::Leased, "leased task {id} has no token");
             ensure!(state.token.0 < self.meta.next_token, "the token of task {id} was not used yet");
             ensure!(state.token.0 == 0 || tokens.insert(state.token), "token {} is used twice", state.token);
             ensure!(state.failures <= state.deliveries, "task {id} failed more often than it was delivered");
             groups.task(self, id, &item, &state, row.is_some())?;
-            edges.open.insert(crate::workflow::dependencies::final_end(id), !state.phase.is_finished());
-            edges.open.insert(id, !state.phase.is_finished() && state.phase != TaskState::Dead);
-            ensure!(
-                state.phase == TaskState::Blocked || state.blockers == 0,
-                "task {id} waits for {} others, but is {:?}",
-                state.blockers,
-                state.phase
-            );
+            edges.open.insert(crate::workflow::dependencies::final_end(id), !state.phase().is_finished());
+            edges.open.insert(id, !state.phase().is_finished() && state.phase() != TaskState::Dead);
+
             let stats = &mut counted[usize::from(queue as u16)];
-            stats.bytes += if state.phase.is_finished() { 0 } else { state.payload_bytes.into() };
-            match state.phase {
+            stats.bytes += if state.phase().is_finished() { 0 } else { state.payload_bytes.into() };
+            match state.phase() {
                 TaskState::Waiting if state.member != Member::None => {
                     stats.waiting += 1;
                     *due.entry(queue).or_default().entry(step_of(state.next_try)).or_default() += 1;
@@ -261,10 +257,10 @@ impl Bucket {
                     stats.leased += 1;
                     in_leases += 1;
                     ensure!(
-                        state.at <= state.deadline,
+                        state.lease().until <= state.lease().deadline,
                         "the lease of task {id} is longer than its time limit"
                     );
-                    let key = key::lease(self.id, state.at, state.token);
+                    let key = key::lease(self.id, state.lease().until, state.token);
                     let value = leased.get(&key[..]);
                     let value = value.ok_or_else(|| format!("leased task {id} has no lease row"))?;
                     let found = LeaseRow::read(&key, value).map_err(text)?;
@@ -282,7 +278,7 @@ impl Bucket {
                     stats.finished += 1;
                     let row = finished.remove(key::finished(queue, state.retained_from(), id).as_slice());
                     let row =
-                        row.ok_or_else(|| format!("{:?} task {id} has no finished row", state.phase))?;
+                        row.ok_or_else(|| format!("{:?} task {id} has no finished row", state.phase()))?;
                     let row = Finished::read(&row).map_err(text)?;
                     ensure!(row == Finished::of(&state), "the row of finished task {id} is wrong: {row:?}");
                     ensure!(
@@ -298,7 +294,11 @@ impl Bucket {
             }
             if let Some(bytes) = state.result_bytes {
                 let result = results.remove(key::result(id).as_slice());
-                ensure!(state.phase == TaskState::Done, "task {id} has a result, but is {:?}", state.phase);
+                ensure!(
+                    state.phase() == TaskState::Done,
+                    "task {id} has a result, but is {:?}",
+                    state.phase()
+                );
                 ensure!(
                     result.is_some_and(|result| result.len() == 1 + bytes as usize),
                     "the result of task {id} should have {bytes} bytes, but its row has not"

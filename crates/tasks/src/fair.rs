@@ -134,7 +134,7 @@ mod tuning;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{Duration, Millis, PlantedBug};
+use z4_types::{Duration, PlantedBug};
 
 pub(crate) use explain::{AHEAD_COUNTED_MAX, Reason};
 pub(crate) use group::{Group, Hold};
@@ -142,6 +142,7 @@ pub(crate) use limits::{Gate, GroupLimits, Limits, TokenBucket};
 pub(crate) use read_ahead::ReadAhead;
 
 use crate::Fault;
+use crate::clock::Elapsed;
 use crate::rows::head::Point;
 use group::{Line, Tags};
 use names::Names;
@@ -205,9 +206,9 @@ pub(crate) struct Groups {
     ready: ReadyGroups,
     /// When to check again whether a task of a group can be delivered, with the number of the group. Invariant:
     /// contains the `recheck_at` of every group, unless it is never.
-    timers: BTreeSet<(Millis, u32)>,
+    timers: BTreeSet<(Elapsed, u32)>,
     /// Groups without tasks, and when to forget them. Invariant: exactly the groups whose `keep_until` is set.
-    idle: BTreeSet<(Millis, u32)>,
+    idle: BTreeSet<(Elapsed, u32)>,
     /// The numbers of groups whose rows have to be written. May contain duplicates. Invariant: empty between log
     /// entries, and contains each group whose `is_dirty` is set.
     dirty: Vec<u32>,
@@ -289,7 +290,7 @@ impl Groups {
         limits: impl FnOnce() -> Arc<GroupLimits>,
         priority: u8,
         point: Point,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<(Number, Option<Point>), Fault> {
         let Self { names, slots, .. } = self;
         let found = names.find_again(name, |number| is_named(slots, number, name)).map(Number);
@@ -302,7 +303,7 @@ impl Groups {
         &mut self,
         name: &str,
         limits: Arc<GroupLimits>,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<Number, Fault> {
         let number = self.number(name).unwrap_or_else(|| self.open(name, limits));
         self.group_mut(number)?.leased += 1;
@@ -320,7 +321,7 @@ impl Groups {
         number: Number,
         priority: u8,
         point: Point,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<Option<Point>, Fault> {
         // This order matters: a group without tasks might lose its number.
         let head = self.insert(number, priority, point, now)?;
@@ -332,7 +333,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if no task of the group is leased.
-    pub(crate) fn ended(&mut self, number: Number, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn ended(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
         if number == Number::UNGROUPED {
             return Ok(());
         }
@@ -360,7 +361,7 @@ impl Groups {
         priority: u8,
         point: Point,
         next: impl FnOnce() -> Result<Option<Point>, Fault>,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<(), Fault> {
         let group = self.group_mut(number)?;
         group.release_hold(priority, point);
@@ -380,7 +381,7 @@ impl Groups {
     /// Sets which tasks without a group are waiting. `lines` has an element for each priority in which there are
     /// any: the priority, the number of tasks, and the first task. The elements must be sorted by priority. Call
     /// this before [`Groups::next`].
-    pub(crate) fn set_ungrouped(&mut self, lines: impl Iterator<Item = (u8, u64, Point)>, now: Millis) {
+    pub(crate) fn set_ungrouped(&mut self, lines: impl Iterator<Item = (u8, u64, Point)>, now: Elapsed) {
         let ungrouped = self.slots[0].as_mut().expect("slot 0 is never empty");
         // The tags stay as they are, because the result must not depend on how often this is called. A tag that is
         // too small is corrected when the task is served.
@@ -393,7 +394,7 @@ impl Groups {
 
     /// Returns the task that should be delivered next at `now`, or `None` if no task can be delivered. Changes
     /// nothing but caches.
-    pub(crate) fn next(&mut self, now: Millis) -> Option<Choice> {
+    pub(crate) fn next(&mut self, now: Elapsed) -> Option<Choice> {
         self.recheck(now, usize::MAX);
         let key = self.ready.first()?;
         let group = self.get(Number(key.number)).expect("a ready group exists");
@@ -403,7 +404,7 @@ impl Groups {
     }
 
     /// Returns the task behind one that was just charged, if their group is serial and only that holds it back.
-    pub(crate) fn next_in_run(&self, last: &Choice, now: Millis) -> Option<Choice> {
+    pub(crate) fn next_in_run(&self, last: &Choice, now: Elapsed) -> Option<Choice> {
         let group = self.get(last.group).filter(|group| group.limits.serial)?;
         let line = group.lines.iter().find(|line| line.priority == last.priority)?;
         let has_token = matches!(group.limits.effective().gate(0, group.bucket, now), Gate::Open);
@@ -411,7 +412,7 @@ impl Groups {
     }
 
     /// Returns the lines that will probably be served next: group, priority and first task.
-    pub(crate) fn upcoming(&mut self, now: Millis) -> impl Iterator<Item = (Number, u8, Point)> {
+    pub(crate) fn upcoming(&mut self, now: Elapsed) -> impl Iterator<Item = (Number, u8, Point)> {
         self.recheck(now, usize::MAX);
         self.ready.unserved().filter_map(|key| {
             let group = Number(key.number);
@@ -424,7 +425,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if `next` contradicts the number of tasks that wait in the line.
-    pub(crate) fn charge(&mut self, choice: &Choice, next: Option<Point>, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn charge(&mut self, choice: &Choice, next: Option<Point>, now: Elapsed) -> Result<(), Fault> {
         let time = self.virtual_times.get(choice.class);
         let group = self.group_mut(choice.group)?;
         debug_assert!(group.line(choice.priority).is_some_and(|line| line.head() == choice.head));
@@ -449,7 +450,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn refund(&mut self, number: Number, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn refund(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
         let group = self.group_mut(number)?;
         if let Some(rate) = group.limits.limits.rate {
             group.bucket.give_back(rate);
@@ -462,7 +463,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn hold(&mut self, number: Number, hold: Hold, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn hold(&mut self, number: Number, hold: Hold, now: Elapsed) -> Result<(), Fault> {
         if !PlantedBug::FailedTaskIsOvertaken.is_on() {
             self.group_mut(number)?.hold = Some(Box::new(hold));
         }
@@ -474,7 +475,7 @@ impl Groups {
 
     /// Must be called after the wall clock was changed, because this changes how long it takes until tasks are due.
     /// Takes O(n log n).
-    pub(crate) fn step(&mut self, ahead_ms: i64, now: Millis) {
+    pub(crate) fn step(&mut self, ahead_ms: i64, now: Elapsed) {
         self.ahead_ms = ahead_ms;
         for number in 0..u32::try_from(self.slots.len()).expect("numbers are 32 bits") {
             if self.slots[number as usize].is_some() {
@@ -518,7 +519,7 @@ impl Groups {
         number: Number,
         priority: u8,
         point: Point,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<Option<Point>, Fault> {
         if number == Number::UNGROUPED {
             return Ok(None);
@@ -560,7 +561,7 @@ impl Groups {
 
     /// Notes that a group has changed: its row has to be written, and we have to check again whether a task of the
     /// group can be delivered now.
-    fn changed(&mut self, number: Number, now: Millis) {
+    fn changed(&mut self, number: Number, now: Elapsed) {
         let number = number.0;
         self.mark_dirty(number);
         let group = self.slots[number as usize].as_mut().expect("a group that changed exists");
@@ -572,18 +573,18 @@ impl Groups {
                 let debt = if group.tags.any_ahead_of(&self.virtual_times) { now + DEBT_KEPT } else { now };
                 // A group that was already idle keeps its time. What happens in the meantime can only make it
                 // longer.
-                let term = rest.max(if before == Millis(0) { debt } else { before });
-                group.keep_until = term.max(Millis(1));
+                let term = rest.max(if before == Elapsed(0) { debt } else { before });
+                group.keep_until = term.max(Elapsed(1));
             }
         }
         let keep_until = group.keep_until;
-        if before > Millis(0) {
+        if before > Elapsed(0) {
             self.idle.remove(&(before, number));
         }
         self.update_place(number, now);
         if keep_until > now {
             self.idle.insert((keep_until, number));
-        } else if keep_until > Millis(0) {
+        } else if keep_until > Elapsed(0) {
             self.close(number);
         }
     }
@@ -591,7 +592,7 @@ impl Groups {
     /// Checks whether a task of a group can be delivered at `now`, and updates the sets of groups accordingly. If a
     /// task can be delivered, the group is added to the ready groups. If it has to wait until a certain time, it is
     /// added to the timers.
-    fn update_place(&mut self, number: u32, now: Millis) {
+    fn update_place(&mut self, number: u32, now: Elapsed) {
         let group = self.slots[number as usize].as_mut().expect("the group exists");
         let eligibility = group.eligibility(number, self.ageing, self.ahead_ms, now);
         if group.ready != eligibility.ready {
@@ -599,10 +600,10 @@ impl Groups {
             group.ready = eligibility.ready;
         }
         if group.recheck_at != eligibility.recheck_at {
-            if group.recheck_at != Millis::NEVER {
+            if group.recheck_at != Elapsed::NEVER {
                 self.timers.remove(&(group.recheck_at, number));
             }
-            if eligibility.recheck_at != Millis::NEVER {
+            if eligibility.recheck_at != Elapsed::NEVER {
                 self.timers.insert((eligibility.recheck_at, number));
             }
             group.recheck_at = eligibility.recheck_at;

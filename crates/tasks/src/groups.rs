@@ -19,6 +19,7 @@ use z4_types::limits::GROUPS_PER_SHARD_MAX;
 use z4_types::{Duration, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::fair::{Groups, Hold, Number};
 use crate::groups::chunks::GroupLine;
 use crate::queue::{Queue, limits_of};
@@ -268,7 +269,7 @@ impl Bucket {
     pub(crate) fn slow_group(&mut self, state: &State, span: Duration) -> Result<(), Fault> {
         let Member::Leased(number) = state.member else { return Ok(()) };
         let now = self.time().elapsed;
-        let until = (now + span).min(Millis::MAX_NAMEABLE);
+        let until = (now + span).min(Elapsed::MAX_NAMEABLE);
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.slow(number, until, now),
             None => Err(Fault::corrupt("a task is leased in a group, and its queue has none")),
@@ -290,7 +291,7 @@ impl Bucket {
         store: &dyn Read,
         id: TaskId,
         state: &State,
-        until: Millis,
+        until: Elapsed,
     ) -> Result<(), Fault> {
         let (now, number) = (self.time().elapsed, self.group_number(store, id, state)?);
         let hold = Hold { priority: state.priority, point: (state.next_try.0, id.0), until };
@@ -341,13 +342,13 @@ impl Bucket {
     }
 
     /// Returns when the next group without tasks can be forgotten, in elapsed time.
-    pub(crate) fn next_forgotten_group(&self) -> Option<Millis> {
+    pub(crate) fn next_forgotten_group(&self) -> Option<Elapsed> {
         self.all_groups().filter_map(Groups::next_forget).min()
     }
 
     /// Returns when an Advance command should check the groups whose waiting time is over, in elapsed time. `None`,
     /// if there are only a few.
-    pub(crate) fn next_recheck(&self) -> Option<Millis> {
+    pub(crate) fn next_recheck(&self) -> Option<Elapsed> {
         self.all_groups().filter_map(|groups| groups.next_recheck(RECHECKED_EARLY_FROM)).min()
     }
 
@@ -415,7 +416,7 @@ fn delete_row(store: &mut dyn Store, key: &[u8]) -> Result<(), Fault> {
 pub(crate) fn heads(store: &dyn Read, number: u32, queue: &Queue) -> Result<Vec<(u8, u64, Point)>, Fault> {
     let mut heads = Vec::new();
     for line in queue.lines.iter().filter(|line| line.waiting > 0) {
-        locate(
+        locate::<Millis, _>(
             store,
             &line.head,
             |(at, id)| key::schedule(number, line.priority, Millis(at), TaskId(id)),

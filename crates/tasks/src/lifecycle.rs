@@ -10,4 +10,7 @@ pub(crate) mod lease_owner;
 pub(crate) mod notifications;
 pub(crate) mod recent;
 pub(crate) mod retention;
+mod status;
 pub(crate) mod tombstones;
+
+pub(crate) use status::{LeaseTerm, Status};

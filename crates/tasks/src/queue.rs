@@ -17,6 +17,7 @@ use std::sync::Arc;
 use z4_types::{Millis, QueueName, Token};
 
 use crate::Fault;
+use crate::clock::Elapsed;
 use crate::counts::due_counts::Steps;
 use crate::counts::prompt::Prompt;
 use crate::counts::stats::QueueStats;
@@ -209,7 +210,7 @@ impl Queue {
 
     /// Returns how many more tasks may be leased now, according to the pause, the circuit breaker, and the limits
     /// of the queue. `now` is elapsed time.
-    pub(crate) fn room(&self, now: Millis) -> u32 {
+    pub(crate) fn room(&self, now: Elapsed) -> u32 {
         if self.paused(now).is_some() {
             return 0;
         }
@@ -222,7 +223,7 @@ impl Queue {
 
     /// Counts newly leased tasks against the rate limit of the queue. If this is the single delivery with which the
     /// circuit breaker tests a paused queue, remembers its lease `token`.
-    pub(crate) fn took(&mut self, tasks: u64, token: Token, now: Millis) {
+    pub(crate) fn took(&mut self, tasks: u64, token: Token, now: Elapsed) {
         if self.is_half_open(now) {
             self.served.probe = token;
         }
@@ -237,15 +238,15 @@ impl Queue {
     }
 
     /// Returns why the queue is paused at `now` (elapsed time), or `None` if it is not paused.
-    pub(crate) fn paused(&self, now: Millis) -> Option<&Paused> {
+    pub(crate) fn paused(&self, now: Elapsed) -> Option<&Paused> {
         let paused = self.config.as_ref()?.paused.as_ref();
-        paused.filter(|paused| paused.until.is_none_or(|until| now < until))
+        paused.filter(|paused| paused.stored_until().is_none_or(|until| now < until))
     }
 
     /// Returns whether the circuit breaker allows a single delivery now, to see whether it succeeds.
-    pub(crate) fn is_half_open(&self, now: Millis) -> bool {
+    pub(crate) fn is_half_open(&self, now: Elapsed) -> bool {
         let paused = self.config.as_ref().and_then(|config| config.paused.as_ref());
-        paused.and_then(|paused| paused.until).is_some_and(|until| until <= now)
+        paused.and_then(|paused| paused.stored_until()).is_some_and(|until| until <= now)
     }
 }
 

@@ -50,8 +50,9 @@ use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use z4_machine::ReadExt as _;
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
-use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Time, Token};
+use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Token};
 
+use crate::clock::BucketTime;
 use crate::command::{OnFailure, Retry};
 use crate::counts::stats::QueueStats;
 use crate::lifecycle::index::state_row;
@@ -412,12 +413,12 @@ fn queue_record(store: &dyn Read, number: u32) -> Result<QueueInfo, Fault> {
 
 /// Returns the time of the last applied log entry. Buckets can differ in how they count elapsed time, so it is
 /// converted for this bucket.
-fn time(store: &dyn Read, bucket: BucketId) -> Result<Time, Fault> {
+fn time(store: &dyn Read, bucket: BucketId) -> Result<BucketTime, Fault> {
     Ok(time_and_floor(store, bucket)?.0)
 }
 
 /// Also returns the number from which the etags of the bucket's tasks count.
-fn time_and_floor(store: &dyn Read, bucket: BucketId) -> Result<(Time, u64), Fault> {
+fn time_and_floor(store: &dyn Read, bucket: BucketId) -> Result<(BucketTime, u64), Fault> {
     let (_, time) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| rows::read_time(&value))?;
     let meta = store.get(&key::meta(bucket))?.map_or(Ok(Meta::NEW), |value| Meta::read(&value))?;
     Ok((meta.time_at(time), meta.floor))
@@ -429,33 +430,33 @@ fn describe(
     queue: &QueueName,
     body: &[u8],
     state: Option<&[u8]>,
-    (time, floor): (Time, u64),
+    (time, floor): (BucketTime, u64),
 ) -> Result<TaskInfo, Fault> {
     let item = read_body(body)?;
     let (state, texts) = match state {
         Some(value) => State::read(id, value)?,
         None => (State::pristine(id, &item), Texts::default()),
     };
-    let is = |phase| state.phase == phase;
+    let is = |phase| state.phase() == phase;
     let some_text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let of_body = || (item.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT), item.retry.unwrap_or_default());
     let (max_attempts, retry) = state.policy.unwrap_or_else(of_body);
     Ok(TaskInfo {
         id,
         queue: queue.clone(),
-        state: state.phase,
+        state: state.phase(),
         lease: is(TaskState::Leased).then(|| LeaseInfo {
-            until: time.wall_at(state.at),
+            until: time.wall_at(state.lease().until),
             token: state.token,
             consumer: texts.consumer.to_owned(),
         }),
-        blockers: state.blockers,
-        ended_at: (is(TaskState::Dead) || state.phase.is_finished()).then_some(state.at),
+        blockers: state.blockers(),
+        ended_at: state.ended_at(),
         group: item.group.map(str::to_owned),
         priority: Priority(state.priority),
         deliver_at: state.deliver_at,
         due: state.next_try,
-        held_until: Some(time.wall_at(state.at)).filter(|at| is(TaskState::Waiting) && at.0 > 0),
+        held_until: state.holds_group_until().map(|until| time.wall_at(until)),
         created_at: id.created_at(),
         deliveries: state.deliveries,
         failures: state.failures,

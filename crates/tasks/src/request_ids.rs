@@ -14,9 +14,10 @@
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, Millis, PlantedBug, RequestId, TaskId};
+use z4_types::{Duration, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::rows::key::{self, Scope};
 use crate::rows::{Remembered, write_list, write_run};
 use crate::{Fault, Read, Store};
@@ -32,7 +33,7 @@ pub(crate) enum EarlierRequest {
     Answered(Remembered),
     /// The request was answered at this time, which is before the deduplication window. The answer has not been
     /// deleted yet.
-    TooOld(Millis),
+    TooOld(Elapsed),
     /// The request id has not been used, or the answer has been deleted.
     Unknown,
 }
@@ -61,7 +62,7 @@ impl Bucket {
         store: &mut dyn Store,
         scope: Scope,
         request: RequestId,
-        stale: Option<Millis>,
+        stale: Option<Elapsed>,
         ids: impl ExactSizeIterator<Item = TaskId>,
         run: Option<TaskId>,
     ) {
@@ -122,9 +123,9 @@ impl Bucket {
         &self,
         store: &dyn Store,
         limit: u32,
-    ) -> Result<Vec<(Millis, RequestId, Scope)>, Fault> {
+    ) -> Result<Vec<(Elapsed, RequestId, Scope)>, Fault> {
         let (at, request) = self.requests.get().low();
-        let from = key::eviction(self.id, Millis(at), RequestId(request), Scope::Batch);
+        let from = key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
         let last = self.time().elapsed - Duration(REQUEST_WINDOW_MS);
         let mut found = Vec::new();
         store.try_scan(&from, &key::span(b'E', self.id)[1], |key, _| {
@@ -139,7 +140,7 @@ impl Bucket {
     pub(crate) fn forget_eviction(
         &mut self,
         store: &mut dyn Store,
-        at: Millis,
+        at: Elapsed,
         request: RequestId,
         scope: Scope,
     ) {

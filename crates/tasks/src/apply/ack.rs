@@ -18,7 +18,7 @@ impl Bucket {
         state: &State,
         result: Option<&[u8]>,
     ) -> Result<Settled, Fault> {
-        if state.phase == TaskState::Leased {
+        if state.phase() == TaskState::Leased {
             self.delivery_ended(store, state, None)?;
         }
         self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;

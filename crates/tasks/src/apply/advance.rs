@@ -14,20 +14,17 @@
 //! - It handles at most `limit` rows, within the work budget. If urgent work is left, `more` is true and the leader
 //!   proposes another `Advance`.
 
-use std::cell::Cell;
-
-use z4_machine::ReadExt as _;
 use z4_machine::bug_log::WorkScope;
-use z4_types::{Millis, TaskId, Time, Token};
+use z4_types::{Millis, TaskId, Token};
 
 use crate::bucket::Bucket;
-use crate::codec::Malformed;
+use crate::clock::{BucketTime, Elapsed};
 use crate::outcome::Settled;
-use crate::rows::head::{First, Head, Point};
+use crate::rows::head::{Point, collect_due};
 use crate::rows::prefetch::{load, load_tasks};
 use crate::rows::{LeaseRow, State, key};
 use crate::workflow::unique_keys::{Holder, read_end};
-use crate::{Fault, Read, Store};
+use crate::{Fault, Store};
 
 /// What an `Advance` command has done in one bucket.
 #[derive(Default)]
@@ -49,7 +46,7 @@ impl Bucket {
     }
 
     fn run_timers(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
-        let Time { wall, elapsed } = self.time();
+        let BucketTime { wall, elapsed } = self.time();
         // Without a budget, collecting and prefetching rows would be wasted.
         let limit = if self.budget.is_used_up() { 0 } else { limit };
         let mut left = limit;
@@ -58,7 +55,7 @@ impl Bucket {
         let first_ttl = self.ttls.get().low();
         let rows = self.runnable(store, Some(&self.ttls));
         let expired =
-            collect(&rows, &self.ttls, from, &key::span(b'X', self.id)[1], wall, left, |key, _| {
+            collect_due(&rows, &self.ttls, from, &key::span(b'X', self.id)[1], wall, left, |key, _| {
                 key::read_ttl(key).map(|(at, id)| ((at.0, id.0), id))
             })?;
         if store.is_cold() {
@@ -70,14 +67,21 @@ impl Bucket {
         }
         left -= done as u32;
 
-        let from = |(until, token): Point| key::lease(self.id, Millis(until), Token(token as u64));
+        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), Token(token as u64));
         let first_lease = self.leases.get().low();
         let rows = self.runnable(store, Some(&self.leases));
-        let expired_leases =
-            collect(&rows, &self.leases, from, &key::span(b'L', self.id)[1], elapsed, left, |key, value| {
+        let expired_leases = collect_due(
+            &rows,
+            &self.leases,
+            from,
+            &key::span(b'L', self.id)[1],
+            elapsed,
+            left,
+            |key, value| {
                 let (until, token) = key::read_lease(key)?;
                 Ok(((until.0, token.0.into()), (LeaseRow::read(key, value)?.id, token)))
-            })?;
+            },
+        )?;
         if store.is_cold() {
             load_tasks(store, &Vec::from_iter(expired_leases.iter().map(|(id, _)| *id)), |_| Some(&*self));
         }
@@ -95,9 +99,8 @@ impl Bucket {
 
         left -= self.release_holds(store, left)?;
         left -= self.process_endings(store, left)?;
-        let due = |first: Option<Millis>, now: Millis| first.is_some_and(|at| at <= now);
-        let more = due(self.first_ttl(store)?, wall)
-            || due(self.first_lease(store)?, elapsed)
+        let more = self.first_ttl(store)?.is_some_and(|at| at <= wall)
+            || self.first_lease(store)?.is_some_and(|at| at <= elapsed)
             || self.has_endings(store)?
             || !self.needless_holds.is_empty();
         Ok(Advanced { rows: limit - left, dead, more })
@@ -123,13 +126,20 @@ impl Bucket {
     /// Deletes up to `limit` keys of ended tasks, which stayed reserved for some time after the end and are now
     /// free. Returns how many.
     fn evict_keys(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
-        let from = |(until, id): Point| key::by_time(b'Z', self.id, Millis(until), TaskId(id));
+        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         let now = self.time().elapsed;
-        let ends =
-            collect(store, &self.key_ends, from, &key::span(b'Z', self.id)[1], now, limit, |key, value| {
+        let ends = collect_due(
+            store,
+            &self.key_ends,
+            from,
+            &key::span(b'Z', self.id)[1],
+            now,
+            limit,
+            |key, value| {
                 let (until, id) = key::read_key_end(key)?;
                 Ok(((until.0, id.0), (Holder { id, until, next: None }, read_end(value)?.to_owned())))
-            })?;
+            },
+        )?;
         if store.is_cold() {
             load(store, ends.iter().map(|(ended, name)| key::task_key(ended.id.queue(), name)), |_, _| None);
         }
@@ -167,35 +177,4 @@ impl Bucket {
         self.failpoint("timer", id.queue())?;
         Ok(settled)
     }
-}
-
-/// Returns up to `limit` due rows of an index that is sorted by time. Sets `head` to the first row that is not
-/// returned. The caller must delete the returned rows.
-fn collect<T, K: AsRef<[u8]>>(
-    store: &dyn Read,
-    head: &Cell<Head>,
-    from: impl FnOnce(Point) -> K,
-    to: &[u8],
-    now: Millis,
-    limit: u32,
-    read: impl Fn(&[u8], &[u8]) -> Result<(Point, T), Malformed>,
-) -> Result<Vec<T>, Fault> {
-    let low = match head.get().first() {
-        First::Nothing => return Ok(Vec::new()),
-        First::At((at, _)) if Millis(at) > now => return Ok(Vec::new()),
-        First::At(point) | First::From(point) => point,
-    };
-    let mut rows = Vec::new();
-    let mut next = Head::EMPTY;
-    store.try_scan(from(low).as_ref(), to, |key, value| {
-        let (point, row) = read(key, value)?;
-        if Millis(point.0) <= now && rows.len() < limit as usize {
-            rows.push(row);
-            return Ok(true);
-        }
-        next = Head::at(point);
-        Ok(false)
-    })?;
-    head.set(next);
-    Ok(rows)
 }

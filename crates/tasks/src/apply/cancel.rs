@@ -11,7 +11,7 @@ use crate::{Fault, Store};
 
 impl Bucket {
     pub(super) fn cancel(&mut self, store: &mut dyn Store, id: TaskId) -> Result<Result<(), Refusal>, Fault> {
-        match self.find(store, id)?.filter(|found| !found.state.phase.is_finished()) {
+        match self.find(store, id)?.filter(|found| !found.state.phase().is_finished()) {
             Some(found) => self.cancel_one(store, id, &found).map(Ok),
             None => Ok(Err(Refusal::NotFound(id))),
         }

@@ -9,12 +9,14 @@ use std::sync::Arc;
 
 use z4_machine::failpoint;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Millis, Priority, QueueName, TaskId, TaskState};
+use z4_types::{ClusterVersion, Duration, Priority, QueueName, TaskId, TaskState};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{Condition, OnConflict, OnFailure, Retry};
 use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::Status;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::request_ids::EarlierRequest;
@@ -152,7 +154,7 @@ impl Bucket {
         }
     }
 
-    fn is_outside_window(&self, answered_at: Millis, condition: Option<Condition>) -> bool {
+    fn is_outside_window(&self, answered_at: Elapsed, condition: Option<Condition>) -> bool {
         condition.is_some_and(|condition| answered_at + condition.request_window <= self.time().elapsed)
     }
 
@@ -202,7 +204,7 @@ impl Bucket {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let leaves = replaced.is_some_and(|(_, found)| found.state.phase != TaskState::Dead);
+        let leaves = replaced.is_some_and(|(_, found)| found.state.phase() != TaskState::Dead);
         if let Some(refusal) = self.too_many(number, effective, &item, leaves)? {
             return Ok(Err(refusal));
         }
@@ -227,7 +229,7 @@ impl Bucket {
         if batch.is_none() || self.version < ClusterVersion::SECOND || self.batch_of(store, id)? == batch {
             return Ok(false);
         }
-        Ok(self.find(store, id)?.is_some_and(|found| !found.state.phase.is_finished()))
+        Ok(self.find(store, id)?.is_some_and(|found| !found.state.phase().is_finished()))
     }
 
     /// Frees the key of a waiting or dead task for the `new` one.
@@ -333,7 +335,7 @@ impl Bucket {
         self.add_ttl(store, id, state.ttl_at);
         match item.after.filter(|_| !blockers.is_empty()) {
             Some(after) => {
-                (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
+                state.status = Status::Blocked { blockers: blockers.len() as u32 };
                 self.block(store, id, &state, blockers, after.on_failure)?;
             }
             None => {

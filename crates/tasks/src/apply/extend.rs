@@ -5,13 +5,15 @@
 //! - Only the leader can move a lease past its time limit, after an outage.
 
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
-use z4_types::{Duration, Millis, TaskId, TaskState};
+use z4_types::{Duration, TaskId, TaskState};
 
 use super::no_report::Unreported;
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::codec::cut;
 use crate::events::event::{EventKind, Facts};
 use crate::lifecycle::lease_absence::Absence;
+use crate::lifecycle::{LeaseTerm, Status};
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
 use crate::{Fault, Store};
@@ -28,10 +30,9 @@ impl Bucket {
         ttl: Duration,
         progress: Option<&str>,
     ) -> Result<Settled, Fault> {
-        let at = self.lease_end(state, ttl)?.min(state.deadline);
-        let run =
-            if state.run == Run::Held && state.deadline != Millis::NEVER { Run::Begun } else { state.run };
-        self.change_lease(store, id, state, &State { at, run, ..*state }, progress)
+        let extended = state.leased_until(self.lease_end(state, ttl)?);
+        let run = if state.run == Run::Held && state.has_deadline() { Run::Begun } else { state.run };
+        self.change_lease(store, id, state, &State { run, ..extended }, progress)
     }
 
     /// Keeps a task from other consumers for `span`. If its lease has expired, it gets a later date instead of a new
@@ -43,7 +44,7 @@ impl Bucket {
         state: &State,
         span: Duration,
     ) -> Result<Settled, Fault> {
-        if state.phase == TaskState::Leased {
+        if state.phase() == TaskState::Leased {
             return match span {
                 Duration(0) => self.end_unreported(store, id, state, Unreported::Expired),
                 _ => self.extend(store, id, state, span, None),
@@ -71,9 +72,9 @@ impl Bucket {
     ) -> Result<Settled, Fault> {
         let has_limit = state.time_limit.0 > 0 || self.queue(state.queue)?.effective.time_limit.is_some();
         let is_left_out =
-            has_limit && state.deadline == Millis::NEVER && state.interruptions >= INTERRUPTIONS_TO_ISOLATE;
-        let at = if is_left_out { state.at } else { self.lease_end(state, ttl)?.min(state.deadline) };
-        self.change_lease(store, id, state, &State { at, ..*state }, None)
+            has_limit && !state.has_deadline() && state.interruptions >= INTERRUPTIONS_TO_ISOLATE;
+        let renewed = if is_left_out { *state } else { state.leased_until(self.lease_end(state, ttl)?) };
+        self.change_lease(store, id, state, &renewed, None)
     }
 
     /// Extends a lease, and notes whether its task is to blame if the consumer is lost.
@@ -85,9 +86,9 @@ impl Bucket {
         ttl: Duration,
         is_alone: bool,
     ) -> Result<Settled, Fault> {
-        let at = self.lease_end(state, ttl)?.min(state.deadline);
-        let mut changed = State { at, run: if is_alone { Run::Alone } else { Run::Begun }, ..*state };
-        if is_alone && state.deadline == Millis::NEVER {
+        let extended = state.leased_until(self.lease_end(state, ttl)?);
+        let mut changed = State { run: if is_alone { Run::Alone } else { Run::Begun }, ..extended };
+        if is_alone && !state.has_deadline() {
             self.start_attempt(&mut changed, false)?;
         }
         self.change_lease(store, id, state, &changed, None)
@@ -101,20 +102,21 @@ impl Bucket {
         state: &State,
         ttl: Duration,
     ) -> Result<Settled, Fault> {
-        let at = self.lease_end(state, ttl)?.max(state.at);
+        let at = self.lease_end(state, ttl)?.max(state.lease().until);
         let now = self.time().elapsed;
         let earlier = self.absences.get(&state.token).map_or(Duration(0), |absence| absence.total(now));
-        let spared = State { at, deadline: state.deadline.max(at), ..*state };
+        let term = LeaseTerm { until: at, deadline: state.lease().deadline.max(at) };
+        let spared = State { status: Status::Leased(term), ..*state };
         let settled = self.change_lease(store, id, state, &spared, None)?;
 
         // If the lease was long enough already, it has just been renewed, and its holder is not absent.
-        if at > state.at {
+        if at > state.lease().until {
             self.absences.insert(state.token, Absence { earlier, from: now, until: at });
         }
         Ok(settled)
     }
 
-    fn lease_end(&self, state: &State, ttl: Duration) -> Result<Millis, Fault> {
+    fn lease_end(&self, state: &State, ttl: Duration) -> Result<Elapsed, Fault> {
         let ttl = if ttl.0 == 0 { self.queue(state.queue)?.effective.lease_duration } else { ttl };
         Ok(self.time().elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX)))
     }
@@ -139,6 +141,6 @@ impl Bucket {
             // a new key.
             self.start_lease(store, id, changed, owner, false)?;
         }
-        Ok(Settled::Extended(self.time().wall_at(changed.at)))
+        Ok(Settled::Extended(self.time().wall_at(changed.lease().until)))
     }
 }

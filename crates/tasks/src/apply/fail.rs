@@ -4,10 +4,11 @@ use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
 use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::command::Retry;
 use crate::events::event::{EventKind, Facts};
-use crate::lifecycle::backoff;
 use crate::lifecycle::index::FoundTask;
+use crate::lifecycle::{Status, backoff};
 use crate::outcome::Settled;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, Texts, key, read_unlabelled_body};
@@ -89,7 +90,7 @@ impl Bucket {
         texts.last_error = reason.to_string();
 
         self.remove_from_indexes(store, id, &found.state)?;
-        let state = State { ttl_at: Millis::NEVER, retry_at: Millis(0), blockers: 0, ..found.state };
+        let state = State { ttl_at: Millis::NEVER, retry_at: None, ..found.state };
         self.die(store, id, found.has_state.then_some(&found.state), state, texts.as_texts())
     }
 
@@ -102,14 +103,15 @@ impl Bucket {
         mut state: State,
         texts: Texts<'_>,
     ) -> Result<(), Fault> {
-        self.count_in_batch(store, id, state.phase, TaskState::Dead)?;
-        (state.phase, state.at) = (TaskState::Dead, self.time().wall);
+        self.count_in_batch(store, id, state.phase(), TaskState::Dead)?;
+        let now = self.time().wall;
+        state.status = Status::Dead { since: now };
 
         // A task on its way to another queue must neither succeed here after all, nor be deleted before it is there.
         let stays = self.refuse_if_moving(store, id)?.is_none();
         state.takes_late_ack &= stays;
         let kept = self.queue(state.queue)?.effective.dead_retention.filter(|_| stays);
-        let until = kept.map_or(Millis::NEVER, |kept| (state.at + kept).min(Millis::MAX_NAMEABLE));
+        let until = kept.map_or(Millis::NEVER, |kept| (now + kept).min(Millis::MAX_NAMEABLE));
         self.set_ttl(store, id, &mut state, until);
         self.write_state(store, id, before, &state, texts);
 
@@ -124,8 +126,8 @@ impl Bucket {
     pub(super) fn wait_out(&self, state: &mut State, wait: Duration) {
         state.is_dated = false;
         state.retry_at = match wait {
-            Duration(0) => Millis(0),
-            wait => (self.time().elapsed + wait).min(Millis::MAX_NAMEABLE),
+            Duration(0) => None,
+            wait => Some((self.time().elapsed + wait).min(Elapsed::MAX_NAMEABLE)),
         };
     }
 
@@ -141,7 +143,8 @@ impl Bucket {
         texts: Texts<'_>,
     ) -> Result<Millis, Fault> {
         let due = due.min(Millis::MAX_NAMEABLE);
-        (state.at, state.next_try) = (Millis(0), due);
+        state.status = Status::WAITING;
+        state.next_try = due;
         self.get_in_line(store, id, before, state, texts)?;
         Ok(due)
     }
@@ -159,9 +162,10 @@ impl Bucket {
         texts: Texts<'_>,
     ) -> Result<Millis, Fault> {
         let until = until.min(Millis::MAX_NAMEABLE);
-        state.at = self.time().elapsed_at(until);
+        let hold_end = self.time().elapsed_at(until);
+        state.status = Status::Waiting { holds_group_until: hold_end.nonzero() };
         self.get_in_line(store, id, before, state, texts)?;
-        self.hold_group(store, id, state, state.at)?;
+        self.hold_group(store, id, state, hold_end)?;
         Ok(until)
     }
 
@@ -174,7 +178,6 @@ impl Bucket {
         state: &mut State,
         texts: Texts<'_>,
     ) -> Result<(), Fault> {
-        state.phase = TaskState::Waiting;
         self.write_state(store, id, before, state, texts);
         self.schedule(store, id, &FoundTask { state: *state, has_state: true })
     }

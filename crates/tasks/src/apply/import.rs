@@ -14,6 +14,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, put_item};
 use crate::command::{Import, NewTask, OnFailure, Past};
 use crate::events::event::Facts;
+use crate::lifecycle::Status;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
@@ -75,7 +76,7 @@ impl Bucket {
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
         // a restore.
         let gives_way =
-            |state: State| state.phase == TaskState::Cancelled || state.history.recent_row.is_some();
+            |state: State| state.phase() == TaskState::Cancelled || state.history.recent_row.is_some();
         if found.is_some_and(|found| !gives_way(found.state) || past.state.is_finished()) {
             return Ok(Ok(Made { id, existed: true }));
         }
@@ -111,7 +112,7 @@ impl Bucket {
 
         match (item.key, ahead) {
             (None, _) => {}
-            (Some(key), Some((holder, state))) if state.phase == TaskState::Leased => {
+            (Some(key), Some((holder, state))) if state.phase() == TaskState::Leased => {
                 self.take_key_next(store, queue, key.name, holder, id);
             }
             (Some(key), ahead) => {
@@ -142,7 +143,7 @@ impl Bucket {
         if blockers.is_empty() {
             self.resume(store, id, state, item.group, past)?;
         } else {
-            (state.phase, state.blockers) = (TaskState::Blocked, blockers.len() as u32);
+            state.status = Status::Blocked { blockers: blockers.len() as u32 };
             self.block(store, id, &state, &blockers, task.on_failure)?;
         }
 
@@ -181,7 +182,7 @@ impl Bucket {
         }
 
         // One that has failed since and holds up its serial group would lose that place.
-        let holds_group = |state: &State| state.phase == TaskState::Waiting && state.at > Millis(0);
+        let holds_group = |state: &State| state.holds_group_until().is_some();
         Ok(self
             .find(store, ahead)?
             .filter(|found| found.has_state && !holds_group(&found.state))
@@ -196,7 +197,7 @@ impl Bucket {
         mut found: FoundTask,
     ) -> Result<History, Fault> {
         let mut kept = History::default();
-        if found.state.phase == TaskState::Cancelled {
+        if found.state.phase() == TaskState::Cancelled {
             kept = History { recent_row: None, ..found.state.history };
             kept.undo_attempt(store, id)?;
             // So their rows are not deleted.
@@ -216,7 +217,7 @@ impl Bucket {
     ) -> Result<(), Fault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
-            (state.phase, state.at) = (TaskState::Dead, past.at);
+            state.status = Status::Dead { since: past.at };
             let kept = self.queue(state.queue)?.effective.dead_retention;
             let until =
                 kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));

@@ -18,9 +18,10 @@ use z4_types::limits::{
     CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN,
     LEASE_TASKS_MAX, TIME_LIMIT_SLACK_MS,
 };
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Time};
+use z4_types::{Duration, Millis, QueueName, TaskId, TaskState};
 
 use crate::bucket::Bucket;
+use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{RawLease, cut};
 use crate::containment::budget::WorkKind;
 use crate::counts::prompt::block_of;
@@ -30,6 +31,7 @@ use crate::groups::chunks::GroupLine;
 use crate::groups::heads;
 use crate::health::Setback;
 use crate::lifecycle::index::{FoundTask, put_state};
+use crate::lifecycle::{LeaseTerm, Status};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
 use crate::rows::head::{First, Head, Point};
@@ -92,7 +94,7 @@ impl Budget {
 
 impl Bucket {
     pub(super) fn lease(&mut self, store: &mut dyn Store, command: &RawLease<'_>) -> Result<Outcome, Fault> {
-        let Time { wall, elapsed } = self.time();
+        let BucketTime { wall, elapsed } = self.time();
         let named = self.named(command.queue);
         let ttl = match command.ttl {
             Duration(0) => match named {
@@ -180,7 +182,7 @@ impl Bucket {
         candidates: &mut Vec<Candidate>,
     ) -> Result<(), Fault> {
         self.write_lines(store);
-        let (Time { wall, elapsed: now }, ahead_ms) = (self.time(), self.time().ahead_ms());
+        let (BucketTime { wall, elapsed: now }, ahead_ms) = (self.time(), self.time().ahead_ms());
         let heads = heads(store, number, self.queue(number)?)?;
         self.queue_mut(number)?;
         let queue = self.queues.get_mut(number).expect("it was just marked as changed");
@@ -258,14 +260,14 @@ impl Bucket {
         store: &mut dyn Store,
         queue: u32,
         candidate: &Candidate,
-        until: Millis,
+        until: Elapsed,
         command: &RawLease<'_>,
     ) -> Result<Pick, Fault> {
         let RawLease { consumer, owner, is_managed, .. } = *command;
         let Candidate { group, priority, place, id, row } = *candidate;
         let is_in_run = command.in_runs && group.is_some();
         let mut state = State {
-            phase: TaskState::Leased,
+            status: Status::Leased(LeaseTerm { until, deadline: Elapsed::NEVER }),
             has_key: row.has_key,
             queue,
             priority,
@@ -273,23 +275,20 @@ impl Bucket {
             deliver_at: place,
             next_try: place,
             is_dated: row.is_dated,
-            retry_at: Millis(0),
+            retry_at: None,
             deliveries: 0,
             failures: 0,
             payload_bytes: row.payload_bytes,
             token: self.next_token(),
-            at: until,
             ttl_at: row.ttl_at,
             revision: 0,
             result_bytes: None,
             member: group.map_or(Member::None, Member::Leased),
             policy: None,
-            blockers: 0,
             interruptions: 0,
             run: if is_managed { Run::Held } else { Run::Unmanaged },
             takes_late_ack: false,
             time_limit: Duration(0),
-            deadline: Millis::NEVER,
             keep: Duration(0),
             history: self.begin_attempt(History::default(), is_in_run),
         };
@@ -315,7 +314,7 @@ impl Bucket {
             state.write(Texts { consumer, ..texts }, &mut self.buffer);
             drop(value);
             put_state(store, id, Some(&before), &state, &self.buffer);
-            if before.retry_at > Millis(0) {
+            if before.retry_at.is_some() {
                 store.delete(&key::retry(id));
             }
         } else {
@@ -327,7 +326,7 @@ impl Bucket {
         let stats = &mut self.queue_mut(queue)?.stats;
         stats.deliveries += 1;
         stats.redelivered += u64::from(state.deliveries > 1);
-        let shown_until = self.time().wall_at(state.at);
+        let shown_until = self.time().wall_at(state.lease().until);
         self.emit(store, queue, id, EventKind::Leased, || Facts::delivered(&state, consumer, shown_until))?;
         Ok(Pick {
             id,
@@ -337,7 +336,7 @@ impl Bucket {
             deliveries: state.deliveries,
             failures: state.failures,
             interruptions: state.interruptions,
-            has_time_limit: state.deadline != Millis::NEVER,
+            has_time_limit: state.has_deadline(),
             max_attempts: state.policy.map(|(attempts, _)| attempts),
             payload_bytes: row.payload_bytes,
             expires_soon: row.ttl_at <= self.time().wall + Duration(EXPIRES_SOON_MS),
@@ -356,8 +355,8 @@ impl Bucket {
     pub(super) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
         if let Some(limit) = self.time_limit_of(state)? {
             let slack = Duration(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
-            state.deadline = (self.time().elapsed + limit + slack).min(Millis::MAX_NAMEABLE);
-            state.at = state.at.min(state.deadline);
+            let deadline = (self.time().elapsed + limit + slack).min(Elapsed::MAX_NAMEABLE);
+            state.status = Status::Leased(LeaseTerm { until: state.lease().until.min(deadline), deadline });
         }
         Ok(())
     }
@@ -373,7 +372,7 @@ impl Bucket {
         let mut found: FoundTask = self
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
-        if found.state.phase.is_finished() {
+        if found.state.phase().is_finished() {
             return self.remove(store, id, &found);
         }
         if let Some(number) = group {

@@ -6,6 +6,7 @@ use z4_machine::ReadExt as _;
 use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::codec::{Reader, on_failure_byte};
 use crate::command::OnFailure;
 use crate::machine::Machine;
@@ -162,7 +163,7 @@ impl Bucket {
     }
 
     /// Returns when the last notice of a task has arrived, and its bound.
-    fn notice_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<(Millis, u64)>, Fault> {
+    fn notice_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<(Elapsed, u64)>, Fault> {
         let row = store.get(&key::request(self.id, Scope::Notice, RequestId(task.0)))?;
         let notice = row.map(|value| Remembered::read(&value)).transpose()?;
         Ok(notice.and_then(|notice| Some((notice.at, notice.ids.first()?.0 as u64))))

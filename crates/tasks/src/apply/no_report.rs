@@ -48,7 +48,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
     ) -> Result<Settled, Fault> {
-        if state.at < state.deadline {
+        if state.lease().until < state.lease().deadline {
             return self.end_unreported(store, id, state, Unreported::Expired);
         }
         self.revoke(store, id, state, Revocation::TimeLimit)?;

@@ -109,7 +109,7 @@ impl Bucket {
 
         // In a cancelled batch, it has ended already.
         if let Ok(Made { id, .. }) = made
-            && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase.is_finished())
+            && let Some(found) = self.find(store, id)?.filter(|found| !found.state.phase().is_finished())
         {
             self.kill(store, id, &found, StoredText::KeyWasTaken(&key))?;
         }

@@ -85,7 +85,7 @@ impl Bucket {
                 break;
             }
             let all = self.find_many(store, ids)?;
-            let open = all.iter().filter(|(_, found)| !found.state.phase.is_finished());
+            let open = all.iter().filter(|(_, found)| !found.state.phase().is_finished());
             self.remember_purged(store, queue, open.map(|(id, _)| *id))?;
 
             // This is safe after `find_many`: ending one task of the batch changes no other task of it. Tasks that
@@ -149,7 +149,7 @@ impl Bucket {
 
         // A range of purged ids would leave in doubt the tasks in it that workers finish. An undo could then not bring
         // back the tasks that wait for those.
-        if !found.state.phase.is_finished() {
+        if !found.state.phase().is_finished() {
             self.write_tombstone(store, id, TaskState::Cancelled);
         }
         self.purge_one(store, id, &found).map(Ok)
@@ -158,11 +158,11 @@ impl Bucket {
     /// Removes a task. Unlike a cancelled one it is never kept, and its key is free at once.
     fn purge_one(&mut self, store: &mut dyn Store, id: TaskId, found: &FoundTask) -> Result<(), Fault> {
         let queue = id.queue();
-        if !found.state.phase.is_finished() {
+        if !found.state.phase().is_finished() {
             self.revoke(store, id, &found.state, Revocation::Cancelled)?;
             self.notify_waiters(id, TaskState::Cancelled, None, String::new);
             self.free_key(store, id, &found.state, false)?;
-            self.record_finish(store, id, found.state.phase, TaskState::Cancelled)?;
+            self.record_finish(store, id, found.state.phase(), TaskState::Cancelled)?;
             self.queue_mut(queue)?.stats.cancelled += 1;
             self.emit(store, queue, id, EventKind::Cancelled, || Facts::ended(&found.state))?;
         }

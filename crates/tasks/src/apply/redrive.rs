@@ -22,7 +22,7 @@ impl Bucket {
         delay: Duration,
     ) -> Result<Result<Millis, Refusal>, Fault> {
         let (id, dead) = match self.target(store, target)? {
-            Ok((id, found)) if found.state.phase == TaskState::Dead => (id, found.state),
+            Ok((id, found)) if found.state.phase() == TaskState::Dead => (id, found.state),
             Ok((id, _)) => return Ok(Err(Refusal::TaskNotDead(id))),
             Err(refusal) => return Ok(Err(refusal)),
         };

@@ -40,8 +40,9 @@ impl Bucket {
             }
             (RequeueStep::Send { id, tasks }, Some(mut running)) if running.id == id => {
                 for (task, to) in tasks {
-                    let is_waiting =
-                        self.find(store, task)?.is_some_and(|found| found.state.phase == TaskState::Waiting);
+                    let is_waiting = self
+                        .find(store, task)?
+                        .is_some_and(|found| found.state.phase() == TaskState::Waiting);
                     if is_waiting && running.includes(task) {
                         running.moved +=
                             u64::from(self.send_back(store, &Target::id(task, None), to)?.is_ok());

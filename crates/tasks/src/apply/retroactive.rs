@@ -32,13 +32,13 @@ impl Bucket {
 
         // A lease may have stopped at this task.
         self.touch(before.queue)?;
-        let has_ended = before.phase.is_finished() || before.phase == TaskState::Dead;
+        let has_ended = before.phase().is_finished() || before.phase() == TaskState::Dead;
         if has_ended || ttl_at <= self.time().wall {
             return Ok(false);
         }
 
         // The row of a waiting task has its TTL too, so it leaves its line and returns to the same place.
-        let is_waiting = before.phase == TaskState::Waiting;
+        let is_waiting = before.phase() == TaskState::Waiting;
         let texts = if has_state { self.texts(store, id)? } else { Default::default() };
         if is_waiting {
             self.unschedule(store, id, &before)?;
@@ -50,8 +50,8 @@ impl Bucket {
         if is_waiting {
             self.schedule(store, id, &FoundTask { state, has_state: true })?;
         }
-        if is_waiting && state.at.0 > 0 {
-            self.hold_group(store, id, &state, state.at)?;
+        if let Some(until) = state.holds_group_until() {
+            self.hold_group(store, id, &state, until)?;
         }
         Ok(true)
     }

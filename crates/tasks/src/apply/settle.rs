@@ -59,7 +59,7 @@ impl Bucket {
         {
             // A late ack has no attempt that could fail.
             let reason = why.to_string();
-            if state.phase == TaskState::Leased {
+            if state.phase() == TaskState::Leased {
                 let nack = RawVerdict::Nack { delay: None, slow_group: None, reason: &reason };
                 self.carry_out(store, id, state, nack, &report)?;
             }
@@ -121,20 +121,20 @@ impl Bucket {
         let RawSettlement { id, token, verdict, .. } = *settlement;
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
-            let is_valid = match (state.phase, verdict) {
-                (TaskState::Leased, RawVerdict::Overdue) => state.at <= self.time().elapsed,
+            let is_valid = match (state.phase(), verdict) {
+                (TaskState::Leased, RawVerdict::Overdue) => state.lease().until <= self.time().elapsed,
                 (TaskState::Leased, _) => true,
                 (TaskState::Waiting | TaskState::Dead, RawVerdict::Ack { .. }) => state.takes_late_ack,
                 // In a serial group, a later date would let other tasks overtake this one.
                 (TaskState::Waiting, RawVerdict::Withhold { .. }) => {
-                    state.takes_late_ack && !state.history.is_in_run && state.at.0 == 0
+                    state.takes_late_ack && !state.history.is_in_run && state.holds_group_until().is_none()
                 }
                 _ => false,
             };
             if is_valid && state.token == token {
                 return Ok(Ok(state));
             }
-            if state.phase.is_finished() {
+            if state.phase().is_finished() {
                 // A finished task may still be stored. The answer must be the same as if it had been deleted.
                 return Ok(Err(Refusal::NotFound(id)));
             }

@@ -83,10 +83,10 @@ impl Bucket {
         let mut state = found.state;
         // A new task with the same key starts from scratch: earlier failures no longer delay it.
         let is_anew = debounced.is_some() && update.due.is_some();
-        let held_until = Some(state.at).filter(|at| at.0 > 0 && !is_anew);
+        let held_until = state.holds_group_until().filter(|_| !is_anew);
         let texts = if found.has_state { self.texts(store, id)? } else { Default::default() };
         let before = found.has_state.then_some(&found.state);
-        let is_blocked = state.phase == TaskState::Blocked;
+        let is_blocked = state.phase() == TaskState::Blocked;
         if !is_blocked {
             self.unschedule(store, id, &state)?;
         }
@@ -110,7 +110,7 @@ impl Bucket {
                 (None, _) => due,
             };
             state.is_dated = debounced.map_or(matches!(asked, Due::At(_)), |debounced| debounced.is_dated);
-            state.retry_at = Millis(0);
+            state.retry_at = None;
         }
         match debounced {
             Some(Debounced { ttl_at, .. }) => self.set_ttl(store, id, &mut state, ttl_at),
@@ -168,7 +168,7 @@ impl Bucket {
             Err(refusal) => return Ok(Err(refusal)),
             Ok((id, found)) => (id, found.state),
         };
-        if state.phase == TaskState::Blocked {
+        if state.phase() == TaskState::Blocked {
             return self.blocked(store, id, &state).map(Err);
         }
         self.end_group_slowdown(store, id, &state)?;
@@ -204,7 +204,7 @@ impl Bucket {
                 Err(refusal) => return Ok(Err(refusal)),
             },
         };
-        let found = self.find(store, id)?.filter(|found| states.contains(found.state.phase));
+        let found = self.find(store, id)?.filter(|found| states.contains(found.state.phase()));
         let Some(found) = found else { return Ok(Err(Refusal::NotFound(id))) };
         let revision = self.meta.floor + u64::from(found.state.revision);
         Ok(match target.etag {
@@ -218,7 +218,7 @@ impl Bucket {
         let first = first_blockers(store, id, 1)?.first().copied();
         let first =
             first.ok_or_else(|| Fault::corrupt(format!("task {id} is blocked, but waits for no task")))?;
-        Ok(Refusal::TaskBlocked { id, blockers: state.blockers, first })
+        Ok(Refusal::TaskBlocked { id, blockers: state.blockers(), first })
     }
 
     /// Returns a task that is waiting for its due time or for other tasks. Refuses if it is leased, dead or
@@ -228,8 +228,10 @@ impl Bucket {
         store: &dyn Store,
         target: &Target,
     ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
-        Ok(self.target(store, target)?.and_then(|(id, found)| match found.state.phase {
-            TaskState::Leased => Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.at) }),
+        Ok(self.target(store, target)?.and_then(|(id, found)| match found.state.phase() {
+            TaskState::Leased => {
+                Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.lease().until) })
+            }
             TaskState::Dead => Err(Refusal::TaskDead(id)),
             _ => Ok((id, found)),
         }))

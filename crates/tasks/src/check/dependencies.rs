@@ -61,9 +61,9 @@ impl Seen {
         let edges = named.iter().filter_map(|predecessor| self.edges.get(&(*predecessor, id)));
         let policies: Vec<_> = edges.collect();
         ensure!(
-            policies.len() == state.blockers as usize && !policies.is_empty(),
+            policies.len() == state.blockers() as usize && !policies.is_empty(),
             "task {id} waits for {} others, but {} edges lead to it",
-            state.blockers,
+            state.blockers(),
             policies.len()
         );
         ensure!(

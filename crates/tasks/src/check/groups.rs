@@ -78,7 +78,7 @@ impl Seen {
         };
         let queue = bucket.queue(state.queue).map_err(|fault| fault.what)?;
         let number = queue.groups.as_ref().and_then(|groups| groups.number(name));
-        match state.phase {
+        match state.phase() {
             TaskState::Waiting => {
                 ensure!(
                     state.member == Member::Named,

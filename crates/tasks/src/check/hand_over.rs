@@ -14,7 +14,7 @@ use crate::{BatchCounts, Fault, Part, QueueStats, Read, RowId};
 impl Bucket {
     pub(super) fn check_jobs(&self, store: &dyn Read, states: &BTreeMap<TaskId, State>) -> Result<(), Fault> {
         let require = |holds: bool, what: &str| if holds { Ok(()) } else { Err(Fault::corrupt(what)) };
-        let phase = |task| states.get(&task).map_or(TaskState::Waiting, |state: &State| state.phase);
+        let phase = |task| states.get(&task).map_or(TaskState::Waiting, |state: &State| state.phase());
         let mut parts = BTreeMap::<TaskId, BatchCounts>::new();
 
         let mut moving = 0;

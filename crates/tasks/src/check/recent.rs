@@ -39,9 +39,14 @@ impl Bucket {
                 let id = task.id;
                 let state = unlisted.remove(&id).ok_or_else(|| format!("recent task {id} has no state"))?;
                 let listed = (Some(row), task.phase, task.deliver_at, task.has_result, task.attempt_rows);
-                let State { history, phase, deliver_at, result_bytes, .. } = state;
-                let stored =
-                    (history.recent_row, phase, deliver_at, result_bytes.is_some(), history.places_used());
+                let State { history, deliver_at, result_bytes, .. } = state;
+                let stored = (
+                    history.recent_row,
+                    state.phase(),
+                    deliver_at,
+                    result_bytes.is_some(),
+                    history.places_used(),
+                );
                 ensure!(listed == stored, "recent task {id} is {listed:?} in the index, but {stored:?}");
 
                 let size: usize =
@@ -70,7 +75,7 @@ impl Bucket {
             ensure!(row[..] < key::attempt(id, used)[..], "an attempt of task {id} would never be deleted");
         }
         for (id, state) in states {
-            let may_be_unrecorded = state.phase == TaskState::Leased || state.phase.is_finished();
+            let may_be_unrecorded = state.phase() == TaskState::Leased || state.phase().is_finished();
             ensure!(may_be_unrecorded || !state.history.is_unrecorded, "an attempt of task {id} has no row");
         }
         Ok(())

@@ -30,9 +30,10 @@
 //! Source: ADR-0012.
 
 use z4_machine::ReadExt as _;
-use z4_types::{Millis, TaskId, TaskState, Time};
+use z4_types::{Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
+use crate::clock::BucketTime;
 use crate::lifecycle::index::FoundTask;
 use crate::reads::in_line;
 use crate::rows::{StepBack, key};
@@ -42,10 +43,10 @@ impl Bucket {
     /// Notes that somebody has changed the wall clock. Waiting tasks are sorted by due time, so some are now in the
     /// wrong place; the next log entries move them. `before` is the time before the change, as this bucket counts
     /// it.
-    pub(crate) fn clock_changed(&mut self, store: &mut dyn Store, before: Time) -> Result<(), Fault> {
+    pub(crate) fn clock_changed(&mut self, store: &mut dyn Store, before: BucketTime) -> Result<(), Fault> {
         let time = self.time();
         // What the wall clock would show now if nobody had changed it.
-        let unset = Time::new(time.elapsed, before.ahead_ms()).wall;
+        let unset = before.wall_at(time.elapsed);
         self.meta.moves.retries = Some(TaskId::new(Millis(0), self.first_queue(), 0));
         if time.wall < unset {
             let (made_before, after) = (self.meta.next_counter, time.wall);
@@ -93,12 +94,12 @@ impl Bucket {
 
         for &id in &found {
             let task = self.find(store, id)?;
-            let task =
-                task.filter(|task| task.state.phase == TaskState::Waiting && task.state.retry_at.0 > 0);
-            let task = task.ok_or_else(|| {
-                Fault::corrupt(format!("task {id} is listed as waiting for a retry, but is not"))
-            })?;
-            let place = self.time().wall_at(task.state.retry_at).min(Millis::MAX_NAMEABLE);
+            let task = task.filter(|task| task.state.phase() == TaskState::Waiting);
+            let (retry_at, task) =
+                task.and_then(|task| Some((task.state.retry_at?, task))).ok_or_else(|| {
+                    Fault::corrupt(format!("task {id} is listed as waiting for a retry, but is not"))
+                })?;
+            let place = self.time().wall_at(retry_at).min(Millis::MAX_NAMEABLE);
             self.replace(store, id, &task, place)?;
         }
         self.meta.moves.retries = match found.last() {
@@ -138,8 +139,8 @@ impl Bucket {
             let state = &task.state;
             // A failed task that holds up its serial group moves too, or later tasks of the group would overtake
             // it.
-            let moves = !state.is_dated || state.at > Millis(0);
-            if id.counter() < step.made_before && moves && state.retry_at == Millis(0) {
+            let moves = !state.is_dated || state.holds_group_until().is_some();
+            if id.counter() < step.made_before && moves && state.retry_at.is_none() {
                 self.replace(store, id, &task, step.after)?;
             }
         }
@@ -167,6 +168,6 @@ impl Bucket {
         state.next_try = place;
         self.write_state(store, id, task.has_state.then_some(&task.state), &state, texts.as_texts());
         self.schedule(store, id, &FoundTask { state, has_state: true })?;
-        if state.at > Millis(0) { self.hold_group(store, id, &state, state.at) } else { Ok(()) }
+        state.holds_group_until().map_or(Ok(()), |until| self.hold_group(store, id, &state, until))
     }
 }

@@ -134,7 +134,7 @@ impl<'a> Facts<'a> {
 
     /// Returns the details of an event for a task that has ended. `state` is its state before that.
     pub(crate) fn ended(state: &State) -> Self {
-        if state.phase == TaskState::Leased { Self::of_lease(state) } else { Self::default() }
+        if state.phase() == TaskState::Leased { Self::of_lease(state) } else { Self::default() }
     }
 
     /// Returns the details of an event for a failure. `due` is when the task is tried again.

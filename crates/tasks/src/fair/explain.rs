@@ -4,11 +4,12 @@
 //! - Why a certain task of the group is not served: it may be behind others, or the queue may be paused
 //!   (`reads/explain`).
 
-use z4_types::{Millis, Time};
+use z4_types::Millis;
 
 use super::group::Key;
 use super::limits::Gate;
 use super::{Groups, Number};
+use crate::clock::BucketTime;
 
 /// Why no task of a group is delivered right now. If there are several reasons, the first one of this list is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Groups {
 
     /// Returns why no task of a group is delivered at this time, or `None` if there is no such group. Times in the
     /// answer are wall-clock time.
-    pub(crate) fn explain(&self, number: Number, time: Time) -> Option<Reason> {
+    pub(crate) fn explain(&self, number: Number, time: BucketTime) -> Option<Reason> {
         let (group, now) = (self.get(number)?, time.elapsed);
         let Some(due) = group.first_due() else { return Some(Reason::Empty) };
         if due > time.wall {

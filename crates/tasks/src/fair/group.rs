@@ -14,6 +14,7 @@ use super::Number;
 use super::limits::{Gate, GroupLimits, TokenBucket};
 use super::small_vec::SmallVec;
 use crate::Fault;
+use crate::clock::Elapsed;
 use crate::rows::head::Point;
 
 /// The waiting tasks of a group that have the same priority, sorted by due time and id.
@@ -49,18 +50,19 @@ impl Line {
     }
 
     /// Returns when the first task is due, in elapsed time.
-    pub(super) fn due(&self, ahead_ms: i64) -> Millis {
-        Millis(self.at.0.saturating_add_signed(-ahead_ms))
+    pub(super) fn due(&self, ahead_ms: i64) -> Elapsed {
+        Elapsed(self.at.0.saturating_add_signed(-ahead_ms))
     }
 
     /// Returns how urgent the first task is at `now`: its priority after ageing. Also returns when this priority
     /// will change. The task is due at `due`.
-    fn class(&self, ageing: Option<Duration>, due: Millis, now: Millis) -> (u8, Millis) {
-        let Some(span) = ageing else { return (self.priority, Millis::NEVER) };
+    fn class(&self, ageing: Option<Duration>, due: Elapsed, now: Elapsed) -> (u8, Elapsed) {
+        let Some(span) = ageing else { return (self.priority, Elapsed::NEVER) };
         let span = span.0.max(1);
         let gained = now.since(due).0 / span;
         let class = u8::try_from(gained).map_or(0, |gained| self.priority.saturating_sub(gained));
-        let next = if class == 0 { Millis::NEVER } else { due + Duration((gained + 1).saturating_mul(span)) };
+        let next =
+            if class == 0 { Elapsed::NEVER } else { due + Duration((gained + 1).saturating_mul(span)) };
         (class, next)
     }
 }
@@ -132,7 +134,7 @@ pub(super) struct Eligibility {
     pub(super) ready: Option<Key>,
     /// When the group has to be checked again: by then, it may be possible to deliver a task just because time has
     /// passed. Invariant: in the future.
-    pub(super) recheck_at: Millis,
+    pub(super) recheck_at: Elapsed,
 }
 
 /// A failed task of a serial group. No other task of the group is delivered until this one is done, except for
@@ -144,7 +146,7 @@ pub(crate) struct Hold {
     /// Due time and id of the failed task. Invariant: it is waiting.
     pub(crate) point: Point,
     /// When the failed task is tried again, in elapsed time.
-    pub(crate) until: Millis,
+    pub(crate) until: Elapsed,
 }
 
 /// A group of tasks within a queue, such as those of one tenant.
@@ -160,15 +162,15 @@ pub(crate) struct Group {
     pub(super) tags: Tags,
     pub(super) bucket: TokenBucket,
     /// No task of this group is delivered before this time, because a consumer has asked for a pause.
-    pub(super) slowed_until: Millis,
+    pub(super) slowed_until: Elapsed,
     /// The failed task that the other tasks of this serial group wait for. Boxed, because hardly any group has one.
     pub(super) hold: Option<Box<Hold>>,
     /// If the group has no tasks: when to forget it. Otherwise 0.
-    pub(super) keep_until: Millis,
+    pub(super) keep_until: Elapsed,
     /// The last result of `eligibility`: the place of the group in the order of turns, and when to check again.
     /// Says where to find the group in the sets of [`Groups`](super::Groups).
     pub(super) ready: Option<Key>,
-    pub(super) recheck_at: Millis,
+    pub(super) recheck_at: Elapsed,
     /// Whether the row of this group has to be written.
     pub(super) is_dirty: bool,
 }
@@ -182,11 +184,11 @@ impl Group {
             lines: SmallVec::None,
             tags: Tags::default(),
             bucket: TokenBucket::default(),
-            slowed_until: Millis(0),
+            slowed_until: Elapsed(0),
             hold: None,
-            keep_until: Millis(0),
+            keep_until: Elapsed(0),
             ready: None,
-            recheck_at: Millis::NEVER,
+            recheck_at: Elapsed::NEVER,
             is_dirty: false,
         }
     }
@@ -224,7 +226,7 @@ impl Group {
 
     /// Returns until when no task of this group is delivered, because a consumer has asked for it or because of a
     /// failed task. The time may have passed already.
-    pub(crate) fn blocked_until(&self) -> Millis {
+    pub(crate) fn blocked_until(&self) -> Elapsed {
         self.hold().map_or(self.slowed_until, |hold| self.slowed_until.max(hold.until))
     }
 
@@ -296,9 +298,9 @@ impl Group {
         number: u32,
         ageing: Option<Duration>,
         ahead_ms: i64,
-        now: Millis,
+        now: Elapsed,
     ) -> Eligibility {
-        let never = Eligibility { ready: None, recheck_at: Millis::NEVER };
+        let never = Eligibility { ready: None, recheck_at: Elapsed::NEVER };
         let hold = self.hold();
         let served = |line: &&Line| hold.is_none_or(|hold| hold.priority == line.priority);
         let Some(due) = self.lines.iter().filter(served).map(|line| line.due(ahead_ms)).min() else {
@@ -312,7 +314,7 @@ impl Group {
         if due.max(free) > now {
             return Eligibility { ready: None, recheck_at: due.max(free) };
         }
-        let mut recheck_at = Millis::NEVER;
+        let mut recheck_at = Elapsed::NEVER;
         let mut best: Option<(u8, Millis, u8)> = None;
         for line in self.lines.iter().filter(served).filter(|line| line.due(ahead_ms) <= now) {
             let (class, next) = line.class(ageing, line.due(ahead_ms), now);

@@ -16,9 +16,10 @@
 //!
 //! Sources: ITU-T I.371, annex A; ADR-0011 item 8.
 
-use z4_types::{Millis, PlantedBug};
+use z4_types::PlantedBug;
 
 use super::{STRIDE, WEIGHT_MAX};
+use crate::clock::Elapsed;
 use crate::settings::Rate;
 
 /// Number of ticks in a millisecond. Token buckets count time in ticks: rates up to 30,000 per second are then
@@ -26,7 +27,7 @@ use crate::settings::Rate;
 const TICKS_PER_MS: u64 = 10_000;
 
 /// Converts a time to ticks, the unit of token buckets.
-fn ticks(at: Millis) -> u64 {
+fn ticks(at: Elapsed) -> u64 {
     at.0.saturating_mul(TICKS_PER_MS)
 }
 
@@ -53,17 +54,17 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Returns how many tokens are available at `now`.
-    pub(crate) fn tokens(self, rate: Rate, now: Millis) -> u64 {
+    pub(crate) fn tokens(self, rate: Rate, now: Elapsed) -> u64 {
         rate.whole().saturating_sub(self.full_at.saturating_sub(ticks(now))) / rate.token()
     }
 
     /// Returns the time from which on a token is available. The time may be in the past.
-    pub(crate) fn next_token(self, rate: Rate) -> Millis {
-        Millis(self.full_at.saturating_sub(rate.whole().saturating_sub(rate.token())).div_ceil(TICKS_PER_MS))
+    pub(crate) fn next_token(self, rate: Rate) -> Elapsed {
+        Elapsed(self.full_at.saturating_sub(rate.whole().saturating_sub(rate.token())).div_ceil(TICKS_PER_MS))
     }
 
     /// Takes `count` tokens from the bucket. So many must be available.
-    pub(crate) fn take(&mut self, rate: Rate, now: Millis, count: u64) {
+    pub(crate) fn take(&mut self, rate: Rate, now: Elapsed, count: u64) {
         debug_assert!(count <= self.tokens(rate, now), "the caller asked before");
         self.full_at = self.full_at.max(ticks(now)).saturating_add(rate.token().saturating_mul(count));
     }
@@ -75,14 +76,14 @@ impl TokenBucket {
 
     /// Adapts the bucket to a new rate, so that the time until the next token is not longer than the new rate
     /// requires. Otherwise, a faster rate would have no effect until the waiting time of the old rate is over.
-    pub(crate) fn clamp(&mut self, rate: Rate, now: Millis) {
+    pub(crate) fn clamp(&mut self, rate: Rate, now: Elapsed) {
         self.full_at = self.full_at.min(ticks(now).saturating_add(rate.whole()));
     }
 
     /// Returns the time from which on the bucket is full. Then the bucket need not be remembered, because a new one
     /// is full, too. Without a rate limit, the time is 0.
-    pub(crate) fn full_from(self, rate: Option<Rate>) -> Millis {
-        rate.map_or(Millis(0), |_| Millis(self.full_at.div_ceil(TICKS_PER_MS)))
+    pub(crate) fn full_from(self, rate: Option<Rate>) -> Elapsed {
+        rate.map_or(Elapsed(0), |_| Elapsed(self.full_at.div_ceil(TICKS_PER_MS)))
     }
 }
 
@@ -109,13 +110,13 @@ pub(crate) enum Gate {
     /// No task can be leased before a certain time, because the rate limit is reached.
     Token {
         /// When the rate limit allows the next task.
-        at: Millis,
+        at: Elapsed,
     },
 }
 
 impl Limits {
     /// Returns whether another task can be leased, when `leased` tasks are leased already.
-    pub(crate) fn gate(&self, leased: u64, bucket: TokenBucket, now: Millis) -> Gate {
+    pub(crate) fn gate(&self, leased: u64, bucket: TokenBucket, now: Elapsed) -> Gate {
         if let Some(limit) = self.concurrency
             && leased >= limit.into()
         {
@@ -128,7 +129,7 @@ impl Limits {
     }
 
     /// Returns how many more tasks the limits allow to lease at `now`.
-    pub(crate) fn room(&self, leased: u64, bucket: TokenBucket, now: Millis) -> u64 {
+    pub(crate) fn room(&self, leased: u64, bucket: TokenBucket, now: Elapsed) -> u64 {
         let concurrency = self.concurrency.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(leased));
         concurrency.min(self.rate.map_or(u64::MAX, |rate| bucket.tokens(rate, now)))
     }
@@ -173,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    const DAY: Millis = Millis(1_800_000_000_000);
+    const DAY: Elapsed = Elapsed(1_800_000_000_000);
 
     fn rate(thousandths: u64, burst: u32) -> Rate {
         Rate { billionths: thousandths * 1_000_000, burst }
@@ -243,8 +244,8 @@ mod tests {
     fn limits_that_settings_refuse_still_do_no_harm() {
         let zero = rate(0, 0);
         let mut bucket = TokenBucket::default();
-        bucket.take(zero, Millis::MAX_NAMEABLE, 1);
-        assert!(bucket.tokens(zero, Millis::MAX_NAMEABLE) <= 1);
+        bucket.take(zero, Elapsed::MAX_NAMEABLE, 1);
+        assert!(bucket.tokens(zero, Elapsed::MAX_NAMEABLE) <= 1);
         let huge = Rate { billionths: u64::MAX, burst: u32::MAX };
         let mut bucket = TokenBucket::default();
         bucket.take(huge, DAY, 1);

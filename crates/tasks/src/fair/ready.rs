@@ -95,6 +95,7 @@ impl FromIterator<Key> for ReadyGroups {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+
     use z4_types::Millis;
 
     use super::*;

@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
-use z4_types::{Duration, Millis};
+use z4_types::Duration;
 
 use super::group::{Group, Hold, Line, Tags};
 use super::limits::{GroupLimits, TokenBucket};
 use super::{Groups, NUMBERS_MAX, Number};
+use crate::clock::Elapsed;
 use crate::codec::{Malformed, Reader, put_u32, put_u64, put_u128};
 
 const VERSION: u8 = 1;
@@ -72,7 +73,7 @@ impl Groups {
         ahead_ms: i64,
         rows: impl Iterator<Item = (Number, &'r [u8])>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
-        now: Millis,
+        now: Elapsed,
     ) -> Result<Self, Malformed> {
         let mut groups = Self::new(ageing, ahead_ms);
         // Building the sets at once is four times as fast as a million insertions.
@@ -90,7 +91,7 @@ impl Groups {
                     groups.needless_holds.insert(number.0);
                 }
                 ready.extend(group.ready);
-                timers.extend((group.recheck_at != Millis::NEVER).then_some((group.recheck_at, number.0)));
+                timers.extend((group.recheck_at != Elapsed::NEVER).then_some((group.recheck_at, number.0)));
                 idle.extend((!group.is_open()).then_some((group.keep_until, number.0)));
             }
             groups.slots[number.0 as usize] = Some(Box::new(group));
@@ -124,7 +125,7 @@ impl Groups {
         if number.0 < known || number.0 >= NUMBERS_MAX || group.name.is_empty() {
             return Err(Malformed("invalid group number or name"));
         }
-        if group.is_open() != (group.keep_until == Millis(0)) {
+        if group.is_open() != (group.keep_until == Elapsed(0)) {
             return Err(Malformed("a group is kept although it has tasks, or the other way around"));
         }
         // Numbers without a row are free.
@@ -177,8 +178,8 @@ fn read_group(
     let mut group = Group::new(name, limits);
     group.leased = reader.u32("group leased")?;
     group.bucket = TokenBucket { full_at: reader.u64("group bucket")? };
-    group.slowed_until = Millis(reader.u64("group blocked until")?);
-    group.keep_until = Millis(reader.u64("group keep until")?);
+    group.slowed_until = Elapsed(reader.u64("group blocked until")?);
+    group.keep_until = Elapsed(reader.u64("group keep until")?);
     let mut lines: Vec<Line> = Vec::new();
     for _ in 0..reader.u16("group lines")? {
         let priority = reader.u8("group line priority")?;
@@ -197,7 +198,7 @@ fn read_group(
         if group.head(priority).is_none_or(|head| head > point) {
             return Err(Malformed("a group waits for a failed task that it does not have"));
         }
-        group.hold = Some(Box::new(Hold { priority, point, until: Millis(reader.u64("group hold end")?) }));
+        group.hold = Some(Box::new(Hold { priority, point, until: Elapsed(reader.u64("group hold end")?) }));
     }
     Ok(group)
 }

@@ -1,16 +1,15 @@
 //! What time does to the groups of a queue: their first tasks become due, pauses end, and groups without tasks are
 //! forgotten.
 
-use z4_types::Millis;
-
 use super::{Groups, Number};
 use crate::Fault;
+use crate::clock::Elapsed;
 
 impl Groups {
     /// Returns when the next task can be delivered if nothing else happens until then. The result is `now` if a
     /// task can be delivered already, and `None` if waiting does not help, for example because there are no tasks.
     /// Tasks without a group are counted as of the last [`Groups::set_ungrouped`].
-    pub(crate) fn next_time(&self, now: Millis) -> Option<Millis> {
+    pub(crate) fn next_time(&self, now: Elapsed) -> Option<Elapsed> {
         if !self.ready.is_empty() {
             return Some(now);
         }
@@ -19,7 +18,7 @@ impl Groups {
 
     /// Returns when it is worth calling [`Groups::recheck`], or `None` if fewer than `many` groups are waiting for
     /// a certain time. If there are so few, the next lease can check them itself.
-    pub(crate) fn next_recheck(&self, many: usize) -> Option<Millis> {
+    pub(crate) fn next_recheck(&self, many: usize) -> Option<Elapsed> {
         if self.timers.len() < many {
             return None;
         }
@@ -29,7 +28,7 @@ impl Groups {
     /// Checks up to `limit` groups whose waiting time is over. Those from which a task can be delivered now become
     /// ready. Returns whether some remain to be checked. This does not change which task is next, but makes
     /// [`Groups::next`] faster.
-    pub(crate) fn recheck(&mut self, now: Millis, limit: usize) -> bool {
+    pub(crate) fn recheck(&mut self, now: Elapsed, limit: usize) -> bool {
         let mut left = limit;
         while let Some(&(at, number)) = self.timers.first()
             && at <= now
@@ -44,14 +43,14 @@ impl Groups {
     }
 
     /// Returns when the next group without tasks can be forgotten.
-    pub(crate) fn next_forget(&self) -> Option<Millis> {
+    pub(crate) fn next_forget(&self) -> Option<Elapsed> {
         self.idle.first().map(|(at, _)| *at)
     }
 
     /// Forgets up to `limit` groups that have no tasks, and whose limits and turns need not be remembered any more.
     /// Returns how many it has forgotten. This changes stored rows, so it is only allowed while a log entry is
     /// applied.
-    pub(crate) fn forget(&mut self, now: Millis, limit: usize) -> usize {
+    pub(crate) fn forget(&mut self, now: Elapsed, limit: usize) -> usize {
         let mut forgotten = 0;
         while let Some(&(at, number)) = self.idle.first()
             && at <= now
@@ -69,7 +68,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn slow(&mut self, number: Number, until: Millis, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn slow(&mut self, number: Number, until: Elapsed, now: Elapsed) -> Result<(), Fault> {
         if number == Number::UNGROUPED {
             return Ok(());
         }
@@ -83,7 +82,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn end_slowdown(&mut self, number: Number, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn end_slowdown(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
         let group = self.group_mut(number)?;
         if group.slowed_until > now {
             group.slowed_until = now;

@@ -9,7 +9,7 @@ impl Groups {
         &mut self,
         ageing: Option<Duration>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
-        now: Millis,
+        now: Elapsed,
     ) {
         self.ageing = ageing;
         for number in 0..u32::try_from(self.slots.len()).expect("numbers are 32 bits") {
@@ -29,7 +29,7 @@ impl Groups {
     }
 
     /// Applies new limits to one group.
-    pub(crate) fn retune_one(&mut self, name: &str, limits: Arc<GroupLimits>, now: Millis) {
+    pub(crate) fn retune_one(&mut self, name: &str, limits: Arc<GroupLimits>, now: Elapsed) {
         let Some(number) = self.number(name) else { return };
         let group = self.slots[number.0 as usize].as_mut().expect("a group with a name exists");
         group.limits = limits;
@@ -42,7 +42,7 @@ impl Groups {
 
     /// Called after the limits of a group have changed. Updates everything that depends on them, such as whether a
     /// task of the group can be delivered now.
-    fn tuned(&mut self, number: u32, now: Millis) {
+    fn tuned(&mut self, number: u32, now: Elapsed) {
         self.update_place(number, now);
         let group = self.slots[number as usize].as_deref_mut().expect("the group exists");
         if group.has_needless_hold() {

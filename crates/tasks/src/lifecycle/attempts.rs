@@ -42,7 +42,7 @@ pub fn attempts(store: &dyn Read, id: TaskId) -> Result<Vec<AttemptInfo>, Fault>
     attempts.sort_by_key(|attempt| attempt.number);
 
     if state.history.is_unrecorded {
-        let outcome = match state.phase {
+        let outcome = match state.phase() {
             TaskState::Leased => AttemptOutcome::Running,
             TaskState::Done => AttemptOutcome::Succeeded,
             _ => AttemptOutcome::Interrupted,
@@ -78,7 +78,7 @@ impl LatestAttempt {
         let is_known = is_unrecorded || recorded > 0;
         Self {
             started_at: is_known.then_some(started_at),
-            run_micros: (is_known && state.phase != TaskState::Leased).then_some(run_micros),
+            run_micros: (is_known && state.phase() != TaskState::Leased).then_some(run_micros),
             stored_cause: failure.and_then(|failure| failure.cause),
         }
     }
@@ -143,11 +143,12 @@ impl Bucket {
         report: &RawReport<'_>,
     ) -> Result<(), Fault> {
         let now = self.time().wall;
+        let is_leased = state.phase() == TaskState::Leased;
         let history = &mut state.history;
         let has_failed = outcome == AttemptOutcome::Failed;
 
         // An ack can come after its lease has ended. It then corrects the row of its attempt.
-        let is_late = state.phase != TaskState::Leased && history.recorded > 0;
+        let is_late = !is_leased && history.recorded > 0;
         let is_known = history.is_unrecorded || is_late;
         let run_micros = if report.run_micros > 0 { report.run_micros } else { history.micros_until(now) };
         let cause = || report.cause.unwrap_or_else(|| Cause::of(error, ""));

@@ -71,7 +71,7 @@ pub(crate) fn put_state(
     }
 
     // A task that ends in its first lease has never had this key, so nothing need remain of the row.
-    let is_first_lease = before.phase == TaskState::Leased && before.revision == 1;
+    let is_first_lease = before.phase() == TaskState::Leased && before.revision == 1;
     if is_first_lease && state.history.recent_row.is_some() {
         store.insert(&key, value);
     } else {
@@ -161,7 +161,7 @@ impl Bucket {
         let FoundTask { state, has_state } = found;
         self.remove_from_indexes(store, id, state)?;
         store.delete(&key::body(id));
-        if !state.phase.is_finished() {
+        if !state.phase().is_finished() {
             self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
         }
         if *has_state {
@@ -182,7 +182,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
     ) -> Result<(), Fault> {
-        match state.phase {
+        match state.phase() {
             TaskState::Waiting => self.unschedule(store, id, state)?,
             TaskState::Leased => self.end_lease(store, state)?,
             TaskState::Dead => decrease(&mut self.queue_mut(state.queue)?.stats.dead, "dead")?,
@@ -212,7 +212,7 @@ impl Bucket {
         id: TaskId,
         found: &FoundTask,
     ) -> Result<(), Fault> {
-        if found.state.retry_at > Millis(0) {
+        if found.state.retry_at.is_some() {
             store.put(&key::retry(id), &[]);
         }
         match found.state.member {
@@ -312,7 +312,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
     ) -> Result<(), Fault> {
-        if state.retry_at > Millis(0) {
+        if state.retry_at.is_some() {
             store.delete(&key::retry(id));
         }
         if state.member != Member::None {
@@ -374,7 +374,7 @@ impl Bucket {
         owner: Owner,
         fresh: bool,
     ) -> Result<(), Fault> {
-        let key = key::lease(self.id, state.at, state.token);
+        let key = key::lease(self.id, state.lease().until, state.token);
         let mut value = [0; LeaseRow::BYTES];
         let value = LeaseRow { id, owner }.write(&mut value);
         if fresh {
@@ -382,14 +382,14 @@ impl Bucket {
         } else {
             store.put(&key, value);
         }
-        self.leases.get_mut().inserted((state.at.0, state.token.0.into()));
+        self.leases.get_mut().inserted((state.lease().until.0, state.token.0.into()));
         self.queue_mut(state.queue)?.stats.leased += 1;
         Ok(())
     }
 
     /// Returns who has the lease of a leased task.
     pub(crate) fn owner(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Owner, Fault> {
-        let key = key::lease(self.id, state.at, state.token);
+        let key = key::lease(self.id, state.lease().until, state.token);
         let row = store.get(&key)?.ok_or_else(|| Fault::corrupt(format!("task {id} lost its lease row")))?;
         Ok(LeaseRow::read(&key, &row)?.owner)
     }
@@ -403,9 +403,9 @@ impl Bucket {
     /// Removes the lease row of a task. Its group still counts the task as leased, until it waits again or
     /// [`Bucket::end_group_lease`] is called.
     pub(crate) fn remove_lease(&mut self, store: &mut dyn Store, state: &State) -> Result<(), Fault> {
-        store.delete(&key::lease(self.id, state.at, state.token));
+        store.delete(&key::lease(self.id, state.lease().until, state.token));
         self.absences.remove(&state.token);
-        self.leases.get_mut().deleted((state.at.0, state.token.0.into()));
+        self.leases.get_mut().deleted((state.lease().until.0, state.token.0.into()));
         let queue = self.queue_mut(state.queue)?;
         // Consumers may be waiting because the concurrency limit was reached. They have to look again.
         let was_full = queue.limits.concurrency.is_some_and(|limit| queue.stats.leased >= limit.into());

@@ -16,7 +16,9 @@
 //!
 //! Sources: ADR-0046.
 
-use z4_types::{Duration, Millis};
+use crate::clock::Elapsed;
+
+use z4_types::Duration;
 
 /// A step counts if a leader looks at the lease at most this long after its end.
 const ON_TIME: Duration = Duration(500);
@@ -27,14 +29,14 @@ pub(crate) struct Absence {
     /// The sum of the earlier steps that count.
     pub(crate) earlier: Duration,
     /// When the present step began, in the elapsed time of the bucket.
-    pub(crate) from: Millis,
+    pub(crate) from: Elapsed,
     /// When it ends.
-    pub(crate) until: Millis,
+    pub(crate) until: Elapsed,
 }
 
 impl Absence {
     /// Returns the sum for a leader that looks at the lease `now`.
-    pub(crate) fn total(&self, now: Millis) -> Duration {
+    pub(crate) fn total(&self, now: Elapsed) -> Duration {
         if now > self.until + ON_TIME {
             return self.earlier;
         }

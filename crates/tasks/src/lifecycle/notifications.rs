@@ -81,7 +81,7 @@ impl Bucket {
         state: &State,
         why: Revocation,
     ) -> Result<(), Fault> {
-        if state.phase == TaskState::Leased {
+        if state.phase() == TaskState::Leased {
             self.news.push(News::Revoked(self.owner(store, id, state)?, state.token, why));
         }
         Ok(())

@@ -123,6 +123,7 @@ impl Bucket {
         text_bytes: usize,
     ) -> Result<(), Fault> {
         let queue = self.queue_mut(state.queue)?;
+        let ended_at = state.ended_at().expect("a recent task has ended");
         let attempt_rows = state.history.places_used();
 
         let size_of = |key: &[u8]| Ok::<_, Fault>(store.get(key)?.map_or(0, |value| key.len() + value.len()));
@@ -137,20 +138,20 @@ impl Bucket {
         let bytes = bytes as u32;
 
         // Only a salvage adds tasks that have ended at different times.
-        let is_closed = |open: &Unwritten| open.bytes + bytes > ROW_BYTES || open.row.ended_at != state.at;
+        let is_closed = |open: &Unwritten| open.bytes + bytes > ROW_BYTES || open.row.ended_at != ended_at;
         if queue.unwritten_recent.as_deref().is_some_and(is_closed) {
             queue.write_recent(store, state.queue);
         }
-        let State { deliver_at, phase, .. } = *state;
+        let (deliver_at, phase) = (state.deliver_at, state.phase());
         let has_result = state.result_bytes.is_some();
         let unwritten = queue.unwritten_recent.get_or_insert_default();
-        unwritten.row.ended_at = state.at;
+        unwritten.row.ended_at = ended_at;
         unwritten.row.tasks.push(RecentTask { id, deliver_at, bytes, phase, has_result, attempt_rows });
         unwritten.bytes += bytes;
         state.history.recent_row = Some(queue.recent.next_row);
 
         if queue.stats.recent == 0 {
-            queue.recent.oldest = state.at;
+            queue.recent.oldest = ended_at;
         }
         queue.stats.finished += 1;
         queue.stats.recent += 1;

@@ -25,6 +25,7 @@ use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
+use crate::lifecycle::Status;
 use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::lifecycle::notifications::Revocation;
 use crate::queue::decrease;
@@ -53,7 +54,7 @@ pub(crate) struct Finished {
 impl Finished {
     pub(crate) fn of(state: &State) -> Self {
         Self {
-            phase: state.phase,
+            phase: state.phase(),
             has_result: state.result_bytes.is_some(),
             attempt_rows: state.history.places_used(),
             deliver_at: state.deliver_at,
@@ -91,12 +92,10 @@ impl State {
         }
         let result_bytes = result.map(|result| result.len() as u32);
         Self {
-            phase,
-            at,
+            status: Status::Finished { outcome: phase, at },
             ttl_at: Millis::NEVER,
             result_bytes,
-            blockers: 0,
-            retry_at: Millis(0),
+            retry_at: None,
             history,
             ..*self
         }
@@ -132,10 +131,10 @@ impl Bucket {
         if phase != TaskState::Done {
             let why = if phase == TaskState::Expired { Revocation::Expired } else { Revocation::Cancelled };
             self.revoke(store, id, state, why)?;
-            let has_died = state.phase == TaskState::Dead && phase == TaskState::Expired;
+            let has_died = state.phase() == TaskState::Dead && phase == TaskState::Expired;
             self.write_tombstone(store, id, if has_died { TaskState::Dead } else { phase });
         }
-        self.record_finish(store, id, state.phase, phase)?;
+        self.record_finish(store, id, state.phase(), phase)?;
         self.free_key(store, id, state, true)?;
 
         let queue = self.queue(state.queue)?;
@@ -163,7 +162,7 @@ impl Bucket {
         if is_recent {
             self.add_recent(store, id, &mut ended, texts.bytes())?;
         } else if keep.0 > 0 {
-            let until = (ended.at + keep).min(Millis::MAX_NAMEABLE);
+            let until = (self.time().wall + keep).min(Millis::MAX_NAMEABLE);
             self.set_ttl(store, id, &mut ended, until);
         }
         self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
@@ -213,7 +212,7 @@ impl Bucket {
 
         let mut kept = State { keep: Duration(AWAITED_RESULT_MS), ..recent };
         kept.history.recent_row = None;
-        let until = (kept.at + kept.keep).min(Millis::MAX_NAMEABLE);
+        let until = (kept.ended_at().expect("a recent task has ended") + kept.keep).min(Millis::MAX_NAMEABLE);
         self.set_ttl(store, id, &mut kept, until);
         self.write_state(store, id, Some(&recent), &kept, texts.as_texts());
         self.add_retained(store, id, &kept)
@@ -302,7 +301,7 @@ impl Bucket {
             return Ok(of_recent);
         }
 
-        let first = locate(
+        let first: Option<Millis> = locate(
             store,
             &queue.finished,
             |(at, id)| key::finished(number, Millis(at), TaskId(id)),

@@ -28,6 +28,7 @@ use z4_types::limits::NOTE_BYTES_MAX;
 use z4_types::{Millis, Token};
 
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::codec::cut;
 use crate::queue::paused::Paused;
 use crate::rows::stored_texts::StoredText;
@@ -95,7 +96,7 @@ impl Bucket {
     ) -> Result<(), Fault> {
         let since = self.time().wall;
         let note = cut(&seen.to_string(), NOTE_BYTES_MAX).to_owned();
-        let until = Some(ends(self.time().elapsed, breaker));
+        let until = Some(Millis(ends(self.time().elapsed, breaker).0));
         let paused = Paused { since, note, author: StoredText::BreakerAuthor.to_string(), until };
         self.configure(store, queue, |config| config.paused = Some(paused))?;
         // Consumers that wait for this queue learn when it may continue.
@@ -106,7 +107,8 @@ impl Bucket {
     pub(crate) fn tune_breaker(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
         let queue = self.queue(number)?;
         let paused = queue.config.as_ref().and_then(|config| config.paused.as_ref());
-        let Some((since, until)) = paused.and_then(|paused| Some((paused.since, paused.until?))) else {
+        let Some((since, until)) = paused.and_then(|paused| Some((paused.since, paused.stored_until()?)))
+        else {
             return Ok(());
         };
         let Some(breaker) = queue.effective.breaker else {
@@ -120,7 +122,7 @@ impl Bucket {
             return Ok(());
         }
         self.configure(store, number, |config| {
-            config.paused.iter_mut().for_each(|paused| paused.until = Some(now_until));
+            config.paused.iter_mut().for_each(|paused| paused.until = Some(Millis(now_until.0)));
         })?;
         self.touch(number)
     }
@@ -133,6 +135,6 @@ impl Bucket {
 }
 
 /// Returns when the cool-down ends, in elapsed time, if the circuit breaker opened at `since`.
-fn ends(since: Millis, breaker: &Breaker) -> Millis {
-    (since + breaker.cool_down).min(Millis::MAX_NAMEABLE)
+fn ends(since: Elapsed, breaker: &Breaker) -> Elapsed {
+    (since + breaker.cool_down).min(Elapsed::MAX_NAMEABLE)
 }

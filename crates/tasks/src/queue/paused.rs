@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use z4_machine::bug_log::{self, BugLog, WorkScope};
 use z4_types::{Millis, Time};
 
+use crate::clock::{BucketTime, Elapsed};
 use crate::{Fault, Read};
 
 /// Who has paused a queue or schedule, when and why.
@@ -56,9 +57,14 @@ impl Paused {
         }))
     }
 
+    /// Returns the end of a pause that has not been converted for callers yet.
+    pub(crate) fn stored_until(&self) -> Option<Elapsed> {
+        self.until.map(|until| Elapsed(until.0))
+    }
+
     /// Converts the end of a pause (`until`) from elapsed time to wall clock time, to show it to a caller.
-    pub(crate) fn shown(mut self, time: Time) -> Self {
-        self.until = self.until.map(|until| time.wall_at(until));
+    pub(crate) fn shown(mut self, time: BucketTime) -> Self {
+        self.until = self.stored_until().map(|until| time.wall_at(until));
         self
     }
 }

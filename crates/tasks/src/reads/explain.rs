@@ -15,8 +15,10 @@ use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
 use z4_types::{Millis, TaskId, TaskState, Time, Token};
 
 use crate::bucket::Bucket;
+use crate::clock::BucketTime;
 use crate::fair::{AHEAD_COUNTED_MAX, Gate, Group, Groups, Number, Reason};
 use crate::groups::chunks::{self, GroupLine};
+use crate::lifecycle::Status;
 use crate::lifecycle::index::state_row;
 use crate::machine::Machine;
 use crate::queue::Queue;
@@ -137,13 +139,18 @@ pub enum Why {
     },
 }
 
-/// Returns why a task is not running at `time`, or `None` if it does not exist.
+/// Returns why a task is not running at `shard_time`, or `None` if it does not exist.
 ///
 /// # Errors
 /// If storage fails.
-pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> Result<Option<Why>, Fault> {
+pub fn explain(
+    store: &dyn Read,
+    machine: &Machine,
+    id: TaskId,
+    shard_time: Time,
+) -> Result<Option<Why>, Fault> {
     let Some(bucket) = machine.bucket(id.bucket()) else { return Ok(None) };
-    let time = bucket.meta.time_at(time);
+    let time = bucket.meta.time_at(shard_time);
     let now = time.wall;
     let Some(body) = store.get(&key::body(id))? else { return Ok(None) };
     let (number, item) = (id.queue(), read_unlabelled_body(&body)?);
@@ -153,33 +160,33 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
         None => (State::pristine(id, &item), Texts::default()),
     };
     if !machine.quarantine().is_empty()
-        && let Some(paused) = quarantine_of(store, id, &state, time)?
+        && let Some(paused) = quarantine_of(store, id, &state, time, shard_time)?
     {
         return Ok(Some(Why::QueuePaused(paused)));
     }
 
-    let why = match state.phase {
-        TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
-            Some(Why::Finished { state: state.phase, at: state.at })
-        }
-        TaskState::Dead => Some(match crate::workflow::outgoing::moving_to(store, id)? {
-            Some(to) => Why::Moving { since: state.at, to },
-            None => Why::Dead { since: state.at, reason: texts.last_error.to_owned() },
+    let why = match state.status {
+        Status::Finished { outcome, at } => Some(Why::Finished { state: outcome, at }),
+        Status::Dead { since } => Some(match crate::workflow::outgoing::moving_to(store, id)? {
+            Some(to) => Why::Moving { since, to },
+            None => Why::Dead { since, reason: texts.last_error.to_owned() },
         }),
-        TaskState::Leased => Some(Why::Leased {
+        Status::Leased(term) => Some(Why::Leased {
             consumer: texts.consumer.to_owned(),
-            until: time.wall_at(state.at),
+            until: time.wall_at(term.until),
             awaits_isolation: state.run == Run::Held && state.interruptions >= INTERRUPTIONS_TO_ISOLATE,
         }),
-        TaskState::Blocked if state.ttl_at > now => {
+        Status::Blocked { blockers } if state.ttl_at > now => {
             let first = first_blockers(store, id, BLOCKERS_SHOWN_MAX)?;
-            Some(Why::Blocked { blockers: state.blockers, first })
+            Some(Why::Blocked { blockers, first })
         }
-        TaskState::Waiting | TaskState::Blocked if state.ttl_at <= now => {
+        Status::Waiting { .. } | Status::Blocked { .. } if state.ttl_at <= now => {
             Some(Why::Expiring { at: state.ttl_at })
         }
-        TaskState::Waiting if state.tried_at(time) > now => Some(Why::NotDue { until: state.tried_at(time) }),
-        TaskState::Waiting | TaskState::Blocked => None,
+        Status::Waiting { .. } if state.tried_at(time) > now => {
+            Some(Why::NotDue { until: state.tried_at(time) })
+        }
+        Status::Waiting { .. } | Status::Blocked { .. } => None,
     };
     if why.is_some() {
         return Ok(why);
@@ -209,11 +216,17 @@ pub fn explain(store: &dyn Read, machine: &Machine, id: TaskId, time: Time) -> R
 }
 
 /// Returns the quarantine that holds up the next step of a task, if there is one.
-fn quarantine_of(store: &dyn Read, id: TaskId, state: &State, time: Time) -> Result<Option<Paused>, Fault> {
+fn quarantine_of(
+    store: &dyn Read,
+    id: TaskId,
+    state: &State,
+    time: BucketTime,
+    shard_time: Time,
+) -> Result<Option<Paused>, Fault> {
     let (task, queue, timers) =
         (WorkScope::Task(id), WorkScope::Queue(id.queue()), WorkScope::Timers(id.bucket()));
-    let scopes: &[WorkScope] = match state.phase {
-        TaskState::Leased if state.at <= time.elapsed => &[task, queue, timers],
+    let scopes: &[WorkScope] = match state.phase() {
+        TaskState::Leased if state.lease().until <= time.elapsed => &[task, queue, timers],
         TaskState::Leased => &[task, queue],
         TaskState::Waiting | TaskState::Blocked if state.ttl_at <= time.wall => &[task, queue, timers],
         TaskState::Waiting if state.tried_at(time) <= time.wall => &[queue],
@@ -224,11 +237,11 @@ fn quarantine_of(store: &dyn Read, id: TaskId, state: &State, time: Time) -> Res
         }
         _ => return Ok(None),
     };
-    Paused::by_quarantine(store, scopes, time)
+    Paused::by_quarantine(store, scopes, shard_time)
 }
 
 /// Returns the reason why nothing of this queue is delivered, if there is one.
-fn of_queue(queue: &Queue, time: Time) -> Option<Why> {
+fn of_queue(queue: &Queue, time: BucketTime) -> Option<Why> {
     let now = time.elapsed;
     if let Some(paused) = queue.paused(now) {
         return Some(Why::QueuePaused(paused.clone().shown(time)));
@@ -245,7 +258,7 @@ fn of_queue(queue: &Queue, time: Time) -> Option<Why> {
 
 /// Returns how many groups have their turn before this one, and how urgent this group's next task is (its priority
 /// after ageing). If nothing of the group can be delivered, returns the reason as an error.
-fn of_group(groups: &Groups, group: Number, id: TaskId, time: Time) -> Result<(usize, u8), Why> {
+fn of_group(groups: &Groups, group: Number, id: TaskId, time: BucketTime) -> Result<(usize, u8), Why> {
     let hold =
         groups.get(group).and_then(Group::hold).map(|hold| (TaskId(hold.point.1), time.wall_at(hold.until)));
     if let Some((by, until)) = hold.filter(|hold| hold.0 != id) {

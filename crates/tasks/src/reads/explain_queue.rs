@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Millis, QueueName, Time, Token};
 
+use crate::clock::BucketTime;
 use crate::fair::{Gate, Groups, Reason};
 use crate::machine::Machine;
 use crate::queue::Queue;
@@ -64,7 +65,7 @@ pub struct HeldGroups {
     pub next: Option<Millis>,
 }
 
-/// Returns why a queue delivers nothing at `time`. The list is empty if a consumer would get a task. `None`, if the
+/// Returns why a queue delivers nothing at `shard_time`. The list is empty if a consumer would get a task. `None`, if the
 /// queue does not exist.
 ///
 /// # Errors
@@ -73,14 +74,14 @@ pub fn explain_queue(
     store: &dyn Read,
     machine: &Machine,
     queue: &QueueName,
-    time: Time,
+    shard_time: Time,
 ) -> Result<Option<Vec<Hold>>, Fault> {
     let Some(bucket) = machine.bucket(BucketId::of(queue)) else { return Ok(None) };
-    let time = bucket.meta.time_at(time);
-    let Time { wall, elapsed } = time;
+    let time = bucket.meta.time_at(shard_time);
+    let BucketTime { wall, elapsed } = time;
     let Some((number, queue)) = bucket.named(queue.as_str()) else { return Ok(None) };
     let mut holds = Vec::from_iter(Paused::by_restore(machine.policies()).map(Hold::Paused));
-    holds.extend(Paused::by_quarantine(store, &[WorkScope::Queue(number)], time)?.map(Hold::Paused));
+    holds.extend(Paused::by_quarantine(store, &[WorkScope::Queue(number)], shard_time)?.map(Hold::Paused));
     if let Some(paused) = queue.paused(elapsed) {
         holds.push(Hold::Paused(paused.clone().shown(time)));
     } else if queue.is_half_open(elapsed) && queue.served.probe != Token(0) {
@@ -109,7 +110,7 @@ pub fn explain_queue(
 }
 
 /// Returns why no group with due tasks can get one delivered, or `None` if some group can.
-fn held_groups(queue: &Queue, time: Time) -> Option<HeldGroups> {
+fn held_groups(queue: &Queue, time: BucketTime) -> Option<HeldGroups> {
     let groups: &Groups = queue.groups.as_deref()?;
     let next = groups.next_time(time.elapsed);
     if next == Some(time.elapsed) {

@@ -116,7 +116,7 @@ impl Group {
 
     /// Counts a task. The dead ones must come first.
     fn add(&mut self, id: TaskId, state: &State) {
-        let is_dead = state.phase == TaskState::Dead;
+        let is_dead = state.phase() == TaskState::Dead;
         self.dead += u64::from(is_dead);
         self.retrying += u64::from(!is_dead);
 

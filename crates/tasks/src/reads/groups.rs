@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use z4_types::{Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
+use crate::clock::BucketTime;
 use crate::fair::{Group, GroupLimits};
 use crate::queue::Queue;
 use crate::settings::{GroupSettings, Rate};
@@ -77,7 +78,7 @@ impl Bucket {
                 if groups.len() == limit {
                     return Some(GroupPage { groups, next });
                 }
-                groups.push(describe(queue, group));
+                groups.push(describe(self.time(), queue, group));
                 next = Some(GroupCursor::Number(number.0));
             }
         }
@@ -101,16 +102,16 @@ impl Bucket {
     pub(crate) fn group(&self, queue: &QueueName, group: &str) -> Option<GroupInfo> {
         let (_, queue) = self.named(queue.as_str())?;
         let open = queue.groups.as_deref().and_then(|groups| groups.get(groups.number(group)?));
-        Some(open.map_or_else(|| idle(queue, group), |open| describe(queue, open)))
+        Some(open.map_or_else(|| idle(queue, group), |open| describe(self.time(), queue, open)))
     }
 }
 
-fn describe(queue: &Queue, group: &Group) -> GroupInfo {
+fn describe(time: BucketTime, queue: &Queue, group: &Group) -> GroupInfo {
     GroupInfo {
         waiting: group.lines().map(|(_, (waiting, _))| waiting).sum(),
         leased: group.leased(),
         first_due: group.first_due(),
-        blocked_until: Some(group.blocked_until()).filter(|until| until.0 > 0),
+        blocked_until: group.blocked_until().nonzero().map(|until| time.wall_at(until)),
         held_by: group.hold().map(|hold| TaskId(hold.point.1)),
         ..idle(queue, group.name())
     }

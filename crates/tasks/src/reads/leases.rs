@@ -8,6 +8,7 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
 
 use super::queue_record;
+use crate::clock::Elapsed;
 use crate::codec::Malformed;
 use crate::rows::{LeaseRow, State, key};
 use crate::{Fault, Machine, Owner, Read};
@@ -23,7 +24,7 @@ pub struct Lease {
     /// The token of the lease.
     pub token: Token,
     /// When the lease ends, in the elapsed time of its bucket.
-    pub until: Millis,
+    pub(crate) until: Elapsed,
     /// The consumer that has the lease.
     pub owner: Owner,
 }
@@ -60,13 +61,13 @@ pub fn leases(
 /// # Errors
 /// If storage fails, or a row is damaged.
 pub fn leases_in(store: &dyn Read, bucket: BucketId, visit: impl FnMut(Lease) -> bool) -> Result<(), Fault> {
-    leases_from(store, bucket, Millis(0), visit)
+    leases_from(store, bucket, Elapsed(0), visit)
 }
 
 fn leases_from(
     store: &dyn Read,
     bucket: BucketId,
-    from: Millis,
+    from: Elapsed,
     mut visit: impl FnMut(Lease) -> bool,
 ) -> Result<(), Fault> {
     let from = key::lease(bucket, from, Token(0));

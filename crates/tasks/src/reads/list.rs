@@ -22,10 +22,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates, Time};
+use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates};
 
 use super::prompt::{self, made_between};
 use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
+use crate::clock::BucketTime;
 use crate::codec::{Malformed, Reader};
 use crate::command::Invalid;
 use crate::containment::meter::MeteredStore;
@@ -353,7 +354,7 @@ pub(super) fn gather<C: Collector>(
     filter: &ListFilter,
     start: (Millis, TaskId),
     end: Millis,
-    time: Time,
+    time: BucketTime,
     top: &mut C,
 ) -> Result<(), Fault> {
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);

@@ -83,7 +83,7 @@ fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Resul
             Some(value) => State::read(id, value)?.0,
             None => pristine,
         };
-        if state.phase == TaskState::Waiting && is_prompt(id, state.next_try) {
+        if state.phase() == TaskState::Waiting && is_prompt(id, state.next_try) {
             waiting.push((id, state.payload_bytes));
         }
     }

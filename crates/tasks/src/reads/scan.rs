@@ -14,10 +14,11 @@ use std::ops::Range;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
+use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates};
 
 use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
+use crate::clock::BucketTime;
 use crate::codec::{Item, Malformed};
 use crate::containment::meter::MeteredStore;
 use crate::rows::signature::Signature;
@@ -142,8 +143,8 @@ pub struct Details<'a> {
 }
 
 impl<'a> Details<'a> {
-    fn new(item: &'a Item<'a>, state: &State, texts: Texts<'a>, time: Time) -> Self {
-        let is_leased = state.phase == TaskState::Leased;
+    fn new(item: &'a Item<'a>, state: &State, texts: Texts<'a>, time: BucketTime) -> Self {
+        let is_leased = state.phase() == TaskState::Leased;
         let some_text = |text: &'a str| Some(text).filter(|text| !text.is_empty());
         Self {
             priority: state.priority,
@@ -154,10 +155,10 @@ impl<'a> Details<'a> {
                 .map(|policy| policy.0)
                 .or(item.max_attempts)
                 .unwrap_or(MAX_ATTEMPTS_DEFAULT),
-            blockers: state.blockers,
-            lease_until: is_leased.then(|| time.wall_at(state.at)),
+            blockers: state.blockers(),
+            lease_until: is_leased.then(|| time.wall_at(state.lease().until)),
             expires_at: some_time(state.ttl_at),
-            ended_at: (state.phase == TaskState::Dead || state.phase.is_finished()).then_some(state.at),
+            ended_at: state.ended_at(),
             consumer: is_leased.then_some(texts.consumer),
             last_error: some_text(texts.last_error),
             progress: some_text(texts.progress),
@@ -192,7 +193,7 @@ impl<'a> Details<'a> {
 pub struct Scan<'a> {
     store: &'a dyn Read,
     queue: u32,
-    time: Time,
+    time: BucketTime,
     /// Only its states and its times of the next try are used.
     filter: ListFilter,
     recent: Recent,

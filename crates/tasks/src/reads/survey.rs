@@ -81,7 +81,7 @@ pub fn is_open(store: &dyn Read, id: TaskId) -> bool {
     let read = || {
         let Some(value) = state_row(store, id)? else { return Ok(false) };
         let (state, _) = State::read(id, &value)?;
-        Ok::<_, Fault>(matches!(state.phase, TaskState::Waiting | TaskState::Leased))
+        Ok::<_, Fault>(matches!(state.phase(), TaskState::Waiting | TaskState::Leased))
     };
     read().unwrap_or(true)
 }
@@ -125,7 +125,7 @@ fn stuck(
     let mut longest: Option<(TaskId, Millis)> = None;
     oldest_leased(store, number, queue.stats.leased, |id, state, _| {
         let start = state.history.started_at;
-        let can_be_stuck = start.0 > 0 && state.deadline == Millis::NEVER;
+        let can_be_stuck = start.0 > 0 && !state.has_deadline();
         if can_be_stuck && longest.is_none_or(|(_, earliest)| start < earliest) {
             longest = Some((id, start));
         }

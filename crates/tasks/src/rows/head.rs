@@ -15,13 +15,32 @@
 
 use std::cell::Cell;
 
+use z4_machine::ReadExt as _;
 use z4_types::Millis;
 
+use crate::clock::Elapsed;
 use crate::codec::Malformed;
 use crate::{Fault, Read};
 
 /// A position in an index that is sorted by time: a time in milliseconds, then a task id or lease token.
 pub(crate) type Point = (u64, u128);
+
+/// The clock by which an index is sorted.
+pub(crate) trait IndexTime: Copy + Ord {
+    fn of(point: Point) -> Self;
+}
+
+impl IndexTime for Millis {
+    fn of((at, _): Point) -> Self {
+        Self(at)
+    }
+}
+
+impl IndexTime for Elapsed {
+    fn of((at, _): Point) -> Self {
+        Self(at)
+    }
+}
 
 /// What we know about the first row of an index. This often saves us from searching for the row in storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +112,7 @@ impl Head {
 }
 
 /// Returns the earlier of two times. `None` means that there is no such time.
-pub(crate) fn sooner(a: Option<Millis>, b: Option<Millis>) -> Option<Millis> {
+pub(crate) fn sooner<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
         (a, b) => a.or(b),
@@ -102,16 +121,16 @@ pub(crate) fn sooner(a: Option<Millis>, b: Option<Millis>) -> Option<Millis> {
 
 /// Returns the time of the first row of an index, or `None` if it is empty. Reads from storage only if `head` does
 /// not have the answer, and then stores the answer in `head`.
-pub(crate) fn locate<K: AsRef<[u8]>>(
+pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
     store: &dyn Read,
     head: &Cell<Head>,
     from: impl FnOnce(Point) -> K,
     to: &[u8],
     read: impl Fn(&[u8]) -> Result<Point, Malformed>,
-) -> Result<Option<Millis>, Fault> {
+) -> Result<Option<T>, Fault> {
     let low = match head.get().first() {
         First::Nothing => return Ok(None),
-        First::At(point) => return Ok(Some(Millis(point.0))),
+        First::At(point) => return Ok(Some(T::of(point))),
         First::From(low) => low,
     };
     let mut first = None;
@@ -121,7 +140,38 @@ pub(crate) fn locate<K: AsRef<[u8]>>(
     })?;
     let first = first.transpose()?;
     head.set(first.map_or(Head::EMPTY, Head::at));
-    Ok(first.map(|point| Millis(point.0)))
+    Ok(first.map(|point| T::of(point)))
+}
+
+/// Returns up to `limit` due rows of an index that is sorted by time. Sets `head` to the first row that is not
+/// returned. The caller must delete the returned rows.
+pub(crate) fn collect_due<T, Clock: IndexTime, K: AsRef<[u8]>>(
+    store: &dyn Read,
+    head: &Cell<Head>,
+    from: impl FnOnce(Point) -> K,
+    to: &[u8],
+    now: Clock,
+    limit: u32,
+    read: impl Fn(&[u8], &[u8]) -> Result<(Point, T), Malformed>,
+) -> Result<Vec<T>, Fault> {
+    let low = match head.get().first() {
+        First::Nothing => return Ok(Vec::new()),
+        First::At(point) if Clock::of(point) > now => return Ok(Vec::new()),
+        First::At(point) | First::From(point) => point,
+    };
+    let mut rows = Vec::new();
+    let mut next = Head::EMPTY;
+    store.try_scan(from(low).as_ref(), to, |key, value| {
+        let (point, row) = read(key, value)?;
+        if Clock::of(point) <= now && rows.len() < limit as usize {
+            rows.push(row);
+            return Ok(true);
+        }
+        next = Head::at(point);
+        Ok(false)
+    })?;
+    head.set(next);
+    Ok(rows)
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub(crate) use schedule::{
 
 use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId, TaskState, Token};
 
+use crate::clock::Elapsed;
 use crate::codec::Malformed;
 
 /// The key of the row with the time of the last applied log entry.
@@ -374,13 +375,13 @@ pub(crate) fn read_group_settings(key: &[u8]) -> Result<(u32, &str), Malformed> 
 }
 
 /// Returns the key of the row of a lease. The leases of a bucket are sorted by when they end.
-pub(crate) fn lease(bucket: BucketId, until: Millis, token: Token) -> [u8; 19] {
+pub(crate) fn lease(bucket: BucketId, until: Elapsed, token: Token) -> [u8; 19] {
     key!(19, b'L', bucket.number().to_be_bytes(), until.0.to_be_bytes(), token.0.to_be_bytes())
 }
 
 /// Reads when a lease ends, and its token, in the key of the lease's row.
-pub(crate) fn read_lease(key: &[u8]) -> Result<(Millis, Token), Malformed> {
-    Ok((Millis(u64::from_be_bytes(take(key, 3)?)), Token(u64::from_be_bytes(take(key, 11)?))))
+pub(crate) fn read_lease(key: &[u8]) -> Result<(Elapsed, Token), Malformed> {
+    Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), Token(u64::from_be_bytes(take(key, 11)?))))
 }
 
 /// Returns the key of the row that marks a task as failed and waiting for its next attempt.
@@ -423,15 +424,20 @@ pub(crate) fn read_task_key(key: &[u8]) -> Result<&str, Malformed> {
 
 /// Some task keys stay reserved for a while after the end of their tasks. An index sorts them by when they become
 /// free. Returns the storage key for one of them in this index.
-pub(crate) fn key_end(until: Millis, id: TaskId) -> [u8; 27] {
-    by_time(b'Z', id.bucket(), until, id)
+pub(crate) fn key_end(until: Elapsed, id: TaskId) -> [u8; 27] {
+    key_end_in(id.bucket(), until, id)
+}
+
+/// Like [`key_end`], but for the start of a scan, where `id` may belong to no bucket.
+pub(crate) fn key_end_in(bucket: BucketId, until: Elapsed, id: TaskId) -> [u8; 27] {
+    key!(27, b'Z', bucket.number().to_be_bytes(), until.0.to_be_bytes(), id.0.to_be_bytes())
 }
 
 /// Reads when a reserved task key becomes free, and the id of the task that had it, in a storage key that was
 /// created by [`key_end`].
-pub(crate) fn read_key_end(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_key_end(key: &[u8]) -> Result<(Elapsed, TaskId), Malformed> {
     // It has the same layout as a TTL.
-    read_ttl(key)
+    read_ttl(key).map(|(until, id)| (Elapsed(until.0), id))
 }
 
 /// Returns the key of the row that says that the task `dependent` waits for the task `predecessor`.
@@ -470,14 +476,14 @@ pub(crate) fn request(bucket: BucketId, scope: Scope, request: RequestId) -> [u8
 
 /// Returns the key of a stored answer in the index that sorts the answers of a bucket by age. `at` is when the
 /// request was answered.
-pub(crate) fn eviction(bucket: BucketId, at: Millis, request: RequestId, scope: Scope) -> [u8; 28] {
+pub(crate) fn eviction(bucket: BucketId, at: Elapsed, request: RequestId, scope: Scope) -> [u8; 28] {
     let bucket = bucket.number().to_be_bytes();
     key!(28, b'E', bucket, at.0.to_be_bytes(), request.0.to_be_bytes(), [scope as u8])
 }
 
 /// Reads when a request was answered, its id, and what the id was used for, in a key that was created by
 /// [`eviction`].
-pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Malformed> {
+pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, Scope), Malformed> {
     let scope = match take::<1>(key, 27)? {
         [0] => Scope::Batch,
         [1] => Scope::Task,
@@ -489,7 +495,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Millis, RequestId, Scope), Ma
         [7] => Scope::Opened,
         _ => return Err(Malformed("unknown request scope")),
     };
-    Ok((Millis(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
+    Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
 }
 
 #[cfg(test)]
@@ -521,9 +527,9 @@ mod tests {
         assert_eq!(read_group_settings(&group_settings(7, "é")), Ok((7, "é")));
         assert_eq!(read_by_date(&by_date(9, TaskState::Dead, late, b)), Ok((late, b)));
         assert_eq!(read_ttl(&ttl(late, b)), Ok((late, b)));
-        assert_eq!(read_lease(&lease(bucket, late, Token(9))), Ok((late, Token(9))));
-        let gone = eviction(bucket, late, RequestId(5), Scope::Task);
-        assert_eq!(read_eviction(&gone), Ok((late, RequestId(5), Scope::Task)));
+        assert_eq!(read_lease(&lease(bucket, Elapsed(256), Token(9))), Ok((Elapsed(256), Token(9))));
+        let gone = eviction(bucket, Elapsed(256), RequestId(5), Scope::Task);
+        assert_eq!(read_eviction(&gone), Ok((Elapsed(256), RequestId(5), Scope::Task)));
         assert_eq!(read_id(&body(b)), Ok(b));
         assert!(edges(a).0 < edge(a, b) && edge(a, b) < edges(a).1 && edges(a).1 < edge(b, a));
         assert_eq!(read_edge(&edge(a, b)), Ok((a, b)));
@@ -546,7 +552,7 @@ mod tests {
             name(&queue),
             body(id).into(),
             schedule(number, 1, Millis(5), id).into(),
-            lease(bucket, Millis(5), Token(1)).into(),
+            lease(bucket, Elapsed(5), Token(1)).into(),
             ttl(Millis(5), id).into(),
             edge(id, id).into(),
             linked_edge(bucket, TaskId(1), id),

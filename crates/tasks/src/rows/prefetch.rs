@@ -161,7 +161,7 @@ pub(crate) fn load_tasks<'b>(
             );
 
             let state = states.get(&id).copied().unwrap_or_else(|| State::pristine(id, &item));
-            let groups = queue.groups.as_ref().filter(|_| state.phase == TaskState::Waiting)?;
+            let groups = queue.groups.as_ref().filter(|_| state.phase() == TaskState::Waiting)?;
             let line =
                 GroupLine { queue: id.queue(), group: groups.number(item.group?)?, priority: state.priority };
             let point = (state.next_try.0, id.0);

@@ -5,6 +5,7 @@ use z4_types::{ClusterVersion, Millis, QueueName, Time, Token};
 
 use super::RecentIndex;
 use super::moves::Moves;
+use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{Malformed, Reader, put_u32, put_u64};
 use crate::counts::stats::QueueStats;
 use crate::fair::TokenBucket;
@@ -103,8 +104,8 @@ impl Meta {
 
     /// Converts a time of the shard to the time of this bucket, whose elapsed time may have started in another
     /// shard.
-    pub(crate) fn time_at(&self, time: Time) -> Time {
-        Time { elapsed: Millis(time.elapsed.0.saturating_add_signed(self.ahead_ms)), wall: time.wall }
+    pub(crate) fn time_at(&self, time: Time) -> BucketTime {
+        BucketTime { elapsed: Elapsed(time.elapsed.0.saturating_add_signed(self.ahead_ms)), wall: time.wall }
     }
 }
 
@@ -126,7 +127,7 @@ pub(crate) struct Served {
     /// The token bucket of the rate limit.
     pub(crate) bucket: TokenBucket,
     /// The start of the time window in which the circuit breaker counts deliveries.
-    pub(crate) window: Millis,
+    pub(crate) window: Elapsed,
     /// Number of deliveries that have ended in the present time window of the circuit breaker.
     pub(crate) ended: u32,
     /// How many of the deliveries that have ended in the present time window have failed.
@@ -206,7 +207,7 @@ impl QueueRecord {
         let (lines, grouped) = (read_lines(&mut reader)?, read_lines(&mut reader)?);
         let served = Served {
             bucket: TokenBucket { full_at: reader.u64("queue bucket")? },
-            window: Millis(reader.u64("breaker window")?),
+            window: Elapsed(reader.u64("breaker window")?),
             ended: reader.u32("breaker deliveries")?,
             failed: reader.u32("breaker failures")?,
             probe: Token(reader.u64("breaker probe")?),

@@ -1,7 +1,8 @@
 //! The values of the rows that remember the answers to requests. If a request is repeated, it gets the same answer.
 
-use z4_types::{Millis, TaskId};
+use z4_types::TaskId;
 
+use crate::clock::Elapsed;
 use crate::codec::{Malformed, Reader, put_len, put_u32, put_u64, put_u128};
 
 const VERSION: u8 = 1;
@@ -13,13 +14,13 @@ const LIST: u8 = 2;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Remembered {
     /// When the state machine handled the request.
-    pub(crate) at: Millis,
+    pub(crate) at: Elapsed,
     pub(crate) ids: Vec<TaskId>,
 }
 
 /// Appends the stored answer to a request that has created `count` tasks with consecutive ids. This is the usual
 /// case, and takes 33 bytes.
-pub(crate) fn write_run(at: Millis, first: TaskId, count: u32, out: &mut Vec<u8>) {
+pub(crate) fn write_run(at: Elapsed, first: TaskId, count: u32, out: &mut Vec<u8>) {
     out.push(VERSION);
     put_u64(out, at.0);
     out.push(RUN);
@@ -29,7 +30,7 @@ pub(crate) fn write_run(at: Millis, first: TaskId, count: u32, out: &mut Vec<u8>
 
 /// Appends the stored answer to a request whose tasks do not have consecutive ids, because some of them existed
 /// already.
-pub(crate) fn write_list(at: Millis, ids: impl ExactSizeIterator<Item = TaskId>, out: &mut Vec<u8>) {
+pub(crate) fn write_list(at: Elapsed, ids: impl ExactSizeIterator<Item = TaskId>, out: &mut Vec<u8>) {
     out.push(VERSION);
     put_u64(out, at.0);
     out.push(LIST);
@@ -43,7 +44,7 @@ impl Remembered {
         if reader.u8("request version")? != VERSION {
             return Err(Malformed("unknown request version"));
         }
-        let at = Millis(reader.u64("request time")?);
+        let at = Elapsed(reader.u64("request time")?);
         let ids = match reader.u8("request kind")? {
             RUN => {
                 let first = reader.u128("first id")?;

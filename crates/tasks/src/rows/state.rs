@@ -1,13 +1,15 @@
 //! The values of the rows of a task: body, schedule and state.
 
-use z4_types::{Duration, Millis, Priority, TaskId, TaskState, Time, Token};
+use z4_types::{Duration, Millis, Priority, TaskId, TaskState, Token};
 
 use super::History;
 use super::run::Run;
 use crate::Cause;
+use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_retry};
 use crate::command::{Due, Retry};
 use crate::fair::Number;
+use crate::lifecycle::{LeaseTerm, Status};
 use crate::rows::key;
 use crate::rows::signature::Signature;
 
@@ -221,9 +223,8 @@ impl Scheduled {
 pub(crate) struct Dated {
     /// When the task is tried next. See [`State::next_try`].
     next_try: Millis,
-    /// When the failed task is tried again, if the other tasks of its group have to wait for that. Otherwise 0. See
-    /// [`State::at`].
-    held_until: Millis,
+    /// When the failed task is tried again, if the other tasks of its group have to wait for that. Otherwise 0.
+    held_until: Elapsed,
 }
 
 impl Dated {
@@ -237,12 +238,12 @@ impl Dated {
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(value);
         let dated =
-            Self { next_try: Millis(reader.u64("next try")?), held_until: Millis(reader.u64("hold")?) };
+            Self { next_try: Millis(reader.u64("next try")?), held_until: Elapsed(reader.u64("hold")?) };
         reader.end("trailing bytes in a row by date").map(|()| dated)
     }
 
     /// Returns when the waiting task is tried next.
-    pub(crate) fn tried_at(self, time: Time) -> Millis {
+    pub(crate) fn tried_at(self, time: BucketTime) -> Millis {
         self.next_try.max(time.wall_at(self.held_until))
     }
 }
@@ -264,7 +265,7 @@ pub(crate) enum Member {
 /// read from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct State {
-    pub(crate) phase: TaskState,
+    pub(crate) status: Status,
     /// Whether the task has a key, which is in its body. The key belongs to the task while the task is open.
     pub(crate) has_key: bool,
     pub(crate) queue: u32,
@@ -277,20 +278,15 @@ pub(crate) struct State {
     /// Whether `next_try` is a date that the user has set. If so, the task still waits for this date when the wall
     /// clock is set back.
     pub(crate) is_dated: bool,
-    /// When a failed task is tried again, in elapsed time. `next_try` was computed from this, and has to be
-    /// corrected if the wall clock is changed. 0, if the task does not wait for a retry. Invariant: if not 0, the
-    /// task is waiting and has a retry row.
-    pub(crate) retry_at: Millis,
+    /// When the back-off of a failed task ends. `next_try` is computed from this, and is corrected if the wall clock is
+    /// set. Invariant: if there is one, the task is waiting and has a retry row.
+    pub(crate) retry_at: Option<Elapsed>,
     pub(crate) deliveries: u32,
     pub(crate) failures: u32,
     pub(crate) payload_bytes: u32,
     /// The token of the last lease, or 0 if the task was never leased. Invariant: unique in the bucket, and grows
     /// with each lease.
     pub(crate) token: Token,
-    /// A time whose meaning depends on the task's state. Leased: when the lease ends, in elapsed time. Dead or
-    /// finished: when the task died or finished. Waiting: when the task is tried again (elapsed time) if the other
-    /// tasks of its group have to wait for that, otherwise 0.
-    pub(crate) at: Millis,
     /// When the task expires, or `Millis::NEVER`. If it is dead or finished: when it is deleted, unless the retention
     /// of its queue decides that.
     pub(crate) ttl_at: Millis,
@@ -304,8 +300,6 @@ pub(crate) struct State {
     /// The number of attempts and the back-off that were set when somebody redrove the task. They replace the
     /// values in the body of the task.
     pub(crate) policy: Option<(u32, Retry)>,
-    /// How many other tasks this one still waits for (see `workflow/dependencies.rs`). 0 if it is not blocked.
-    pub(crate) blockers: u32,
     /// How often in a row a lease has ended without a report.
     pub(crate) interruptions: u8,
     /// For a leased task: what is known about its run.
@@ -314,9 +308,6 @@ pub(crate) struct State {
     pub(crate) takes_late_ack: bool,
     /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
     pub(crate) time_limit: Duration,
-    /// For a leased task: when the attempt reaches its time limit, in elapsed time, or `Millis::NEVER`. Invariant: not
-    /// before the end of the lease.
-    pub(crate) deadline: Millis,
     /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a
     /// state row.
     pub(crate) keep: Duration,
@@ -364,19 +355,15 @@ impl From<Texts<'_>> for OwnedTexts {
 }
 
 impl State {
-    fn has_deadline(&self) -> bool {
-        self.phase == TaskState::Leased && self.deadline != Millis::NEVER
-    }
-
     fn flags(&self) -> u16 {
         let flags = [
             (self.next_try != self.deliver_at, STATE_HAS_NEXT_TRY),
             (self.ttl_at != Millis::NEVER, STATE_HAS_TTL),
             (self.result_bytes.is_some(), STATE_HAS_RESULT),
             (self.member != Member::None, STATE_HAS_GROUP),
-            (self.blockers > 0, STATE_HAS_BLOCKERS),
+            (self.blockers() > 0, STATE_HAS_BLOCKERS),
             (self.policy.is_some(), STATE_HAS_POLICY),
-            (self.retry_at > Millis(0), STATE_HAS_RETRY),
+            (self.retry_at.is_some(), STATE_HAS_RETRY),
             (self.has_key, STATE_HAS_KEY),
             (self.is_dated, STATE_IS_DATED),
             (self.interruptions > 0, STATE_HAS_INTERRUPTIONS),
@@ -394,11 +381,17 @@ impl State {
     pub(crate) fn write(&self, texts: Texts<'_>, out: &mut Vec<u8>) {
         let has_history = self.history != History::default();
         let version = if has_history { STATE_WITH_HISTORY } else { STATE_VERSION };
-        out.extend_from_slice(&[version, self.phase as u8]);
+        out.extend_from_slice(&[version, self.phase() as u8]);
         out.extend_from_slice(&self.flags().to_le_bytes());
         out.push(self.priority);
         put_u64(out, self.deliver_at.0);
-        put_u64(out, self.at.0);
+        let at = match self.status {
+            Status::Waiting { holds_group_until } => holds_group_until.unwrap_or_default().0,
+            Status::Blocked { .. } => 0,
+            Status::Leased(term) => term.until.0,
+            Status::Dead { since: at } | Status::Finished { at, .. } => at.0,
+        };
+        put_u64(out, at);
         put_u64(out, self.token.0);
         for count in [self.deliveries, self.failures, self.payload_bytes, self.revision] {
             put_u32(out, count);
@@ -414,18 +407,18 @@ impl State {
         }
         match self.member {
             Member::None => {}
-            Member::Leased(number) if self.phase == TaskState::Leased => put_u32(out, number.0),
+            Member::Leased(number) if self.phase() == TaskState::Leased => put_u32(out, number.0),
             _ => put_u32(out, NAMED),
         }
-        if self.blockers > 0 {
-            put_u32(out, self.blockers);
+        if self.blockers() > 0 {
+            put_u32(out, self.blockers());
         }
         if let Some((max_attempts, retry)) = &self.policy {
             put_u32(out, *max_attempts);
             put_retry(out, retry);
         }
-        if self.retry_at > Millis(0) {
-            put_u64(out, self.retry_at.0);
+        if let Some(retry_at) = self.retry_at {
+            put_u64(out, retry_at.0);
         }
         if self.interruptions > 0 {
             out.push(self.interruptions);
@@ -434,7 +427,7 @@ impl State {
             put_u64(out, self.time_limit.0);
         }
         if self.has_deadline() {
-            put_u64(out, self.deadline.0);
+            put_u64(out, self.lease().deadline.0);
         }
         if self.keep.0 > 0 {
             put_u64(out, self.keep.0);
@@ -463,16 +456,26 @@ impl State {
         let has = |flag| flags & flag != 0;
         let priority = reader.u8("state priority")?;
         let deliver_at = Millis(reader.u64("state deliver_at")?);
+        let at = reader.u64("state at")?;
+        let status = match phase {
+            TaskState::Waiting => Status::Waiting { holds_group_until: Elapsed(at).nonzero() },
+            TaskState::Blocked => Status::Blocked { blockers: 0 },
+            TaskState::Leased => Status::Leased(LeaseTerm { until: Elapsed(at), deadline: Elapsed::NEVER }),
+            TaskState::Dead => Status::Dead { since: Millis(at) },
+            TaskState::Done | TaskState::Cancelled | TaskState::Expired => {
+                Status::Finished { outcome: phase, at: Millis(at) }
+            }
+        };
+
         let mut state = Self {
-            phase,
+            status,
             has_key: has(STATE_HAS_KEY),
             queue: id.queue(),
             priority,
             deliver_at,
             next_try: deliver_at,
             is_dated: has(STATE_IS_DATED),
-            retry_at: Millis(0),
-            at: Millis(reader.u64("state at")?),
+            retry_at: None,
             token: Token(reader.u64("state token")?),
             deliveries: reader.u32("deliveries")?,
             failures: reader.u32("failures")?,
@@ -482,7 +485,6 @@ impl State {
             result_bytes: None,
             member: Member::None,
             policy: None,
-            blockers: 0,
             interruptions: 0,
             run: match (has(STATE_IS_BLAMED), has(STATE_HAS_BEGUN)) {
                 (false, false) => Run::Held,
@@ -492,7 +494,6 @@ impl State {
             },
             takes_late_ack: has(STATE_TAKES_LATE_ACK),
             time_limit: Duration(0),
-            deadline: Millis::NEVER,
             keep: Duration(0),
             history: History::default(),
         };
@@ -513,13 +514,16 @@ impl State {
             };
         }
         if has(STATE_HAS_BLOCKERS) {
-            state.blockers = reader.u32("state blockers")?;
+            let Status::Blocked { blockers } = &mut state.status else {
+                return Err(Malformed("a task that is not blocked has blockers"));
+            };
+            *blockers = reader.u32("state blockers")?;
         }
         if has(STATE_HAS_POLICY) {
             state.policy = Some((reader.u32("state attempts")?, read_retry(&mut reader)?));
         }
         if has(STATE_HAS_RETRY) {
-            state.retry_at = Millis(reader.u64("state retry")?);
+            state.retry_at = Some(Elapsed(reader.u64("state retry")?));
         }
         if has(STATE_HAS_INTERRUPTIONS) {
             state.interruptions = reader.u8("state interruptions")?;
@@ -528,7 +532,10 @@ impl State {
             state.time_limit = Duration(reader.u64("state time limit")?);
         }
         if has(STATE_HAS_DEADLINE) {
-            state.deadline = Millis(reader.u64("state deadline")?);
+            let Status::Leased(term) = &mut state.status else {
+                return Err(Malformed("a task that is not leased has a deadline"));
+            };
+            term.deadline = Elapsed(reader.u64("state deadline")?);
         }
         if has(STATE_HAS_KEEP) {
             state.keep = Duration(reader.u64("state keep")?);
@@ -565,30 +572,27 @@ impl State {
     pub(crate) fn pristine(id: TaskId, item: &Item<'_>) -> Self {
         let deliver_at = item.deliver_at(id.created_at());
         Self {
-            phase: TaskState::Waiting,
+            status: Status::WAITING,
             has_key: item.key.is_some(),
             queue: id.queue(),
             priority: item.priority.unwrap_or_default().0,
             deliver_at,
             next_try: deliver_at,
             is_dated: matches!(item.due, Due::At(_)),
-            retry_at: Millis(0),
+            retry_at: None,
             deliveries: 0,
             failures: 0,
             payload_bytes: item.payload_bytes(),
             token: Token(0),
-            at: Millis(0),
             ttl_at: item.ttl_at(id.created_at()),
             revision: 0,
             result_bytes: None,
             member: if item.group.is_some() { Member::Named } else { Member::None },
             policy: None,
-            blockers: 0,
             interruptions: 0,
             run: Run::Held,
             takes_late_ack: false,
             time_limit: item.time_limit.unwrap_or_default(),
-            deadline: Millis::NEVER,
             keep: item.keep.unwrap_or_default(),
             history: History::default(),
         }
@@ -597,7 +601,11 @@ impl State {
     /// Returns the time by which a finished task is sorted among those of its queue, whose retention deletes the first
     /// ones. A task with a `keep` of its own comes last, and is deleted at `ttl_at`.
     pub(crate) fn retained_from(&self) -> Millis {
-        if self.keep.0 > 0 { Millis::MAX_NAMEABLE } else { self.at }
+        if self.keep.0 > 0 {
+            Millis::MAX_NAMEABLE
+        } else {
+            self.ended_at().expect("only finished tasks are retained")
+        }
     }
 
     /// Returns the cause of the task's last failure, whose text is `last_error`.
@@ -607,7 +615,7 @@ impl State {
 
     /// Returns the key of the state row of this task.
     pub(crate) fn key(&self, id: TaskId) -> [u8; 17] {
-        if self.phase == TaskState::Leased { key::leased(id) } else { key::state(id) }
+        if self.phase() == TaskState::Leased { key::leased(id) } else { key::state(id) }
     }
 
     /// Returns the row of this task in the index by `deliver_at`, as key and value, if it needs one. Leased tasks
@@ -618,18 +626,21 @@ impl State {
             return None;
         }
 
-        let is_in_place = self.phase == TaskState::Leased && self.deliver_at == id.created_at();
-        let value = match self.phase {
-            TaskState::Waiting => Dated { next_try: self.next_try, held_until: self.at },
+        let is_in_place = self.phase() == TaskState::Leased && self.deliver_at == id.created_at();
+        let value = match self.phase() {
+            TaskState::Waiting => {
+                Dated { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
+            }
             // Otherwise the row would have to be written again whenever a lease is extended.
-            _ => Dated { next_try: Millis(0), held_until: Millis(0) },
+            _ => Dated { next_try: Millis(0), held_until: Elapsed(0) },
         };
-        (!is_in_place).then(|| (key::by_date(self.queue, self.phase, self.deliver_at, id), value))
+        (!is_in_place).then(|| (key::by_date(self.queue, self.phase(), self.deliver_at, id), value))
     }
 
     /// Returns when a waiting task is tried next. This may be later than `next_try` if the other tasks of its group
     /// have to wait for this one.
-    pub(crate) fn tried_at(&self, time: Time) -> Millis {
-        Dated { next_try: self.next_try, held_until: self.at }.tried_at(time)
+    pub(crate) fn tried_at(&self, time: BucketTime) -> Millis {
+        Dated { next_try: self.next_try, held_until: self.holds_group_until().unwrap_or_default() }
+            .tried_at(time)
     }
 }

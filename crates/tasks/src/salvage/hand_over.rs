@@ -21,7 +21,7 @@ pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Re
             parts.entry(batch).or_default().open += 1;
         }
         let Some(task) = content.dead_task() else { return Ok(()) };
-        let is_dead = bucket.find(rows, task)?.is_some_and(|found| found.state.phase == TaskState::Dead);
+        let is_dead = bucket.find(rows, task)?.is_some_and(|found| found.state.phase() == TaskState::Dead);
         if is_dead && rows.get(&key::moving(task))?.is_none() {
             key::read_outgoing(row)?.save(rows, &key::moving(task));
         } else {
@@ -31,9 +31,9 @@ pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Re
     })?;
 
     rows.each(&prefix(b'g', bucket.id), &mut |rows, row, value| {
-        match bucket.find(rows, key::read_id(row)?)?.filter(|found| !found.state.phase.is_finished()) {
+        match bucket.find(rows, key::read_id(row)?)?.filter(|found| !found.state.phase().is_finished()) {
             Some(found) => {
-                *parts.entry(TaskId::from_row(value)?).or_default().of_state(found.state.phase) += 1
+                *parts.entry(TaskId::from_row(value)?).or_default().of_state(found.state.phase()) += 1
             }
             None => rows.delete(row),
         }

@@ -14,6 +14,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, on_failure_byte};
 use crate::command::OnFailure;
 use crate::fair::Groups;
+use crate::lifecycle::Status;
 use crate::lifecycle::index::{FoundTask, put_state};
 use crate::lifecycle::retention::Finished;
 use crate::rows::{Member, OwnedTexts, State, key, read_body};
@@ -112,11 +113,11 @@ impl Indexer<'_> {
             rows.delete(&key::body(id));
             return Ok(());
         }
-        if let Some(asked) = item.key.filter(|_| !state.phase.is_finished()) {
+        if let Some(asked) = item.key.filter(|_| !state.phase().is_finished()) {
             self.take_key(rows, id, &state, asked.name)?;
         }
 
-        if state.phase == TaskState::Blocked {
+        if state.phase() == TaskState::Blocked {
             self.add_edges(rows, id, item, &mut state)?;
         }
         if is_guess {
@@ -125,7 +126,7 @@ impl Indexer<'_> {
                 id,
                 &format!(
                     "may lose its lease, attempts, result and changes; it will be {}",
-                    state.phase.name()
+                    state.phase().name()
                 ),
             );
         } else if is_old_body && !trace.is_pristine {
@@ -181,29 +182,31 @@ impl Indexer<'_> {
 
     /// Corrects a state that is new or outdated by what the indexes have said.
     fn guess(&self, state: &mut State, item: &Item<'_>, trace: &Trace) {
-        let was_dead = state.phase == TaskState::Dead;
+        let was_dead = state.phase() == TaskState::Dead;
         let otherwise =
-            if state.revision == 0 && item.after.is_some() { TaskState::Blocked } else { state.phase };
-        state.phase = Some(trace.phase.unwrap_or(otherwise))
-            .filter(|phase| *phase != TaskState::Leased)
-            .unwrap_or(TaskState::Waiting);
+            if state.revision == 0 && item.after.is_some() { TaskState::Blocked } else { state.phase() };
+        let now = self.bucket.time().wall;
+        state.status = match trace.phase.unwrap_or(otherwise) {
+            TaskState::Waiting | TaskState::Leased => Status::WAITING,
+            TaskState::Blocked => Status::Blocked { blockers: 0 },
+            TaskState::Dead => Status::Dead { since: now },
+            outcome => Status::Finished { outcome, at: now },
+        };
         state.deliver_at = trace.deliver_at.unwrap_or(state.deliver_at);
         state.next_try = trace.next_try.unwrap_or(state.next_try.max(state.deliver_at));
         state.revision = state.revision.max(self.revision);
-        state.retry_at = Millis(0);
-        state.blockers = 0;
-        state.result_bytes = state.result_bytes.filter(|_| state.phase == TaskState::Done);
+        state.retry_at = None;
+        state.result_bytes = state.result_bytes.filter(|_| state.phase() == TaskState::Done);
 
         // The number of its row is set when the task is indexed.
         let was_recent = trace.is_recent || state.history.recent_row.is_some();
-        state.history.recent_row = (was_recent && state.phase.is_finished()).then_some(0);
-        state.history.is_unrecorded &= state.phase.is_finished();
+        state.history.recent_row = (was_recent && state.phase().is_finished()).then_some(0);
+        state.history.is_unrecorded &= state.phase().is_finished();
 
-        // After the end of a task, these two fields say when that was, and when the task is deleted.
-        state.at = if is_open(state.phase) { Millis(0) } else { self.bucket.time().wall };
-        if state.phase.is_finished() && state.keep.0 > 0 {
-            state.ttl_at = (state.at + state.keep).min(Millis::MAX_NAMEABLE);
-        } else if was_dead || !is_open(state.phase) {
+        // After the end of a task, its TTL says when it is deleted.
+        if state.phase().is_finished() && state.keep.0 > 0 {
+            state.ttl_at = (now + state.keep).min(Millis::MAX_NAMEABLE);
+        } else if was_dead || !is_open(state.phase()) {
             state.ttl_at = Millis::NEVER;
         }
     }
@@ -220,7 +223,7 @@ impl Indexer<'_> {
         let mut partner = None;
         for other in earlier.into_iter().flat_map(|Holder { id, next, .. }| [Some(id), next]).flatten() {
             let Some(found) = self.bucket.find(rows, other)? else { continue };
-            let phases = [found.state.phase, state.phase];
+            let phases = [found.state.phase(), state.phase()];
             let can_share = phases.contains(&TaskState::Leased) && phases.contains(&TaskState::Blocked);
             if partner.is_none() && can_share {
                 partner = Some(other);
@@ -237,7 +240,7 @@ impl Indexer<'_> {
 
         match partner {
             None => self.bucket.take_key(rows, state.queue, name, id)?,
-            Some(next) if state.phase == TaskState::Leased => {
+            Some(next) if state.phase() == TaskState::Leased => {
                 self.bucket.take_key_next(rows, state.queue, name, id, next)
             }
             Some(leased) => self.bucket.take_key_next(rows, state.queue, name, leased, id),
@@ -262,10 +265,10 @@ impl Indexer<'_> {
         let policy = on_failure_byte(item.after.map_or(OnFailure::Run, |after| after.on_failure));
         let is_certain = |row: &Vec<u8>| self.edges.contains_key(row) && !rows.is_doubtful(row);
         let certain = predecessors.iter().copied().map(row_of).filter(is_certain).count();
-        let has_all = certain > 0 && certain == state.blockers as usize;
+        let has_all = certain > 0 && certain == state.blockers() as usize;
 
         // An edge too many does no harm: if its predecessor has ended, the task is told so again.
-        state.blockers = 0;
+        let mut blockers = 0;
         for predecessor in predecessors {
             let row = row_of(predecessor);
             let is_here = predecessor.bucket() == bucket;
@@ -281,12 +284,10 @@ impl Indexer<'_> {
                 queue.stats.awaited += 1;
             }
             rows.put(&row, &value);
-            state.blockers += 1;
+            blockers += 1;
         }
 
-        if state.blockers == 0 {
-            state.phase = TaskState::Waiting;
-        }
+        state.status = if blockers == 0 { Status::WAITING } else { Status::Blocked { blockers } };
         Ok(())
     }
 
@@ -306,18 +307,20 @@ impl Indexer<'_> {
         bucket.add_ttl(rows, id, state.ttl_at);
 
         let queue = bucket.queue_mut(state.queue)?;
-        if !state.phase.is_finished() {
+        if !state.phase().is_finished() {
             queue.stats.bytes += u64::from(state.payload_bytes);
         }
-        match state.phase {
+        match state.phase() {
             TaskState::Waiting => {
                 let found = FoundTask { state: *state, has_state: state.revision > 0 };
                 bucket.schedule_as(rows, id, &found, item.group, item.signature())?;
-                if state.retry_at > Millis(0) {
+                if state.retry_at.is_some() {
                     rows.put(&key::retry(id), &[]);
                 }
-                if state.at > Millis(0) && item.group.is_some() {
-                    bucket.hold_group(rows, id, state, state.at)?;
+                if let Some(until) = state.holds_group_until()
+                    && item.group.is_some()
+                {
+                    bucket.hold_group(rows, id, state, until)?;
                 }
             }
             TaskState::Leased => {

@@ -91,7 +91,7 @@ impl Traces {
             rows.each(&prefix(letter, bucket), &mut |rows, row, value| {
                 let id = key::read_id(row)?;
                 let (state, _) = State::read(id, value)?;
-                this.note(rows, row, id, |trace| trace.enter(state.phase, Some(state.deliver_at)));
+                this.note(rows, row, id, |trace| trace.enter(state.phase(), Some(state.deliver_at)));
                 Ok(())
             })?;
         }

@@ -258,7 +258,7 @@ impl Bucket {
     pub(crate) fn open_task(&self, store: &dyn Store, progress: &Progress) -> Result<Option<TaskId>, Fault> {
         let Some(last) = progress.last else { return Ok(None) };
         let found = self.find(store, last.task)?;
-        Ok(found.filter(|found| is_open(found.state.phase)).map(|_| last.task))
+        Ok(found.filter(|found| is_open(found.state.phase())).map(|_| last.task))
     }
 
     /// Returns the name of the first schedule of a queue, if there is one.

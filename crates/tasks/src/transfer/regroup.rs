@@ -197,6 +197,9 @@ mod tests {
         let (_, time) = read_time(&regrouping.own_rows[1].1).unwrap();
         let row = meta_row();
         let meta = Meta::read(&regrouping.convert(0, &key::meta(BUCKET), &row).unwrap().unwrap()).unwrap();
-        assert_eq!(meta.time_at(time), Time { elapsed: Millis(9_020), wall: Millis(50_020) });
+        assert_eq!(
+            meta.time_at(time),
+            crate::clock::BucketTime { elapsed: crate::clock::Elapsed(9_020), wall: Millis(50_020) }
+        );
     }
 }

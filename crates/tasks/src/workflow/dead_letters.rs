@@ -56,8 +56,11 @@ impl Bucket {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        if found.state.phase == TaskState::Leased {
-            return Ok(Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.at) }));
+        if found.state.phase() == TaskState::Leased {
+            return Ok(Err(Refusal::TaskLeased {
+                id,
+                until: self.time().wall_at(found.state.lease().until),
+            }));
         }
         match moving_to(store, id)? {
             Some(already) if already == to => return Ok(Ok(())),
@@ -75,7 +78,7 @@ impl Bucket {
     /// Returns whether a task has a key, dependencies, dependents or a batch. A real dead letter arrives with none of
     /// these, but any task can be requeued, or be given the labels of a dead letter.
     fn has_ties(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<bool, Fault> {
-        if state.has_key || state.phase == TaskState::Blocked {
+        if state.has_key || state.phase() == TaskState::Blocked {
             return Ok(true);
         }
         Ok(is_awaited(store, id)? || self.is_needed(store, id)?)

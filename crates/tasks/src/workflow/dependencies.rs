@@ -43,6 +43,7 @@ use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
 use crate::command::{NewTask, OnFailure};
 use crate::events::event::{EventKind, Facts};
+use crate::lifecycle::Status;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::queue::decrease;
@@ -214,7 +215,7 @@ impl Bucket {
                 && self.refuse_if_moving(store, task)?.is_none();
             return Ok(if can_be_redriven { Some(TaskState::Waiting) } else { phase });
         }
-        self.find(store, id)?.map_or_else(|| self.ending(store, id), |found| Ok(Some(found.state.phase)))
+        self.find(store, id)?.map_or_else(|| self.ending(store, id), |found| Ok(Some(found.state.phase())))
     }
 
     /// Does the same as [`Bucket::phase`] for a new dependent, which may need the task's result.
@@ -418,7 +419,7 @@ impl Bucket {
         let on_failure = on_failure.ok_or_else(|| {
             Fault::corrupt(format!("there is no edge from task {predecessor} to task {id}"))
         })?;
-        let found = self.find(store, id)?.filter(|found| found.state.phase == TaskState::Blocked);
+        let found = self.find(store, id)?.filter(|found| found.state.phase() == TaskState::Blocked);
         let found = found.ok_or_else(|| {
             Fault::corrupt(format!(
                 "there is an edge from task {predecessor} to task {id}, which is not blocked"
@@ -431,12 +432,13 @@ impl Bucket {
             return Ok(());
         }
         let mut state = found.state;
-        state.blockers = state
-            .blockers
+        let blockers = state
+            .blockers()
             .checked_sub(1)
             .ok_or_else(|| Fault::corrupt(format!("task {id} has more edges than it counts")))?;
         let texts = self.texts(store, id)?;
-        if state.blockers > 0 {
+        if blockers > 0 {
+            state.status = Status::Blocked { blockers };
             self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
             return Ok(());
         }
@@ -447,7 +449,8 @@ impl Bucket {
         let is_immediate = !state.is_dated && state.next_try == id.created_at();
         let due = if is_immediate { now } else { state.next_try.max(now) }.min(Millis::MAX_NAMEABLE);
         state.is_dated &= due == state.next_try;
-        (state.phase, state.next_try) = (TaskState::Waiting, due);
+        state.status = Status::WAITING;
+        state.next_try = due;
         self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
         self.schedule(store, id, &FoundTask { state, has_state: true })?;
         self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))

@@ -35,6 +35,7 @@ use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
 use crate::apply::Debounced;
 use crate::bucket::Bucket;
+use crate::clock::Elapsed;
 use crate::codec::{Item, Malformed, RawKey, Reader};
 use crate::command::{Due, OnConflict, Target, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
@@ -54,7 +55,7 @@ pub(crate) struct Holder {
     /// The task that has the key, or had it last.
     pub(crate) id: TaskId,
     /// When a new task can get the key, in elapsed time. 0 while the task that has it is open.
-    pub(crate) until: Millis,
+    pub(crate) until: Elapsed,
     /// The task that gets the key when the present task has ended. Invariant: if there is one, the present task is
     /// leased.
     pub(crate) next: Option<TaskId>,
@@ -63,7 +64,7 @@ pub(crate) struct Holder {
 impl Holder {
     /// Creates the value that is stored for a key when an open task gets it.
     pub(crate) fn open(id: TaskId) -> Self {
-        Self { id, until: Millis(0), next: None }
+        Self { id, until: Elapsed(0), next: None }
     }
 
     pub(crate) fn write(self) -> Vec<u8> {
@@ -76,14 +77,14 @@ impl Holder {
 
     pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(value);
-        let (id, until) = (TaskId(reader.u128("key id")?), Millis(reader.u64("key until")?));
+        let (id, until) = (TaskId(reader.u128("key id")?), Elapsed(reader.u64("key until")?));
         let next =
             if reader.rest().is_empty() { None } else { Some(TaskId(reader.u128("next with the key")?)) };
         Ok(Self { id, until, next })
     }
 
     pub(crate) fn is_open(self) -> bool {
-        self.until == Millis(0)
+        self.until == Elapsed(0)
     }
 }
 
@@ -147,20 +148,21 @@ impl Bucket {
         // A task without a state row is waiting. Its body, which can be large, would not tell us more.
         let state =
             state_row(store, id)?.map(|row| State::read(id, &row).map(|(state, _)| state)).transpose()?;
-        let phase = state.map_or(TaskState::Waiting, |state| state.phase);
-        let leased_until = self.time().wall_at(state.map_or(Millis(0), |state| state.at));
+        let phase = state.map_or(TaskState::Waiting, |state| state.phase());
+        let leased_until =
+            || self.time().wall_at(state.expect("a leased task has a state row").lease().until);
         let next = self.waiting_behind(store, holder)?;
         let debounce_waits = self.version >= ClusterVersion::SECOND;
         Ok(match (phase, asked.on_conflict, next) {
             (TaskState::Dead, ..) => Claim::From(id),
             (_, OnConflict::Keep, next) => Claim::Kept(next.unwrap_or(id)),
             (_, OnConflict::Coalesce, Some(next)) => Claim::Coalesced(next),
-            (TaskState::Leased, OnConflict::Coalesce, None) => Claim::Behind(id, leased_until),
+            (TaskState::Leased, OnConflict::Coalesce, None) => Claim::Behind(id, leased_until()),
             (TaskState::Leased, OnConflict::Debounce, next) if debounce_waits => {
-                next.map_or(Claim::Behind(id, leased_until), Claim::Debounced)
+                next.map_or(Claim::Behind(id, leased_until()), Claim::Debounced)
             }
             (TaskState::Leased, ..) => {
-                Claim::Refused(Refusal::KeyLeased { key: key(), id, until: leased_until })
+                Claim::Refused(Refusal::KeyLeased { key: key(), id, until: leased_until() })
             }
             (_, OnConflict::Coalesce, None) => Claim::Coalesced(id),
             (_, OnConflict::Debounce, _) => Claim::Debounced(id),
@@ -173,7 +175,7 @@ impl Bucket {
         match holder.next {
             Some(next) if self.version >= ClusterVersion::THIRD => {
                 let is_dead =
-                    self.find(store, next)?.is_some_and(|found| found.state.phase == TaskState::Dead);
+                    self.find(store, next)?.is_some_and(|found| found.state.phase() == TaskState::Dead);
                 Ok((!is_dead).then_some(next))
             }
             next => Ok(next),
@@ -266,7 +268,7 @@ impl Bucket {
         before: &State,
     ) -> Result<(), Fault> {
         let texts = self.texts(store, id)?;
-        let is_waiting = before.phase == TaskState::Waiting;
+        let is_waiting = before.phase() == TaskState::Waiting;
         if is_waiting {
             // Its row in the queue also says whether it has a key.
             self.unschedule(store, id, before)?;
@@ -371,7 +373,7 @@ impl Bucket {
         // Of two tasks with one key, the second waits for the first. Without any such task, we save a random read.
         let may_be_shared = self.version < ClusterVersion::SECOND || self.queue(queue)?.stats.awaited > 0;
         let tolerates_old_rows = self.version >= ClusterVersion::THIRD;
-        let may_be_sent_back = tolerates_old_rows && state.phase == TaskState::Dead;
+        let may_be_sent_back = tolerates_old_rows && state.phase() == TaskState::Dead;
         let found = if may_be_shared || may_be_sent_back { holder(store, queue, asked.name)? } else { None };
         if tolerates_old_rows && found.is_some_and(|holder| holder.id != id && holder.next != Some(id)) {
             return Ok(());
@@ -388,7 +390,7 @@ impl Bucket {
             store.delete(&row);
             return Ok(());
         }
-        let until = (self.time().elapsed + asked.window).min(Millis::MAX_NAMEABLE);
+        let until = (self.time().elapsed + asked.window).min(Elapsed::MAX_NAMEABLE);
         let name = asked.name.to_owned();
         drop(value);
         let ended = Holder { id, until, next: None };
@@ -481,8 +483,8 @@ impl Bucket {
     }
 
     /// Returns when the next reserved key becomes free, in elapsed time.
-    pub(crate) fn first_key_end(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
-        let from = |(until, id): Point| key::by_time(b'Z', self.id, Millis(until), TaskId(id));
+    pub(crate) fn first_key_end(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
+        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         locate(store, &self.key_ends, from, &key::span(b'Z', self.id)[1], |key| {
             key::read_key_end(key).map(|(until, id)| (until.0, id.0))
         })

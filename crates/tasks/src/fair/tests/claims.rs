@@ -6,6 +6,7 @@ use z4_types::{Duration, Millis};
 
 use super::world::World;
 use crate::Rate;
+use crate::clock::Elapsed;
 use crate::fair::{GroupLimits, Limits, Number, Reason};
 
 /// Leases `picks` tasks one by one, and acks each immediately. Returns how many each group got.
@@ -79,7 +80,7 @@ fn a_group_that_was_away_gets_no_credit() {
     fill(&mut world, "b", 10);
     shares(&mut world, 20);
     // The group is away while a thousand tasks are served, and is forgotten.
-    world.now = Millis(10_000);
+    world.now = Elapsed(10_000);
     world.forget();
     assert_eq!(world.groups.number("b"), None);
     shares(&mut world, 1_000);
@@ -89,7 +90,7 @@ fn a_group_that_was_away_gets_no_credit() {
     // Now it is paused for a while. The result must be the same.
     world.slow("b", 20_000);
     shares(&mut world, 400);
-    world.now = Millis(20_000);
+    world.now = Elapsed(20_000);
     let next = shares(&mut world, 100);
     assert!(next["b"] <= 51, "{next:?}");
 }
@@ -163,7 +164,7 @@ fn waiting_makes_urgent() {
     world.retune();
     let old = world.push("low", 3, 1_000);
     for second in 1..=4_u64 {
-        world.now = Millis(1_000 + second * 1_000);
+        world.now = Elapsed(1_000 + second * 1_000);
         // There is always a new task with a more urgent priority.
         world.push("high", 1, world.now.0);
         let lease = world.lease(1).pop().expect("tasks wait");
@@ -209,7 +210,7 @@ fn a_serial_group_never_overlaps_and_keeps_its_order() {
     world.retry(&lease[0], 10);
     assert_eq!(world.lease(9), []);
     assert_eq!(explain(&world, "doc"), Reason::Slowed { until: Millis(5_000) });
-    world.now = Millis(5_000);
+    world.now = Elapsed(5_000);
     let lease = world.lease(9);
     assert_eq!((lease.len(), lease[0].id), (1, first));
     assert_eq!(explain(&world, "doc"), Reason::Full { leased: 1, limit: 1, serial: true });
@@ -225,7 +226,7 @@ fn a_rate_survives_the_end_of_its_group() {
     world.limit("a", GroupLimits { limits, ..GroupLimits::default() });
     let mut served = 0;
     for second in 0..600 {
-        world.now = Millis(1_000 + second * 1_000);
+        world.now = Elapsed(1_000 + second * 1_000);
         world.forget();
         world.rebuild();
         if world.groups.number("a").is_none_or(|number| world.groups.get(number).is_none_or(|g| !g.is_open()))
@@ -239,7 +240,7 @@ fn a_rate_survives_the_end_of_its_group() {
     }
     assert_eq!(served, 12, "one every fifty seconds");
     assert_eq!(explain(&world, "a"), Reason::Rate { until: Millis(601_000) });
-    assert_eq!(world.groups.next_time(world.now), Some(Millis(601_000)));
+    assert_eq!(world.groups.next_time(world.now), Some(Elapsed(601_000)));
 }
 
 #[test]
@@ -250,7 +251,7 @@ fn a_slowed_group_holds_back_nobody_else() {
     world.slow("a", 9_000);
     let groups: Vec<_> = world.lease(20).into_iter().map(|lease| lease.group).collect();
     assert_eq!(groups, vec!["b"; 5]);
-    assert_eq!(world.groups.next_time(world.now), Some(Millis(9_000)));
+    assert_eq!(world.groups.next_time(world.now), Some(Elapsed(9_000)));
 }
 
 #[test]
@@ -258,7 +259,7 @@ fn every_group_says_what_holds_it() {
     let mut world = World::new();
     world.push("a", 5, 7_000);
     assert_eq!(explain(&world, "a"), Reason::NotDue { until: Millis(7_000) });
-    assert_eq!(world.groups.next_time(world.now), Some(Millis(7_000)));
+    assert_eq!(world.groups.next_time(world.now), Some(Elapsed(7_000)));
     world.push("b", 5, 0);
     world.push("c", 5, 1);
     assert_eq!(explain(&world, "b"), Reason::Ready { class: 5, ahead: 0 });
@@ -274,7 +275,7 @@ fn every_group_says_what_holds_it() {
 fn numbers_are_used_again_and_groups_forgotten() {
     let mut world = World::new();
     for round in 0..100_u64 {
-        world.now = Millis(10_000 * (round + 1));
+        world.now = Elapsed(10_000 * (round + 1));
         world.forget();
         assert_eq!(world.groups.len(), 0);
         assert_eq!(world.groups.next_forget(), None);

@@ -5,9 +5,8 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
-use z4_types::Millis;
-
 use crate::Rate;
+use crate::clock::Elapsed;
 use crate::fair::{GroupLimits, Groups, Limits, Number};
 
 const PICKS: u64 = 500_000;
@@ -45,7 +44,7 @@ fn measure(count: u64, limits: GroupLimits) {
     let names: Vec<String> = (0..count).map(|group| format!("tenant-{:08}", group * 7_919 % count)).collect();
     let before = resident();
     let mut groups = Groups::new(None, 0);
-    let now = Millis(2_000_000);
+    let now = Elapsed(2_000_000);
     timed("push of a first task", count, || {
         for (id, name) in (0_u128..).zip(&names) {
             groups.push(name, || Arc::clone(&limits), 5, (1_000_000, id), now).expect("pushed");
@@ -91,7 +90,7 @@ fn measure(count: u64, limits: GroupLimits) {
     for (id, name) in (0_u128..).zip(&names) {
         groups.push(name, || Arc::clone(&limits), 5, (3_000_000, id), now).expect("pushed");
     }
-    timed("promotion of all at one moment", count, || black_box(groups.next(Millis(3_000_000))));
+    timed("promotion of all at one moment", count, || black_box(groups.next(Elapsed(3_000_000))));
 }
 
 #[test]

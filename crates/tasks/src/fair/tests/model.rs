@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
-use z4_types::{Duration, Millis};
+use z4_types::Duration;
 
 use super::world::{Lease, World};
 use crate::Rate;
+use crate::clock::Elapsed;
 use crate::fair::{DEBT_KEPT, GroupLimits, Limits, Number, Reason, TokenBucket};
 
 /// Uses the same random cases on every run. To try others, set `PROPTEST_RNG_SEED` and `PROPTEST_CASES`.
@@ -149,7 +150,7 @@ impl Model {
         if number > 0 {
             let limits = self.limits(number);
             let most = if limits.serial { Some(1) } else { limits.limits.concurrency };
-            let token = limits.limits.rate.is_none_or(|rate| group.bucket.tokens(rate, Millis(now)) > 0);
+            let token = limits.limits.rate.is_none_or(|rate| group.bucket.tokens(rate, Elapsed(now)) > 0);
             if most.is_some_and(|most| group.leased >= most) || !token || group.slowed_until > now {
                 return None;
             }
@@ -179,7 +180,7 @@ impl Model {
             if task.group > 0 {
                 group.leased += 1;
                 if let Some(rate) = limits.limits.rate {
-                    group.bucket.take(rate, Millis(self.now), 1);
+                    group.bucket.take(rate, Elapsed(self.now), 1);
                 }
             }
             self.times.insert(class, start);
@@ -256,7 +257,7 @@ fn step(model: &mut Model, worlds: &mut [World; 2], leases: &mut Vec<Lease>, op:
             if let Some(group) = model.groups.get_mut(&group)
                 && let Some(rate) = limits.limits.rate
             {
-                group.bucket.clamp(rate, Millis(model.now));
+                group.bucket.clamp(rate, Elapsed(model.now));
             }
             for world in worlds {
                 world.limit(&name(group), limits);
@@ -272,7 +273,7 @@ fn step(model: &mut Model, worlds: &mut [World; 2], leases: &mut Vec<Lease>, op:
         Op::Tick { span } => {
             model.now += span;
             for world in worlds {
-                world.now = Millis(model.now);
+                world.now = Elapsed(model.now);
             }
         }
         Op::Forget => {
@@ -313,7 +314,7 @@ fn compare(model: &Model, world: &mut World) {
         }
         match reason {
             Reason::NotDue { until } | Reason::Slowed { until } | Reason::Rate { until } => {
-                assert!(until > world.now);
+                assert!(until.0 > world.now.0);
                 assert!(model.candidate(*group, until.0 - 1).is_none(), "{group} is ready before {reason:?}");
             }
             Reason::Full { leased, limit, .. } => assert!(leased >= limit),

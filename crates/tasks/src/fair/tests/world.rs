@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_types::{Duration, Millis};
+use z4_types::Duration;
 
+use crate::clock::Elapsed;
 use crate::fair::{Choice, GroupLimits, Groups, Limits, Number, ReadAhead};
 use crate::rows::head::Point;
 
@@ -27,7 +28,7 @@ pub(super) struct World {
     pub(super) rows: BTreeMap<u32, Vec<u8>>,
     pub(super) limits: BTreeMap<String, GroupLimits>,
     pub(super) ageing: Option<Duration>,
-    pub(super) now: Millis,
+    pub(super) now: Elapsed,
     /// How many times leases have scanned the stored tasks.
     pub(super) scans: usize,
     /// How many tasks all scans for leases have read together.
@@ -43,7 +44,7 @@ impl World {
             rows: BTreeMap::new(),
             limits: BTreeMap::new(),
             ageing: None,
-            now: Millis(1_000),
+            now: Elapsed(1_000),
             scans: 0,
             read: 0,
             next_id: 1,
@@ -156,7 +157,7 @@ impl World {
 
     pub(super) fn slow(&mut self, group: &str, until: u64) {
         if let Some(number) = self.groups.number(group) {
-            self.groups.slow(number, Millis(until), self.now).expect("it has a number");
+            self.groups.slow(number, Elapsed(until), self.now).expect("it has a number");
         }
         self.flush();
     }
@@ -196,7 +197,7 @@ impl World {
                 continue;
             };
             ready.extend(group.ready);
-            if group.recheck_at != Millis::NEVER {
+            if group.recheck_at != Elapsed::NEVER {
                 timers.insert((group.recheck_at, number));
             }
             if number == 0 {
@@ -204,7 +205,7 @@ impl World {
             }
             names.insert(number);
             assert_eq!(groups.number(&group.name), Some(Number(number)));
-            assert_eq!(group.is_open(), group.keep_until == Millis(0), "{group:?}");
+            assert_eq!(group.is_open(), group.keep_until == Elapsed(0), "{group:?}");
             if !group.is_open() {
                 idle.insert((group.keep_until, number));
             }

@@ -57,11 +57,11 @@ impl Bucket {
         batch: TaskId,
         is_back: bool,
     ) -> Result<(), Fault> {
-        let Some(found) = self.find(store, task)?.filter(|found| !found.state.phase.is_finished()) else {
+        let Some(found) = self.find(store, task)?.filter(|found| !found.state.phase().is_finished()) else {
             return Ok(());
         };
         let count = |counts: &mut BatchCounts| {
-            *counts.of_state(found.state.phase) += 1;
+            *counts.of_state(found.state.phase()) += 1;
             counts.cancelled = counts.cancelled.saturating_sub(is_back.into());
         };
         let Some(part) = self.count_in_part(store, batch, count)? else { return Ok(()) };
