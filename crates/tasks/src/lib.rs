@@ -83,6 +83,7 @@
 //! # Where to read on
 //! - Commands are defined in [`command`], encoded by `codec.rs`, and applied in `apply.rs`, with one file for
 //!   each.
+//! - Every state transition, and what it means for keys, dependents and batches: `lifecycle.rs`.
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
 //! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.

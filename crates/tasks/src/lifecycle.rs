@@ -1,4 +1,38 @@
-//! The life cycle of a task.
+//! The life cycle of a task. Every transition from one state to another is in this file.
+//!
+//! ```text
+//!  create ─▶ blocked ─▶ waiting ◀──▶ leased ─▶ done
+//!     └──────────────────▲   ▲         │
+//!                            └─ dead ◀─┘       any unfinished state ─▶ cancelled, expired or purged
+//! ```
+//! A command in `apply/` decides *whether* a task changes state. The functions here make the change, and inform each
+//! feature that depends on it:
+//!
+//! | transition | key | dependents | batch | schedule | waiting callers | event |
+//! |---|---|---|---|---|---|---|
+//! | `block` | (1) | (1) | (1) | (1) | (1) | (1) |
+//! | `remove_blocker` | (2) | (2) | (2) | (2) | (2) | updated |
+//! | `lease_one` | (2) | (2) | (2) | (2) | (2) | leased |
+//! | `wait_again`, `hold_up` | (2, 3) | (2) | (2) | (2) | (2) | from the command |
+//! | `die`, `kill` | kept (3) | told of a failure (4) | dead | may fire | told | dead |
+//! | `restore_dead` | (1) | (1) | (1) | may fire | (1) | (1) |
+//! | `revive` | still held | (4) | open again | (5) | told at its death | redriven |
+//! | `end`: done | window starts | told of a success | succeeded | may fire | told | acked |
+//! | `end`: otherwise | window starts | told of a failure | cancelled | may fire | told | cancelled, expired |
+//! | `purge_one` | free at once | told of a failure | cancelled | may fire | told | cancelled |
+//!
+//! 1. The task is new, so nothing waits for it yet. Its creation takes the key, joins the batch and emits the event.
+//! 2. These features do not distinguish between blocked, waiting and leased tasks.
+//! 3. If a newer task waits for the key, `workflow/unique_keys.rs` decides first which of the two continues.
+//! 4. Dependents with `OnFailure::Wait` ignore deaths and redrives. All others are told only once.
+//! 5. A schedule looks at its last task again before it fires.
+//!
+//! # Invariants
+//! - Replicas compare the order of their writes, so the order of the steps in each function is a released format.
+//! # Not here
+//! - The index rows of each state: `lifecycle/index.rs`.
+//! - What remains of a finished task: `lifecycle/retention.rs`, `lifecycle/recent.rs` and `lifecycle/tombstones.rs`.
+//! - Rebuilding a lost state: `salvage/tasks.rs`.
 
 pub(crate) mod attempt_info;
 pub(crate) mod attempts;
@@ -14,3 +48,483 @@ mod status;
 pub(crate) mod tombstones;
 
 pub(crate) use status::{LeaseTerm, Status};
+
+use std::fmt::Display;
+
+use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
+
+use crate::bucket::Bucket;
+use crate::clock::Elapsed;
+use crate::codec::RawLease;
+use crate::command::OnFailure;
+use crate::events::event::{EventKind, Facts};
+use crate::fair::Number;
+use crate::health::Setback;
+use crate::queue::decrease;
+use crate::rows::stored_texts::StoredText;
+use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
+use crate::workflow::dependencies::{Blocker, Ending, final_end};
+use crate::{Fault, Store};
+use index::{FoundTask, put_state};
+use notifications::Revocation;
+
+/// A waiting task that is due and could be leased, as its row describes it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidate {
+    /// The group of the task, if it has one. The scheduler has then already removed the task from the group's waiting
+    /// tasks.
+    pub(crate) group: Option<Number>,
+    pub(crate) priority: u8,
+    /// The due time of the task, by the wall clock. Waiting tasks are sorted by it.
+    pub(crate) place: Millis,
+    pub(crate) id: TaskId,
+    pub(crate) row: Scheduled,
+}
+
+/// Transitions between the open states.
+impl Bucket {
+    /// Stores a new task that has to wait for others.
+    pub(crate) fn block(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &mut State,
+        blockers: &[Blocker],
+        on_failure: OnFailure,
+    ) -> Result<(), Fault> {
+        debug_assert!(!blockers.is_empty(), "nothing would unblock the task");
+        state.status = Status::Blocked { blockers: blockers.len() as u32 };
+        self.add_edges(store, id, blockers, on_failure)?;
+        self.write_state(store, id, None, state, Texts::default());
+        self.queue_mut(state.queue)?.stats.blocked += 1;
+        Ok(())
+    }
+
+    /// Counts down the dependencies of a blocked task. After the last one, the task is waiting.
+    pub(crate) fn remove_blocker(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
+        let mut state = found.state;
+        let blockers = state
+            .blockers()
+            .checked_sub(1)
+            .ok_or_else(|| Fault::corrupt(format!("task {id} has more edges than it counts")))?;
+        let texts = self.texts(store, id)?;
+        if blockers > 0 {
+            state.status = Status::Blocked { blockers };
+            self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
+            return Ok(());
+        }
+
+        decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
+
+        // The task is due from now on. Otherwise it would seem to be late.
+        let now = self.time().wall;
+        // A task without a date or a delay does not wait for the time of its creation if the clock was set back.
+        let is_immediate = !state.is_dated && state.next_try == id.created_at();
+        let due = if is_immediate { now } else { state.next_try.max(now) }.min(Millis::MAX_NAMEABLE);
+        state.is_dated &= due == state.next_try;
+
+        state.status = Status::WAITING;
+        state.next_try = due;
+        self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
+        self.schedule(store, id, &FoundTask { state, has_state: true })?;
+        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
+    }
+
+    /// Leases a waiting task, and returns its new state.
+    #[inline]
+    pub(crate) fn lease_one(
+        &mut self,
+        store: &mut dyn Store,
+        candidate: &Candidate,
+        until: Elapsed,
+        command: &RawLease<'_>,
+    ) -> Result<State, Fault> {
+        let RawLease { consumer, owner, is_managed, .. } = *command;
+        let Candidate { group, priority, place, id, row } = *candidate;
+        let queue = id.queue();
+        let is_in_run = command.in_runs && group.is_some();
+        let mut state = State {
+            status: Status::Leased(LeaseTerm { until, deadline: Elapsed::NEVER }),
+            has_key: row.has_key,
+            queue,
+            priority,
+            // These hold if the task was never changed. Otherwise it has a state row, and they are replaced below.
+            deliver_at: place,
+            next_try: place,
+            is_dated: row.is_dated,
+            retry_at: None,
+            deliveries: 0,
+            failures: 0,
+            payload_bytes: row.payload_bytes,
+            token: self.next_token(),
+            ttl_at: row.ttl_at,
+            revision: 0,
+            result_bytes: None,
+            member: group.map_or(Member::None, Member::Leased),
+            policy: None,
+            interruptions: 0,
+            run: if is_managed { Run::Held } else { Run::Unmanaged },
+            takes_late_ack: false,
+            time_limit: Duration(0),
+            keep: Duration(0),
+            history: self.begin_attempt(History::default(), is_in_run),
+        };
+        self.unschedule(store, id, &state)?;
+
+        // The counts and limits of earlier attempts carry over.
+        if row.has_state {
+            let value = store
+                .get(&key::state(id))?
+                .ok_or_else(|| Fault::corrupt(format!("task {id} lost its state row")))?;
+            let (before, texts) = State::read(id, &value)?;
+            state.deliver_at = before.deliver_at;
+            state.deliveries = before.deliveries.saturating_add(1);
+            state.failures = before.failures;
+            state.policy = before.policy;
+            state.history = self.begin_attempt(before.history, is_in_run);
+            (state.interruptions, state.time_limit, state.keep) =
+                (before.interruptions, before.time_limit, before.keep);
+            // A task that must run alone may wait long for that. Its time begins when its consumer says so.
+            if !is_managed || state.interruptions < INTERRUPTIONS_TO_ISOLATE {
+                self.start_attempt(&mut state, is_managed)?;
+            }
+            state.revision = before.revision.saturating_add(1);
+            self.buffer.clear();
+            state.write(Texts { consumer, ..texts }, &mut self.buffer);
+            drop(value);
+            put_state(store, id, Some(&before), &state, &self.buffer);
+            if before.retry_at.is_some() {
+                store.delete(&key::retry(id));
+            }
+        } else {
+            state.deliveries = 1;
+            self.start_attempt(&mut state, is_managed)?;
+            self.write_state(store, id, None, &state, Texts { consumer, ..Texts::default() });
+        }
+
+        self.start_lease(store, id, &state, owner, true)?;
+        let stats = &mut self.queue_mut(queue)?.stats;
+        stats.deliveries += 1;
+        stats.redelivered += u64::from(state.deliveries > 1);
+        let shown_until = self.time().wall_at(state.lease().until);
+        self.emit(store, queue, id, EventKind::Leased, || Facts::delivered(&state, consumer, shown_until))?;
+        Ok(state)
+    }
+
+    /// Notes in `state` that a task waits for this duration, no matter whether the wall clock is set meanwhile.
+    /// Zero: it does not wait.
+    pub(crate) fn wait_out(&self, state: &mut State, wait: Duration) {
+        state.is_dated = false;
+        state.retry_at = match wait {
+            Duration(0) => None,
+            wait => Some((self.time().elapsed + wait).min(Elapsed::MAX_NAMEABLE)),
+        };
+    }
+
+    /// Puts a task back into its queue, so that it can be leased from `due` on. Returns that time, or the latest
+    /// possible date if `due` is later. `before` is the content of the task's state row, if it has one.
+    pub(crate) fn wait_again(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: Option<&State>,
+        state: &mut State,
+        due: Millis,
+        texts: Texts<'_>,
+    ) -> Result<Millis, Fault> {
+        let due = due.min(Millis::MAX_NAMEABLE);
+        state.status = Status::WAITING;
+        state.next_try = due;
+        self.get_in_line(store, id, before, state, texts)?;
+        Ok(due)
+    }
+
+    /// Puts a failed task of a serial group back to the front of its group, where the others have to wait for it. It
+    /// is tried again when the wall clock shows `until`, which is returned. If somebody sets the clock, it still
+    /// waits for the same duration.
+    pub(crate) fn hold_up(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: Option<&State>,
+        state: &mut State,
+        until: Millis,
+        texts: Texts<'_>,
+    ) -> Result<Millis, Fault> {
+        let until = until.min(Millis::MAX_NAMEABLE);
+        let hold_end = self.time().elapsed_at(until);
+        state.status = Status::Waiting { holds_group_until: hold_end.nonzero() };
+        self.get_in_line(store, id, before, state, texts)?;
+        self.hold_group(store, id, state, hold_end)?;
+        Ok(until)
+    }
+
+    /// Puts a task back into its queue, and writes its state.
+    fn get_in_line(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: Option<&State>,
+        state: &mut State,
+        texts: Texts<'_>,
+    ) -> Result<(), Fault> {
+        self.write_state(store, id, before, state, texts);
+        self.schedule(store, id, &FoundTask { state: *state, has_state: true })
+    }
+}
+
+/// Death and redrive.
+impl Bucket {
+    /// Makes an open task that is not leased dead, without an attempt.
+    pub(crate) fn kill(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        reason: StoredText<'_>,
+    ) -> Result<(), Fault> {
+        let mut texts = if found.has_state { self.texts(store, id)? } else { Default::default() };
+        texts.last_error = reason.to_string();
+
+        self.remove_from_indexes(store, id, &found.state)?;
+        let state = State { ttl_at: Millis::NEVER, retry_at: None, ..found.state };
+        self.die(store, id, found.has_state.then_some(&found.state), state, texts.as_texts())
+    }
+
+    /// Makes a task dead that has left the index of its state. `before` is its state row, if it has one.
+    pub(crate) fn die(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        before: Option<&State>,
+        mut state: State,
+        texts: Texts<'_>,
+    ) -> Result<(), Fault> {
+        self.count_in_batch(store, id, state.phase(), TaskState::Dead)?;
+        let now = self.time().wall;
+        state.status = Status::Dead { since: now };
+
+        // A task on its way to another queue must neither succeed here after all, nor be deleted before it is there.
+        let stays = self.refuse_if_moving(store, id)?.is_none();
+        state.takes_late_ack &= stays;
+        let kept = self.queue(state.queue)?.effective.dead_retention.filter(|_| stays);
+        let until = kept.map_or(Millis::NEVER, |kept| (now + kept).min(Millis::MAX_NAMEABLE));
+        self.set_ttl(store, id, &mut state, until);
+        self.write_state(store, id, before, &state, texts);
+
+        self.count_dead(store, id, &state)?;
+        self.notify_waiters(id, TaskState::Dead, None, || texts.last_error.to_owned());
+        self.notify_dependents(store, id, state.queue, Ending::Failed)?;
+        self.emit(store, state.queue, id, EventKind::Dead, || Facts::failed(&state, texts.last_error, None))
+    }
+
+    /// Stores an imported task that was dead when it was exported.
+    pub(crate) fn restore_dead(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut state: State,
+        since: Millis,
+        texts: Texts<'_>,
+    ) -> Result<(), Fault> {
+        state.status = Status::Dead { since };
+        let kept = self.queue(state.queue)?.effective.dead_retention;
+        let until = kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));
+        self.set_ttl(store, id, &mut state, until);
+        self.write_state(store, id, None, &state, texts);
+        self.count_dead(store, id, &state)
+    }
+
+    /// Gives a dead task a new set of attempts, and returns when the first one is due.
+    pub(crate) fn revive(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        dead: State,
+        delay: Duration,
+    ) -> Result<Millis, Fault> {
+        self.count_in_batch(store, id, TaskState::Dead, TaskState::Waiting)?;
+        let texts = self.texts(store, id)?;
+        self.remove_from_indexes(store, id, &dead)?;
+
+        let policy = self.policy_now(store, id, dead.queue)?;
+        let due = self.time().wall + delay;
+        let mut state = State {
+            failures: 0,
+            interruptions: 0,
+            takes_late_ack: false,
+            ttl_at: Millis::NEVER,
+            policy,
+            ..dead
+        };
+        self.wait_out(&mut state, delay);
+        let due = self.wait_again(store, id, Some(&dead), &mut state, due, texts.as_texts())?;
+        self.emit(store, state.queue, id, EventKind::Redriven, || Facts::due(due))?;
+        Ok(due)
+    }
+}
+
+/// Final transitions.
+impl Bucket {
+    pub(crate) fn cancel_one(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
+        self.end(store, id, found, TaskState::Cancelled, None)
+    }
+
+    /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set
+    /// if the scheduler no longer counts the task among the waiting tasks of that group.
+    pub(crate) fn expire(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        group: Option<Number>,
+    ) -> Result<(), Fault> {
+        let mut found: FoundTask = self
+            .find(store, id)?
+            .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
+        if found.state.phase().is_finished() {
+            return self.remove(store, id, &found);
+        }
+        if let Some(number) = group {
+            found.state.member = Member::Leased(number);
+        }
+        self.end(store, id, &found, TaskState::Expired, None)?;
+        let now = self.time().wall;
+        let queue = self.queue_mut(found.state.queue)?;
+        queue.health.outcomes.set_back(Setback::Expired, id, now);
+        Ok(())
+    }
+
+    /// Finishes an open or dead task as done, cancelled or expired.
+    pub(crate) fn end(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        outcome: TaskState,
+        result: Option<&[u8]>,
+    ) -> Result<(), Fault> {
+        self.end_because(store, id, found, outcome, result, None)
+    }
+
+    /// Like [`Bucket::end`], but stores `reason` as the task's last error.
+    pub(crate) fn end_because(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+        outcome: TaskState,
+        result: Option<&[u8]>,
+        reason: Option<&dyn Display>,
+    ) -> Result<(), Fault> {
+        let state = &found.state;
+        debug_assert!(!state.phase().is_finished(), "a task finishes only once");
+        self.emit_end(store, id, state, outcome)?;
+        self.notify_waiters(id, outcome, result, || reason.map(ToString::to_string).unwrap_or_default());
+
+        // A consumer knows about its own ack, and a success is too common to get a tombstone.
+        if outcome != TaskState::Done {
+            let has_expired = outcome == TaskState::Expired;
+            self.revoke(
+                store,
+                id,
+                state,
+                if has_expired { Revocation::Expired } else { Revocation::Cancelled },
+            )?;
+            let has_died = has_expired && state.phase() == TaskState::Dead;
+            self.write_tombstone(store, id, if has_died { TaskState::Dead } else { outcome });
+        }
+
+        // The key is in the task's body, so it must be freed before that may be deleted.
+        self.end_relationships(store, id, state.phase(), outcome)?;
+        self.free_key(store, id, state, true)?;
+
+        let ended = state.ended(outcome, self.time().wall, result);
+        self.retain_or_remove(store, id, found, ended, result, reason)?;
+        self.count_outcome(id, outcome)
+    }
+
+    /// Removes a task in any state. Unlike a cancelled task it is never kept, and its key is free at once. The caller
+    /// writes the tombstone, which can cover many tasks.
+    pub(crate) fn purge_one(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        found: &FoundTask,
+    ) -> Result<(), Fault> {
+        let state = &found.state;
+        if !state.phase().is_finished() {
+            self.revoke(store, id, state, Revocation::Cancelled)?;
+            self.notify_waiters(id, TaskState::Cancelled, None, String::new);
+            self.free_key(store, id, state, false)?;
+            self.end_relationships(store, id, state.phase(), TaskState::Cancelled)?;
+            self.count_outcome(id, TaskState::Cancelled)?;
+            self.emit_end(store, id, state, TaskState::Cancelled)?;
+        }
+        self.remove(store, id, found)
+    }
+
+    /// Reports a task's final outcome to its dependents and its batch.
+    #[inline]
+    fn end_relationships(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        from: TaskState,
+        outcome: TaskState,
+    ) -> Result<(), Fault> {
+        let ending = if outcome == TaskState::Done { Ending::Done } else { Ending::Failed };
+        if from == TaskState::Dead {
+            // The dependents that do not wait for a redrive were told when it died.
+            self.stop_moving(store, id)?;
+        } else {
+            self.notify_dependents(store, id, id.queue(), ending)?;
+        }
+        if self.version >= ClusterVersion::SECOND {
+            self.notify_dependents(store, final_end(id), id.queue(), ending)?;
+        }
+        self.count_in_batch(store, id, from, outcome)
+    }
+
+    #[inline]
+    fn count_outcome(&mut self, id: TaskId, outcome: TaskState) -> Result<(), Fault> {
+        let stats = &mut self.queue_mut(id.queue())?.stats;
+        match outcome {
+            TaskState::Done => stats.acked += 1,
+            TaskState::Cancelled => stats.cancelled += 1,
+            TaskState::Expired => stats.expired += 1,
+            open => unreachable!("{open} is not an outcome"),
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Returns the state of this task after it has ended at the wall time `at`.
+    fn ended(&self, outcome: TaskState, at: Millis, result: Option<&[u8]>) -> Self {
+        let mut history = self.history;
+        let is_cut_short = history.is_unrecorded && outcome != TaskState::Done;
+        if is_cut_short {
+            history.run_micros = history.micros_until(at);
+        }
+        let result_bytes = result.map(|result| result.len() as u32);
+        Self {
+            status: Status::Finished { outcome, at },
+            ttl_at: Millis::NEVER,
+            result_bytes,
+            retry_at: None,
+            history,
+            ..*self
+        }
+    }
+}

@@ -23,7 +23,6 @@ impl Bucket {
         }
         self.end(store, id, &FoundTask { state: *state, has_state: true }, TaskState::Done, result)?;
         self.failpoint("ack", state.queue)?;
-        self.queue_mut(state.queue)?.stats.acked += 1;
         Ok(Settled::Acked)
     }
 }

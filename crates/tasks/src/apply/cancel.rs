@@ -1,11 +1,10 @@
 //! Cancel: ends tasks that have not finished yet. If a consumer is working on one, it learns of this when it
 //! settles.
 
-use z4_types::{TaskId, TaskState};
+use z4_types::TaskId;
 
 use crate::bucket::Bucket;
 use crate::command::Target;
-use crate::lifecycle::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::{Fault, Store};
 
@@ -27,16 +26,5 @@ impl Bucket {
             Ok((id, found)) => self.cancel_one(store, id, &found).map(Ok),
             Err(refusal) => Ok(Err(refusal)),
         }
-    }
-
-    pub(crate) fn cancel_one(
-        &mut self,
-        store: &mut dyn Store,
-        id: TaskId,
-        found: &FoundTask,
-    ) -> Result<(), Fault> {
-        self.end(store, id, found, TaskState::Cancelled, None)?;
-        self.queue_mut(found.state.queue)?.stats.cancelled += 1;
-        Ok(())
     }
 }

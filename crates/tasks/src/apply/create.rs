@@ -16,7 +16,6 @@ use crate::clock::Elapsed;
 use crate::codec::{Item, List, RawCreate, Reader, put_item};
 use crate::command::{Condition, OnConflict, OnFailure, Retry};
 use crate::events::event::{EventKind, Facts};
-use crate::lifecycle::Status;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::request_ids::EarlierRequest;
@@ -335,8 +334,7 @@ impl Bucket {
         self.add_ttl(store, id, state.ttl_at);
         match item.after.filter(|_| !blockers.is_empty()) {
             Some(after) => {
-                state.status = Status::Blocked { blockers: blockers.len() as u32 };
-                self.block(store, id, &state, blockers, after.on_failure)?;
+                self.block(store, id, &mut state, blockers, after.on_failure)?;
             }
             None => {
                 // Leases and acks do not read the body, so they must find these two in the state.

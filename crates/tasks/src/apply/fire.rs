@@ -10,7 +10,7 @@
 
 use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{Duration, Millis, PlantedBug, TaskId, TaskState};
+use z4_types::{Duration, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::{Item, Reader, cut, put_item};
@@ -178,8 +178,7 @@ impl Bucket {
             let found = self
                 .find(store, open)?
                 .ok_or_else(|| Fault::corrupt("the last task of a schedule is open, but does not exist"))?;
-            self.end(store, open, &found, TaskState::Cancelled, None)?;
-            self.queue_mut(number)?.stats.cancelled += 1;
+            self.cancel_one(store, open, &found)?;
         }
         task.due = Due::At(due);
         // The TTL counts from the time the task is due, so the jitter must not shorten it.

@@ -8,13 +8,12 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{ClusterVersion, Millis, Reader, Renewal, TaskId, TaskState, labels};
+use z4_types::{ClusterVersion, Reader, Renewal, TaskId, TaskState, labels};
 
 use crate::bucket::Bucket;
 use crate::codec::{Item, put_item};
 use crate::command::{Import, NewTask, OnFailure, Past};
 use crate::events::event::Facts;
-use crate::lifecycle::Status;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
@@ -143,8 +142,7 @@ impl Bucket {
         if blockers.is_empty() {
             self.resume(store, id, state, item.group, past)?;
         } else {
-            state.status = Status::Blocked { blockers: blockers.len() as u32 };
-            self.block(store, id, &state, &blockers, task.on_failure)?;
+            self.block(store, id, &mut state, &blockers, task.on_failure)?;
         }
 
         if let Some(batch) = batch {
@@ -217,13 +215,7 @@ impl Bucket {
     ) -> Result<(), Fault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
-            state.status = Status::Dead { since: past.at };
-            let kept = self.queue(state.queue)?.effective.dead_retention;
-            let until =
-                kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));
-            self.set_ttl(store, id, &mut state, until);
-            self.write_state(store, id, None, &state, texts);
-            return self.count_dead(store, id, &state);
+            return self.restore_dead(store, id, state, past.at, texts);
         }
 
         // In a serial group, a task that has failed stays ahead of those that came after it.
@@ -240,12 +232,8 @@ impl Bucket {
             self.wait_again(store, id, None, &mut state, due, texts)?;
         }
 
-        let stats = &mut self.queue_mut(state.queue)?.stats;
-        match past.state {
-            TaskState::Done => stats.acked += 1,
-            TaskState::Cancelled => stats.cancelled += 1,
-            TaskState::Expired => stats.expired += 1,
-            _ => return Ok(()),
+        if !past.state.is_finished() {
+            return Ok(());
         }
         self.end(store, id, &FoundTask { state, has_state: true }, past.state, past.result.as_deref())
     }

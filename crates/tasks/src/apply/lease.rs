@@ -15,46 +15,30 @@
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::{
-    CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN,
-    LEASE_TASKS_MAX, TIME_LIMIT_SLACK_MS,
+    CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX,
+    TIME_LIMIT_SLACK_MS,
 };
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState};
+use z4_types::{Duration, Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::{BucketTime, Elapsed};
 use crate::codec::{RawLease, cut};
 use crate::containment::budget::WorkKind;
 use crate::counts::prompt::block_of;
-use crate::events::event::{EventKind, Facts};
 use crate::fair::{Groups, Number, ReadAhead};
 use crate::groups::chunks::GroupLine;
 use crate::groups::heads;
-use crate::health::Setback;
-use crate::lifecycle::index::{FoundTask, put_state};
-use crate::lifecycle::{LeaseTerm, Status};
+use crate::lifecycle::{Candidate, LeaseTerm, Status};
 use crate::outcome::{Leased, Outcome, Pick};
 use crate::queue::Line;
 use crate::rows::head::{First, Head, Point};
 use crate::rows::prefetch::{load, load_lines, load_tasks};
-use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
+use crate::rows::{Scheduled, State, key};
 use crate::{Fault, Read, Store};
 
 /// How many payload bytes of expired tasks one command ends. It chooses all tasks before it reads any of them, so it
 /// cannot stop when the work budget is used up. The `Advance` that is due ends the others.
 const EXPIRED_BYTES_MAX: u64 = 16 << 20;
-
-/// A waiting task that is due and could be leased, as its row describes it.
-#[derive(Debug, Clone, Copy)]
-struct Candidate {
-    /// The group of the task, if it has one. The scheduler has then already removed the task from the group's waiting
-    /// tasks.
-    group: Option<Number>,
-    priority: u8,
-    /// The due time of the task, by the wall clock. Waiting tasks are sorted by it.
-    place: Millis,
-    id: TaskId,
-    row: Scheduled,
-}
 
 /// How many tasks and bytes a `Lease` command may still lease.
 struct Budget {
@@ -153,13 +137,7 @@ impl Bucket {
             if candidate.row.ttl_at <= wall {
                 self.expire(store, candidate.id, candidate.group)?;
             } else {
-                picks.push(self.deliver(
-                    store,
-                    queue,
-                    &candidate,
-                    until,
-                    &RawLease { consumer, ..*command },
-                )?);
+                picks.push(self.deliver(store, &candidate, until, &RawLease { consumer, ..*command })?);
             }
             self.budget.end_step(store);
         }
@@ -254,80 +232,16 @@ impl Bucket {
         load_tasks(store, &Vec::from_iter(expired.map(|task| task.id)), |_| Some(self));
     }
 
-    /// Turns a waiting task into a leased one.
+    /// Leases a task, and describes it for its consumer.
     fn deliver(
         &mut self,
         store: &mut dyn Store,
-        queue: u32,
         candidate: &Candidate,
         until: Elapsed,
         command: &RawLease<'_>,
     ) -> Result<Pick, Fault> {
-        let RawLease { consumer, owner, is_managed, .. } = *command;
-        let Candidate { group, priority, place, id, row } = *candidate;
-        let is_in_run = command.in_runs && group.is_some();
-        let mut state = State {
-            status: Status::Leased(LeaseTerm { until, deadline: Elapsed::NEVER }),
-            has_key: row.has_key,
-            queue,
-            priority,
-            // These hold if the task was never changed. Otherwise it has a state row, and they are replaced below.
-            deliver_at: place,
-            next_try: place,
-            is_dated: row.is_dated,
-            retry_at: None,
-            deliveries: 0,
-            failures: 0,
-            payload_bytes: row.payload_bytes,
-            token: self.next_token(),
-            ttl_at: row.ttl_at,
-            revision: 0,
-            result_bytes: None,
-            member: group.map_or(Member::None, Member::Leased),
-            policy: None,
-            interruptions: 0,
-            run: if is_managed { Run::Held } else { Run::Unmanaged },
-            takes_late_ack: false,
-            time_limit: Duration(0),
-            keep: Duration(0),
-            history: self.begin_attempt(History::default(), is_in_run),
-        };
-        self.unschedule(store, id, &state)?;
-        if row.has_state {
-            let value = store
-                .get(&key::state(id))?
-                .ok_or_else(|| Fault::corrupt(format!("task {id} lost its state row")))?;
-            let (before, texts) = State::read(id, &value)?;
-            state.deliver_at = before.deliver_at;
-            state.deliveries = before.deliveries.saturating_add(1);
-            state.failures = before.failures;
-            state.policy = before.policy;
-            state.history = self.begin_attempt(before.history, is_in_run);
-            (state.interruptions, state.time_limit, state.keep) =
-                (before.interruptions, before.time_limit, before.keep);
-            // A task that must run alone may wait long for that. Its time begins when its consumer says so.
-            if !is_managed || state.interruptions < INTERRUPTIONS_TO_ISOLATE {
-                self.start_attempt(&mut state, is_managed)?;
-            }
-            state.revision = before.revision.saturating_add(1);
-            self.buffer.clear();
-            state.write(Texts { consumer, ..texts }, &mut self.buffer);
-            drop(value);
-            put_state(store, id, Some(&before), &state, &self.buffer);
-            if before.retry_at.is_some() {
-                store.delete(&key::retry(id));
-            }
-        } else {
-            state.deliveries = 1;
-            self.start_attempt(&mut state, is_managed)?;
-            self.write_state(store, id, None, &state, Texts { consumer, ..Texts::default() });
-        }
-        self.start_lease(store, id, &state, owner, true)?;
-        let stats = &mut self.queue_mut(queue)?.stats;
-        stats.deliveries += 1;
-        stats.redelivered += u64::from(state.deliveries > 1);
-        let shown_until = self.time().wall_at(state.lease().until);
-        self.emit(store, queue, id, EventKind::Leased, || Facts::delivered(&state, consumer, shown_until))?;
+        let Candidate { place, id, row, .. } = *candidate;
+        let state = self.lease_one(store, candidate, until, command)?;
         Ok(Pick {
             id,
             token: state.token,
@@ -352,37 +266,12 @@ impl Bucket {
 
     /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the
     /// task `may_wait` at its consumer, it gets a little longer.
-    pub(super) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
+    pub(crate) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
         if let Some(limit) = self.time_limit_of(state)? {
             let slack = Duration(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
             let deadline = (self.time().elapsed + limit + slack).min(Elapsed::MAX_NAMEABLE);
             state.status = Status::Leased(LeaseTerm { until: state.lease().until.min(deadline), deadline });
         }
-        Ok(())
-    }
-
-    /// Ends a task whose TTL is over, or deletes a dead or finished one that has been kept long enough. `group` is set
-    /// if the scheduler no longer counts the task among the waiting tasks of that group.
-    pub(crate) fn expire(
-        &mut self,
-        store: &mut dyn Store,
-        id: TaskId,
-        group: Option<Number>,
-    ) -> Result<(), Fault> {
-        let mut found: FoundTask = self
-            .find(store, id)?
-            .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
-        if found.state.phase().is_finished() {
-            return self.remove(store, id, &found);
-        }
-        if let Some(number) = group {
-            found.state.member = Member::Leased(number);
-        }
-        self.end(store, id, &found, TaskState::Expired, None)?;
-        let now = self.time().wall;
-        let queue = self.queue_mut(found.state.queue)?;
-        queue.stats.expired += 1;
-        queue.health.outcomes.set_back(Setback::Expired, id, now);
         Ok(())
     }
 }

@@ -23,10 +23,7 @@ use z4_types::{Millis, TaskId, TaskState, TaskStates};
 use crate::bucket::Bucket;
 use crate::codec::Malformed;
 use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, Target, WALK};
-use crate::events::event::{EventKind, Facts};
 use crate::groups::chunks;
-use crate::lifecycle::index::FoundTask;
-use crate::lifecycle::notifications::Revocation;
 use crate::lifecycle::recent::recent_tasks;
 use crate::outcome::{Purged, Refusal};
 use crate::rows::key;
@@ -153,20 +150,6 @@ impl Bucket {
             self.write_tombstone(store, id, TaskState::Cancelled);
         }
         self.purge_one(store, id, &found).map(Ok)
-    }
-
-    /// Removes a task. Unlike a cancelled one it is never kept, and its key is free at once.
-    fn purge_one(&mut self, store: &mut dyn Store, id: TaskId, found: &FoundTask) -> Result<(), Fault> {
-        let queue = id.queue();
-        if !found.state.phase().is_finished() {
-            self.revoke(store, id, &found.state, Revocation::Cancelled)?;
-            self.notify_waiters(id, TaskState::Cancelled, None, String::new);
-            self.free_key(store, id, &found.state, false)?;
-            self.record_finish(store, id, found.state.phase(), TaskState::Cancelled)?;
-            self.queue_mut(queue)?.stats.cancelled += 1;
-            self.emit(store, queue, id, EventKind::Cancelled, || Facts::ended(&found.state))?;
-        }
-        self.remove(store, id, found)
     }
 }
 

@@ -8,9 +8,7 @@ use z4_types::{Duration, Millis, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
-use crate::events::event::{EventKind, Facts};
 use crate::outcome::Refusal;
-use crate::rows::State;
 use crate::{Fault, Store};
 
 impl Bucket {
@@ -30,22 +28,6 @@ impl Bucket {
             return Ok(Err(refusal));
         }
 
-        self.count_in_batch(store, id, TaskState::Dead, TaskState::Waiting)?;
-        let texts = self.texts(store, id)?;
-        self.remove_from_indexes(store, id, &dead)?;
-        let policy = self.policy_now(store, id, dead.queue)?;
-        let due = self.time().wall + delay;
-        let mut state = State {
-            failures: 0,
-            interruptions: 0,
-            takes_late_ack: false,
-            ttl_at: Millis::NEVER,
-            policy,
-            ..dead
-        };
-        self.wait_out(&mut state, delay);
-        let due = self.wait_again(store, id, Some(&dead), &mut state, due, texts.as_texts())?;
-        self.emit(store, state.queue, id, EventKind::Redriven, || Facts::due(due))?;
-        Ok(Ok(due))
+        self.revive(store, id, dead, delay).map(Ok)
     }
 }

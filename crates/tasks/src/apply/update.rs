@@ -301,7 +301,7 @@ impl Bucket {
 
     /// Returns how many attempts a task has and how long it waits between them, from the present settings of its
     /// queue and from what its creator specified. Returns `None` if its body row contains the same values.
-    pub(super) fn policy_now(
+    pub(crate) fn policy_now(
         &self,
         store: &dyn Store,
         id: TaskId,

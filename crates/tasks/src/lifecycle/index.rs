@@ -186,7 +186,7 @@ impl Bucket {
             TaskState::Waiting => self.unschedule(store, id, state)?,
             TaskState::Leased => self.end_lease(store, state)?,
             TaskState::Dead => decrease(&mut self.queue_mut(state.queue)?.stats.dead, "dead")?,
-            TaskState::Blocked => self.unblock(store, id, state)?,
+            TaskState::Blocked => self.remove_edges(store, id, state)?,
             TaskState::Done | TaskState::Cancelled | TaskState::Expired => match state.history.recent_row {
                 Some(row) => self.forget_recent(store, id, row)?,
                 None => self.forget_finished(store, state.queue, state.retained_from(), id)?,

@@ -1,4 +1,4 @@
-//! The end of a task, and how long finished tasks are kept.
+//! How long finished tasks are kept.
 //!
 //! By default a queue keeps its latest finished tasks (`lifecycle/recent.rs`). With a retention, it keeps all of them for some
 //! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this.
@@ -21,17 +21,15 @@ use std::fmt::Display;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::AWAITED_RESULT_MS;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
+use z4_types::{Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
-use crate::lifecycle::Status;
 use crate::lifecycle::index::{FoundTask, delete_attempts};
-use crate::lifecycle::notifications::Revocation;
 use crate::queue::decrease;
 use crate::rows::head::{First, Head, locate};
 use crate::rows::{State, key};
-use crate::workflow::dependencies::{Ending, final_end, is_awaited};
+use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::{Fault, Read, Store};
 
 /// How many old finished tasks are deleted at the end of each log entry, in addition to two for each task that has
@@ -82,69 +80,31 @@ impl Finished {
     }
 }
 
-impl State {
-    /// Returns the state of this task after it has ended at the wall time `at`.
-    fn ended(&self, phase: TaskState, at: Millis, result: Option<&[u8]>) -> Self {
-        let mut history = self.history;
-        let is_cut_short = history.is_unrecorded && phase != TaskState::Done;
-        if is_cut_short {
-            history.run_micros = history.micros_until(at);
-        }
-        let result_bytes = result.map(|result| result.len() as u32);
-        Self {
-            status: Status::Finished { outcome: phase, at },
-            ttl_at: Millis::NEVER,
-            result_bytes,
-            retry_at: None,
-            history,
-            ..*self
-        }
-    }
-}
-
 impl Bucket {
-    /// Ends a task. It is kept with the state `phase` and the result, unless its queue keeps no finished tasks.
-    pub(crate) fn end(
+    /// Stores a task that has just reached the state `ended`, or deletes it if its queue keeps no finished tasks.
+    #[inline]
+    pub(super) fn retain_or_remove(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
         found: &FoundTask,
-        phase: TaskState,
-        result: Option<&[u8]>,
-    ) -> Result<(), Fault> {
-        self.end_because(store, id, found, phase, result, None)
-    }
-
-    /// Ends a task like [`Bucket::end`], and stores `reason` as its last error.
-    pub(crate) fn end_because(
-        &mut self,
-        store: &mut dyn Store,
-        id: TaskId,
-        found: &FoundTask,
-        phase: TaskState,
+        mut ended: State,
         result: Option<&[u8]>,
         reason: Option<&dyn Display>,
     ) -> Result<(), Fault> {
         let FoundTask { state, has_state } = found;
-        self.emit_end(store, id, state, phase)?;
-        self.notify_waiters(id, phase, result, || reason.map(ToString::to_string).unwrap_or_default());
-        if phase != TaskState::Done {
-            let why = if phase == TaskState::Expired { Revocation::Expired } else { Revocation::Cancelled };
-            self.revoke(store, id, state, why)?;
-            let has_died = state.phase() == TaskState::Dead && phase == TaskState::Expired;
-            self.write_tombstone(store, id, if has_died { TaskState::Dead } else { phase });
-        }
-        self.record_finish(store, id, state.phase(), phase)?;
-        self.free_key(store, id, state, true)?;
-
         let queue = self.queue(state.queue)?;
         let effective = &queue.effective;
+
+        // Recent tasks can be evicted within seconds, which is too soon for a result that a dependent will read.
         let has_no_retention = state.keep.0 == 0 && effective.keeps_recent;
         let is_result_awaited =
             result.is_some() && queue.stats.awaited > 0 && is_awaited(store, final_end(id))?;
-        let keep =
-            if is_result_awaited && has_no_retention { Duration(AWAITED_RESULT_MS) } else { state.keep };
-        let is_retained = keep.0 > 0 || effective.retention.age.0 > 0;
+        if is_result_awaited && has_no_retention {
+            ended.keep = Duration(AWAITED_RESULT_MS);
+        }
+
+        let is_retained = ended.keep.0 > 0 || effective.retention.age.0 > 0;
         let is_recent = !is_retained && effective.keeps_recent && self.policies.recent_bytes > 0;
         if !is_retained && !is_recent {
             return self.remove(store, id, found);
@@ -158,11 +118,11 @@ impl Bucket {
         self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
         self.ended += 1;
 
-        let mut ended = State { keep, ..state.ended(phase, self.time().wall, result) };
+        // Both branches change the state, so they come before it is written.
         if is_recent {
             self.add_recent(store, id, &mut ended, texts.bytes())?;
-        } else if keep.0 > 0 {
-            let until = (self.time().wall + keep).min(Millis::MAX_NAMEABLE);
+        } else if ended.keep.0 > 0 {
+            let until = (self.time().wall + ended.keep).min(Millis::MAX_NAMEABLE);
             self.set_ttl(store, id, &mut ended, until);
         }
         self.write_state(store, id, has_state.then_some(state), &ended, texts.as_texts());
@@ -177,28 +137,6 @@ impl Bucket {
             store.insert(&key::result(id), &self.buffer);
         }
         Ok(())
-    }
-
-    /// Tells the dependents and the batch of a task that it finishes.
-    #[inline]
-    pub(crate) fn record_finish(
-        &mut self,
-        store: &mut dyn Store,
-        id: TaskId,
-        from: TaskState,
-        to: TaskState,
-    ) -> Result<(), Fault> {
-        let ending = if to == TaskState::Done { Ending::Done } else { Ending::Failed };
-        if from == TaskState::Dead {
-            // The dependents that do not wait for a retry were told when it died.
-            self.stop_moving(store, id)?;
-        } else {
-            self.notify_dependents(store, id, id.queue(), ending)?;
-        }
-        if self.version >= ClusterVersion::SECOND {
-            self.notify_dependents(store, final_end(id), id.queue(), ending)?;
-        }
-        self.count_in_batch(store, id, from, to)
     }
 
     /// Keeps the result of a recent task for longer, because a dependent has come after its end.

@@ -110,7 +110,6 @@ impl Bucket {
             None,
             Some(&cut(&reason, REASON_BYTES_MAX)),
         )?;
-        self.queue_mut(id.queue())?.stats.cancelled += 1;
 
         // A window would refuse the task itself when it comes back. Cluster version 2 could also move a task that
         // shared its key, which then belongs to the other task.

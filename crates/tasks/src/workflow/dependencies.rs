@@ -42,9 +42,6 @@ use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 use crate::bucket::Bucket;
 use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
 use crate::command::{NewTask, OnFailure};
-use crate::events::event::{EventKind, Facts};
-use crate::lifecycle::Status;
-use crate::lifecycle::index::FoundTask;
 use crate::outcome::Refusal;
 use crate::queue::decrease;
 use crate::rows::stored_texts::StoredText;
@@ -231,12 +228,11 @@ impl Bucket {
         Ok(phase)
     }
 
-    /// Adds the rows of a new task that has to wait for others: its state, and an edge from each of the others.
-    pub(crate) fn block(
+    /// Adds an edge from each of a new task's open dependencies.
+    pub(crate) fn add_edges(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
-        state: &State,
         blockers: &[Blocker],
         on_failure: OnFailure,
     ) -> Result<(), Fault> {
@@ -252,13 +248,17 @@ impl Bucket {
                 self.queue_mut(predecessor.queue())?.stats.awaited += 1;
             }
         }
-        self.write_state(store, id, None, state, crate::rows::Texts::default());
-        self.queue_mut(state.queue)?.stats.blocked += 1;
+
         Ok(())
     }
 
     /// Removes the edges from other tasks to a blocked task, because it no longer waits for them.
-    pub(crate) fn unblock(&mut self, store: &mut dyn Store, id: TaskId, state: &State) -> Result<(), Fault> {
+    pub(crate) fn remove_edges(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        state: &State,
+    ) -> Result<(), Fault> {
         decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
         for predecessor in edges_to(store, id, usize::MAX)? {
             self.remove_edge(store, predecessor, id)?;
@@ -428,32 +428,9 @@ impl Bucket {
         if ending == Ending::Failed && on_failure != OnFailure::Run {
             let reason = StoredText::PredecessorFailed(task_of(predecessor));
             self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
-            self.queue_mut(found.state.queue)?.stats.cancelled += 1;
             return Ok(());
         }
-        let mut state = found.state;
-        let blockers = state
-            .blockers()
-            .checked_sub(1)
-            .ok_or_else(|| Fault::corrupt(format!("task {id} has more edges than it counts")))?;
-        let texts = self.texts(store, id)?;
-        if blockers > 0 {
-            state.status = Status::Blocked { blockers };
-            self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
-            return Ok(());
-        }
-        decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
-        // The task is due from now on. Otherwise it would seem to be late.
-        let now = self.time().wall;
-        // A task without a date or a delay does not wait for the time of its creation if the clock was set back.
-        let is_immediate = !state.is_dated && state.next_try == id.created_at();
-        let due = if is_immediate { now } else { state.next_try.max(now) }.min(Millis::MAX_NAMEABLE);
-        state.is_dated &= due == state.next_try;
-        state.status = Status::WAITING;
-        state.next_try = due;
-        self.write_state(store, id, Some(&found.state), &state, texts.as_texts());
-        self.schedule(store, id, &FoundTask { state, has_state: true })?;
-        self.emit(store, state.queue, id, EventKind::Updated, || Facts::placed(&state, None))
+        self.remove_blocker(store, id, &found)
     }
 }
 

@@ -309,7 +309,6 @@ impl Bucket {
         }
         let found = FoundTask { state: *leased, has_state: true };
         self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
-        self.queue_mut(leased.queue)?.stats.cancelled += 1;
         Ok(Some(due))
     }
 
