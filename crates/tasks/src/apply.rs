@@ -32,7 +32,6 @@ mod pause_schedule;
 mod purge;
 mod redrive;
 mod release;
-mod release_holds;
 mod renew;
 mod requeue;
 mod retroactive;

@@ -14,7 +14,7 @@
 //! # Caveats
 //! - After a [`Fault`], memory and rows may differ. The replica must roll back, and open its rows again.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,16 +28,21 @@ use crate::containment::budget::{WorkBudget, WorkKind};
 use crate::counts::tally::Tally;
 use crate::events::Streams;
 use crate::fair::Gate;
+use crate::groups::GroupIndex;
 use crate::groups::chunks::Chunks;
-use crate::lifecycle::lease_absence::Absence;
-use crate::lifecycle::notifications::News;
+use crate::lifecycle::lease_absence::LeaseAbsences;
+use crate::lifecycle::notifications::Notifications;
+use crate::lifecycle::retention::EvictionOrder;
 use crate::queue::Queue;
 use crate::queue::paused::Paused;
 use crate::queue::table::{QUEUES_PER_BUCKET_MAX, Queues};
+use crate::request_ids::RequestIds;
 use crate::rows::head::{Head, Point, locate, sooner};
 use crate::rows::{Meta, QueueRecord, key};
 use crate::schedule::slots::Slots;
 use crate::settings::{Effective, Policies};
+use crate::workflow::dependencies::PendingEndings;
+use crate::workflow::unique_keys::KeyWindows;
 use crate::{EndedAttempt, Fault, Read, Store};
 
 /// How much later than possible an idle shard may delete old data. Nobody waits for that, and each log entry costs a
@@ -119,84 +124,70 @@ pub(crate) struct Bucket {
     pub(crate) free: BTreeSet<u32>,
     /// The number of each queue, by the queue's name. Invariant: has every queue exactly once.
     pub(crate) names: BTreeMap<Box<str>, u32>,
-    /// How many queues, groups and schedules the other buckets of the shard have. Set while a command is applied.
-    pub(crate) elsewhere: Counts,
     /// The policies of the shard: settings for all queues whose name matches a pattern.
     pub(crate) policies: Arc<Policies>,
     /// The settings of a queue without settings of its own. Most queues share this value.
     pub(crate) standard: Arc<Effective>,
-    /// The queues that keep finished tasks, each with a time. Before that time, none of the queue's finished tasks
-    /// has to be deleted.
-    pub(crate) evictions: RefCell<BTreeSet<(Millis, u32)>>,
-    /// How many finished tasks were kept since the current log entry began. For each of them, the entry deletes a few
-    /// old ones.
-    pub(crate) ended: u32,
     /// The size of the recent tasks. Invariant: the sum over all queues.
     pub(crate) recent_bytes: u64,
-    /// The attempts that the current log entry has ended. The shard takes them at its end.
-    pub(crate) ended_attempts: Vec<EndedAttempt>,
     /// The formats that the shard writes. Set while a log entry is applied.
     pub(crate) version: ClusterVersion,
-    /// The queues that have groups. Invariant: exactly those whose `groups` is not `None`.
-    pub(crate) grouped: BTreeSet<u32>,
-    /// Queues in which tasks wait for a failed task although their group is not serial any more. See
-    /// `apply/release_holds.rs`.
-    pub(crate) needless_holds: BTreeSet<u32>,
-    /// The number of groups in all queues. Invariant: the sum of their `groups_counted`.
-    pub(crate) groups_open: usize,
     /// The queues whose records have to be written. Invariant: empty between entries, no duplicates.
-    pub(crate) dirty: Vec<u32>,
+    dirty: Vec<u32>,
     /// The queues in which a task may be due earlier than the leader knows. Invariant: no duplicates.
     pub(crate) touched: Vec<u32>,
-    /// What the last log entry did to the queues: how many tasks it created, delivered, and so on.
-    pub(crate) tallies: Vec<(u32, Tally)>,
-    /// What the leader must pass on after the last log entry.
-    pub(crate) news: Vec<News>,
-    /// The open tasks whose end is news. Only the leader has any.
-    pub(crate) watched: BTreeSet<TaskId>,
-    /// The leases that were spared, and have not changed since.
-    pub(crate) absences: BTreeMap<Token, Absence>,
     /// Where to find the lease that ends first.
     pub(crate) leases: Cell<Head>,
     /// Where to find the TTL that ends first.
     pub(crate) ttls: Cell<Head>,
-    /// Where to find the oldest request id that is remembered.
-    pub(crate) requests: Cell<Head>,
     /// The event streams of the queues.
     pub(crate) streams: Streams,
-    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`). `None`: not known.
-    pub(crate) endings: Cell<Option<bool>>,
-    /// Whether the current log entry has added notices for other buckets (see `link`).
-    pub(crate) has_new_notices: bool,
-    /// Whether the last log entry that used this bucket has added outgoing rows, or changed a batch.
-    pub(crate) has_new_jobs: bool,
-    /// Where to find the key of an ended task that becomes free first.
-    pub(crate) key_ends: Cell<Head>,
     /// The schedules of the queues in this bucket.
     pub(crate) slots: Slots,
     /// The rows that hold waiting tasks with a group, as far as the current log entry changes them.
     pub(crate) chunks: Chunks,
-    /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
-    pub(crate) remembered: u32,
     /// How much of this bucket's work budget the current log entry has used.
     pub(crate) budget: WorkBudget,
+    /// A buffer for building rows. The shard lends it to the bucket for each log entry, so that it is allocated only
+    /// once.
+    pub(crate) buffer: Vec<u8>,
+    /// The quarantine of the shard.
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) entry: EntryState,
+
+    // The fields of these types are private to their features.
+    pub(crate) request_ids: RequestIds,
+    pub(crate) key_windows: KeyWindows,
+    pub(crate) endings: PendingEndings,
+    pub(crate) notifications: Notifications,
+    pub(crate) evictions: EvictionOrder,
+    pub(crate) group_index: GroupIndex,
+    pub(crate) absences: LeaseAbsences,
+}
+
+/// What a bucket knows about the log entry that it is applying, or has just applied.
+#[derive(Debug, Default)]
+pub(crate) struct EntryState {
     /// Whether the current log entry uses this bucket.
     pub(crate) is_active: bool,
     /// Whether the current log entry has a command for this bucket.
     pub(crate) has_command: bool,
-    /// A buffer for building rows. The shard lends it to the bucket for each log entry, so that it is allocated only
-    /// once.
-    pub(crate) buffer: Vec<u8>,
-    /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
-    pub(crate) opened_at: Elapsed,
-    /// The quarantine of the shard.
-    pub(crate) quarantine: Arc<Quarantine>,
+    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `containment/culprit.rs` can find the bucket.
+    pub(crate) is_finishing: bool,
     /// The unit of work that is running. It stays set if the work fails.
     pub(crate) running: Option<WorkScope>,
     /// The queue whose record is being written. It stays set too.
     pub(crate) writing: Option<u32>,
-    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `containment/culprit.rs` can find the bucket.
-    pub(crate) is_finishing: bool,
+    /// How many queues, groups and schedules the other buckets of the shard have. Set while a command is applied.
+    pub(crate) elsewhere: Counts,
+    /// What the last log entry did to the queues: how many tasks it created, delivered, and so on.
+    pub(crate) tallies: Vec<(u32, Tally)>,
+    /// The attempts that the current log entry has ended. The shard takes them at its end.
+    pub(crate) ended_attempts: Vec<EndedAttempt>,
+    /// Whether the current log entry has added notices for other buckets (see `link`).
+    pub(crate) has_new_notices: bool,
+    /// Whether the last log entry that used this bucket has added outgoing rows, or changed a batch.
+    pub(crate) has_new_jobs: bool,
 }
 
 impl Bucket {
@@ -224,43 +215,28 @@ impl Bucket {
             meta,
             free: BTreeSet::new(),
             names: BTreeMap::new(),
-            elsewhere: Counts::default(),
             policies: Arc::clone(policies),
             standard: Arc::clone(standard),
-            evictions: RefCell::default(),
-            ended: 0,
             recent_bytes: 0,
-            ended_attempts: Vec::new(),
             version: ClusterVersion::FIRST,
-            grouped: BTreeSet::new(),
-            needless_holds: BTreeSet::new(),
-            groups_open: 0,
             dirty: Vec::new(),
             touched: Vec::new(),
-            tallies: Vec::new(),
-            news: Vec::new(),
-            absences: BTreeMap::new(),
-            watched: BTreeSet::new(),
             leases: Cell::new(Head::UNKNOWN),
             ttls: Cell::new(Head::UNKNOWN),
-            requests: Cell::new(Head::UNKNOWN),
             streams: Streams::default(),
-            endings: Cell::new(None),
-            has_new_notices: false,
-            has_new_jobs: false,
-            key_ends: Cell::new(Head::UNKNOWN),
             slots: Slots::open(id, store)?,
             chunks: Chunks::new(),
-            remembered: 0,
             budget: WorkBudget::default(),
-            is_active: false,
-            has_command: false,
             buffer: Vec::new(),
-            opened_at: now.elapsed,
             quarantine: Arc::default(),
-            running: None,
-            writing: None,
-            is_finishing: false,
+            request_ids: RequestIds::new(now.elapsed),
+            key_windows: KeyWindows::default(),
+            endings: PendingEndings::default(),
+            notifications: Notifications::default(),
+            evictions: EvictionOrder::default(),
+            group_index: GroupIndex::default(),
+            absences: LeaseAbsences::default(),
+            entry: EntryState::default(),
         };
         bucket.read_queues(store)?;
         bucket.read_settings(store)?;
@@ -286,11 +262,10 @@ impl Bucket {
             self.recent_bytes += record.recent.bytes;
             let kept = record.stats.finished > 0;
             let queue = Queue::from_record(record, Arc::clone(&self.standard), self.meta.latest);
-            if kept {
-                queue.evict_at.set(Some(Millis(0)));
-                self.evictions.get_mut().insert((Millis(0), number));
-            }
             self.queues[number] = Some(queue);
+            if kept {
+                self.evict_by(number, Some(Millis(0)));
+            }
         }
         self.free = self.queues.free().collect();
         Ok(())
@@ -312,7 +287,7 @@ impl Bucket {
     pub(crate) fn counts(&self) -> Counts {
         Counts {
             queues: self.names.len(),
-            groups: self.groups_open,
+            groups: self.group_index.count(),
             schedules: self.meta.schedules,
             recent_bytes: self.recent_bytes,
         }
@@ -320,21 +295,24 @@ impl Bucket {
 
     /// Begins to apply a log entry. `buffer` is used for building rows, and [`Bucket::finish`] returns it.
     pub(crate) fn begin(&mut self, time: Time, buffer: Vec<u8>) {
-        (self.is_active, self.has_command, self.buffer) = (true, false, buffer);
-        (self.ended, self.remembered) = (0, 0);
+        self.entry.is_active = true;
+        self.entry.has_command = false;
+        self.buffer = buffer;
+        self.evictions.begin_entry();
+        self.request_ids.begin_entry();
         self.budget = WorkBudget::default();
         self.set_time(time);
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
-        self.tallies.clear();
-        self.news.clear();
-        self.has_new_jobs = false;
+        self.entry.tallies.clear();
+        self.notifications.begin_entry();
+        self.entry.has_new_jobs = false;
     }
 
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that
     /// have changed. Deletes some old data if `cleans_up` is set. Returns the buffer.
     pub(crate) fn finish(&mut self, store: &mut dyn Store, cleans_up: bool) -> Result<Vec<u8>, Fault> {
-        self.is_finishing = true;
+        self.entry.is_finishing = true;
         self.metered(store, WorkKind::Background, |bucket, store| {
             bucket.release_some_holds(store)?;
             bucket.process_some_endings(store)
@@ -351,7 +329,7 @@ impl Bucket {
         self.write_closed_streams(store);
         self.write_records(store)?;
 
-        (self.is_active, self.is_finishing) = (false, false);
+        (self.entry.is_active, self.entry.is_finishing) = (false, false);
         Ok(std::mem::take(&mut self.buffer))
     }
 
@@ -436,8 +414,9 @@ impl Bucket {
         let mut deadlines = Deadlines { recheck, ..Deadlines::default() };
 
         if !self.quarantine.covers(WorkScope::Timers(self.id)) {
-            let at_once =
-                self.meta.moves.is_pending() || self.has_endings(store)? || !self.needless_holds.is_empty();
+            let at_once = self.meta.moves.is_pending()
+                || self.has_endings(store)?
+                || self.group_index.has_needless_holds();
             let lease = self.first_lease(store)?.map(|at| time.wall_at(at));
             deadlines.urgent = sooner(sooner(lease, self.first_ttl(store)?), at_once.then_some(time.wall));
         }
@@ -477,16 +456,6 @@ impl Bucket {
         )
     }
 
-    /// Returns when the oldest remembered request was made, in elapsed time.
-    pub(crate) fn first_request(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
-        let from = |(at, request): Point| {
-            key::eviction(self.id, Elapsed(at), z4_types::RequestId(request), key::Scope::Batch)
-        };
-        locate(store, &self.requests, from, &key::span(b'E', self.id)[1], |key| {
-            key::read_eviction(key).map(|(at, request, _)| (at.0, request.0))
-        })
-    }
-
     /// Returns a queue and its number by name, if it exists.
     pub(crate) fn named(&self, name: &str) -> Option<(u32, &Queue)> {
         let number = *self.names.get(name)?;
@@ -495,7 +464,7 @@ impl Bucket {
 
     /// Returns the number of queues in the shard if no more can be created, and `None` if there is room.
     pub(crate) fn queues_full(&self) -> Option<usize> {
-        let all = self.names.len() + self.elsewhere.queues;
+        let all = self.names.len() + self.entry.elsewhere.queues;
         (all >= QUEUES_PER_SHARD_MAX || self.names.len() >= QUEUES_PER_BUCKET_MAX).then_some(all)
     }
 
@@ -582,12 +551,12 @@ impl Bucket {
         let now = self.time().wall;
         for number in std::mem::take(&mut self.dirty) {
             let Some(queue) = &mut self.queues[number] else { continue };
-            self.writing = Some(number);
+            self.entry.writing = Some(number);
             queue.dirty = false;
             let counted = Tally::of(queue);
             let new = counted.since(std::mem::replace(&mut queue.told, counted));
             if new != Tally::default() {
-                self.tallies.push((number, new));
+                self.entry.tallies.push((number, new));
             }
             queue.steps.write(store, number, now)?;
             queue.prompt.write(store, number)?;
@@ -600,7 +569,7 @@ impl Bucket {
             store.put(&key::queue(number), &self.buffer);
             self.failpoint("record", number)?;
         }
-        self.writing = None;
+        self.entry.writing = None;
         if self.meta != self.stored {
             self.buffer.clear();
             self.meta.write(&mut self.buffer);

@@ -480,7 +480,7 @@ impl Bucket {
     }
 
     fn check_evictions(&self, store: &dyn Read) -> Result<(), String> {
-        let order = self.evictions.borrow();
+        let order = self.evictions.queues();
         let mut listed = 0;
         for (number, queue) in self.queues.iter() {
             let kept = queue.stats.finished > 0;
@@ -545,7 +545,7 @@ impl Bucket {
                 "the window of key {name} has two different ends"
             );
         }
-        check_head("key end", self.key_ends.get(), ends.first().map(|(key, _)| key), |key| {
+        check_head("key end", self.key_windows.head(), ends.first().map(|(key, _)| key), |key| {
             key::read_key_end(key).map(|(until, id)| (until.0, id.0))
         })
     }
@@ -589,7 +589,7 @@ impl Bucket {
             ensure!(at <= self.time().elapsed, "request {} was made in the future", request.0);
         }
         let first = evictions.first().map(|(key, _)| key);
-        check_head("eviction", self.requests.get(), first, |key| {
+        check_head("eviction", self.request_ids.head(), first, |key| {
             key::read_eviction(key).map(|(at, request, _)| (at.0, request.0))
         })?;
         Ok(())

@@ -212,7 +212,7 @@ pub(crate) struct Groups {
     /// The numbers of groups whose rows have to be written. May contain duplicates. Invariant: empty between log
     /// entries, and contains each group whose `is_dirty` is set.
     dirty: Vec<u32>,
-    /// Groups that still wait for a failed task although they are not serial any more (see `apply/release_holds.rs`).
+    /// Groups that still wait for a failed task although they are not serial any more (see `groups/release_holds.rs`).
     /// Invariant: contains all such groups, but may also contain others.
     needless_holds: BTreeSet<u32>,
     /// How long a task has to wait until it becomes more urgent by one priority. `None`: it never does.

@@ -12,8 +12,10 @@
 //!   groups, this takes a quarter of a second. An Advance can do it in smaller parts, see [`Bucket::next_recheck`].
 
 pub(crate) mod chunks;
+mod release_holds;
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use z4_types::limits::GROUPS_PER_SHARD_MAX;
 use z4_types::{Duration, Millis, PlantedBug, TaskId};
@@ -35,6 +37,36 @@ const FORGOTTEN_PER_ENTRY: usize = 256;
 /// there are at least this many such groups, an `Advance` command checks those whose time has come. If there are
 /// fewer, the next lease checks them.
 const RECHECKED_EARLY_FROM: usize = 10_000;
+
+/// Which of a bucket's queues have groups, and how many.
+#[derive(Debug, Default)]
+pub(crate) struct GroupIndex {
+    /// The queues that have groups. Invariant: exactly those whose `groups` is not `None`.
+    queues: BTreeSet<u32>,
+    /// Queues in which tasks wait for a failed task although their group is not serial any more. See
+    /// `groups/release_holds.rs`.
+    needless_holds: BTreeSet<u32>,
+    /// The number of groups in all queues. Invariant: the sum of their `groups_counted`.
+    count: usize,
+}
+
+impl GroupIndex {
+    pub(crate) fn queues(&self) -> &BTreeSet<u32> {
+        &self.queues
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(crate) fn has_needless_holds(&self) -> bool {
+        !self.needless_holds.is_empty()
+    }
+
+    pub(crate) fn add_needless_holds(&mut self, queue: u32) {
+        self.needless_holds.insert(queue);
+    }
+}
 
 impl Bucket {
     /// Reads the groups of all queues and their settings. The settings of the queues must have been read before.
@@ -94,12 +126,12 @@ impl Bucket {
         };
         let mut groups = Groups::rebuild(queue.effective.ageing, ahead_ms, rows, limits, now)?;
         if groups.first_needless_hold().is_some() {
-            self.needless_holds.insert(number);
+            self.group_index.needless_holds.insert(number);
         }
         queue.groups_counted = groups.len();
-        self.groups_open += groups.len();
+        self.group_index.count += groups.len();
         queue.groups = Some(Box::new(groups));
-        self.grouped.insert(number);
+        self.group_index.queues.insert(number);
         Ok(())
     }
 
@@ -120,12 +152,12 @@ impl Bucket {
             }
         });
         written?;
-        self.groups_open = self.groups_open - *groups_counted + groups.len();
+        self.group_index.count = self.group_index.count - *groups_counted + groups.len();
         *groups_counted = groups.len();
         if groups.is_empty() {
             delete_row(store, &key::group(number, 0))?;
             *all = None;
-            self.grouped.remove(&number);
+            self.group_index.queues.remove(&number);
         }
         Ok(())
     }
@@ -133,7 +165,7 @@ impl Bucket {
     /// Checks whether a task with this group can be created. Returns `None` if so. If the group is new and the
     /// shard has too many groups already, returns how many groups the shard has.
     pub(crate) fn groups_full(&self, number: u32, group: &str) -> Result<Option<usize>, Fault> {
-        let all = self.groups_open + self.elsewhere.groups;
+        let all = self.group_index.count + self.entry.elsewhere.groups;
         if all < GROUPS_PER_SHARD_MAX {
             return Ok(None);
         }
@@ -175,7 +207,7 @@ impl Bucket {
     ) -> Result<(Number, Option<Point>), Fault> {
         let (now, ahead_ms) = (self.time().elapsed, self.time().ahead_ms());
         let point = (state.next_try.0, id.0);
-        self.grouped.insert(state.queue);
+        self.group_index.queues.insert(state.queue);
         let queue = self.queue_mut(state.queue)?;
         let ageing = queue.effective.ageing;
         let groups = queue.groups.get_or_insert_with(|| Box::new(Groups::new(ageing, ahead_ms)));
@@ -189,7 +221,7 @@ impl Bucket {
             _ => return Err(Fault::corrupt(format!("the group of task {id} has no name"))),
         };
         let opened = groups.len().saturating_sub(before);
-        self.groups_open += opened;
+        self.group_index.count += opened;
         count_opened(self.queue_mut(state.queue)?, opened);
         Ok(joined)
     }
@@ -228,7 +260,7 @@ impl Bucket {
         self.chunks.write(store);
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
-        self.chunks.fronts.fit(self.groups_open, self.groups_open + self.elsewhere.groups);
+        self.chunks.fronts.fit(self.group_index.count, self.group_index.count + self.entry.elsewhere.groups);
     }
 
     /// Task ids contain a creation time and a counter. Returns a time and a counter such that no task with these or
@@ -338,7 +370,7 @@ impl Bucket {
 
     /// Returns the groups of all queues.
     fn all_groups(&self) -> impl Iterator<Item = &Groups> {
-        self.grouped.iter().filter_map(|number| self.queues.get(*number)?.groups.as_deref())
+        self.group_index.queues.iter().filter_map(|number| self.queues.get(*number)?.groups.as_deref())
     }
 
     /// Returns when the next group without tasks can be forgotten, in elapsed time.
@@ -356,7 +388,7 @@ impl Bucket {
     /// delivered now become ready. This changes only memory, not storage.
     pub(crate) fn recheck_groups(&mut self, limit: u32) {
         let now = self.time().elapsed;
-        for &number in &self.grouped {
+        for &number in &self.group_index.queues {
             let queue = self.queues[number].as_mut().and_then(|queue| queue.groups.as_deref_mut());
             if let Some(groups) = queue {
                 groups.recheck(now, limit as usize);
@@ -368,7 +400,7 @@ impl Bucket {
     pub(crate) fn forget_idle_groups(&mut self, limit: u32) -> Result<(), Fault> {
         let now = self.time().elapsed;
         let mut left = limit as usize;
-        for number in self.grouped.clone() {
+        for number in self.group_index.queues.clone() {
             let queue = self.queues[number].as_mut().and_then(|queue| queue.groups.as_deref_mut());
             let Some(groups) = queue else { continue };
             let forgotten = groups.forget(now, left);
@@ -387,12 +419,12 @@ impl Bucket {
             let numbers = groups.iter().map(|(number, _)| number.0).chain([0]);
             numbers.map(|group| key::group(number, group)).try_for_each(|key| delete_row(store, &key))?;
         }
-        self.groups_open -= std::mem::take(&mut queue.groups_counted);
+        self.group_index.count -= std::mem::take(&mut queue.groups_counted);
         for group in queue.group_settings.keys() {
             store.delete(&key::group_settings(number, group));
         }
-        self.grouped.remove(&number);
-        self.needless_holds.remove(&number);
+        self.group_index.queues.remove(&number);
+        self.group_index.needless_holds.remove(&number);
         Ok(())
     }
 }

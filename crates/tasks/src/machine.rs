@@ -210,7 +210,7 @@ impl Machine {
             self.moving.remove(&id);
             if self.active.contains(&id) {
                 let named = |&(number, tally)| Some((bucket.queues.get(number)?.name.clone(), tally));
-                self.released_tallies.extend(bucket.tallies.iter().filter_map(named));
+                self.released_tallies.extend(bucket.entry.tallies.iter().filter_map(named));
             }
             self.pending.get_mut().changed(id);
         }
@@ -430,7 +430,7 @@ impl Machine {
     /// Returns what the last log entry has done to each queue: how many tasks were created, delivered, and so on.
     pub fn tallies(&self) -> impl Iterator<Item = (&QueueName, Tally)> {
         let active = self.active.iter().filter_map(|id| self.buckets[usize::from(id.number())].as_deref());
-        let tallies = active.flat_map(|bucket| &bucket.tallies);
+        let tallies = active.flat_map(|bucket| &bucket.entry.tallies);
         let released = self.released_tallies.iter().map(|(queue, tally)| (queue, *tally));
         tallies.filter_map(|(number, tally)| Some((&self.queue(*number)?.name, *tally))).chain(released)
     }
@@ -444,7 +444,7 @@ impl Machine {
         run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
         self.visit(store, id, |bucket, store| {
-            bucket.has_command = true;
+            bucket.entry.has_command = true;
             bucket.metered(store, WorkKind::Command, run)
         })
     }
@@ -457,15 +457,15 @@ impl Machine {
         id: BucketId,
         run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        if !self.buckets[usize::from(id.number())].as_ref().is_some_and(|bucket| bucket.is_active) {
+        if !self.buckets[usize::from(id.number())].as_ref().is_some_and(|bucket| bucket.entry.is_active) {
             self.begin(store, id)?;
         }
         let bucket = self.buckets[usize::from(id.number())].as_deref_mut().expect("it has begun");
-        bucket.elsewhere = self.counts.minus(bucket.counts());
+        bucket.entry.elsewhere = self.counts.minus(bucket.counts());
         bucket.budget.entry_excess = self.entry_excess;
         let done = run(bucket, store)?;
         self.entry_excess = bucket.budget.entry_excess;
-        self.counts = bucket.elsewhere.plus(bucket.counts());
+        self.counts = bucket.entry.elsewhere.plus(bucket.counts());
         Ok(done)
     }
 
@@ -499,8 +499,8 @@ impl Machine {
         for at in finished..self.active.len() {
             let id = self.active[at];
             let buffer = self.visit(store, id, |bucket, store| {
-                let cleans_up = bucket.has_command || others > 0;
-                others -= usize::from(cleans_up && !bucket.has_command);
+                let cleans_up = bucket.entry.has_command || others > 0;
+                others -= usize::from(cleans_up && !bucket.entry.has_command);
                 bucket.finish(store, cleans_up)
             })?;
             if buffer.capacity() > self.buffer.capacity() {
@@ -509,8 +509,8 @@ impl Machine {
             self.pending.get_mut().changed(id);
             let place = &mut self.buckets[usize::from(id.number())];
             let bucket = place.as_deref_mut().expect("it has begun");
-            self.ended_attempts.extend(std::mem::take(&mut bucket.ended_attempts));
-            self.has_new_notices |= std::mem::take(&mut bucket.has_new_notices);
+            self.ended_attempts.extend(std::mem::take(&mut bucket.entry.ended_attempts));
+            self.has_new_notices |= std::mem::take(&mut bucket.entry.has_new_notices);
             if !bucket.touched.is_empty() {
                 self.touched.push(id);
             }

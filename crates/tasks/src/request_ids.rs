@@ -12,12 +12,15 @@
 //! - Whether an answer still counts depends only on its age, and not on whether it has been deleted yet.
 //! - Each row with an answer has exactly one row in the index by age, from which old ones are found.
 
+use std::cell::Cell;
+
 use z4_machine::ReadExt as _;
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
+use crate::rows::head::{Head, Point, locate};
 use crate::rows::key::{self, Scope};
 use crate::rows::{Remembered, write_list, write_run};
 use crate::{Fault, Read, Store};
@@ -38,6 +41,31 @@ pub(crate) enum EarlierRequest {
     Unknown,
 }
 
+/// A bucket's in-memory state for request ids.
+#[derive(Debug, Default)]
+pub(crate) struct RequestIds {
+    /// Where to find the oldest request id that is remembered.
+    head: Cell<Head>,
+    /// How many request ids the current log entry has remembered. For each of them, the entry deletes a few old ones.
+    stored_in_entry: u32,
+    /// When this bucket was opened, in elapsed time. Used by a planted bug, which forgets older request ids.
+    opened_at: Elapsed,
+}
+
+impl RequestIds {
+    pub(crate) fn new(opened_at: Elapsed) -> Self {
+        Self { opened_at, ..Self::default() }
+    }
+
+    pub(crate) fn begin_entry(&mut self) {
+        self.stored_in_entry = 0;
+    }
+
+    pub(crate) fn head(&self) -> Head {
+        self.head.get()
+    }
+}
+
 impl Bucket {
     /// Looks up a request id, to find out whether the request is a repeated one.
     pub(crate) fn recall(
@@ -51,7 +79,8 @@ impl Bucket {
         };
         let remembered = Remembered::read(&value)?;
         let stale = remembered.at + Duration(REQUEST_WINDOW_MS) <= self.time().elapsed;
-        let stale = stale || PlantedBug::DedupLostAtRestart.is_on() && remembered.at <= self.opened_at;
+        let stale =
+            stale || PlantedBug::DedupLostAtRestart.is_on() && remembered.at <= self.request_ids.opened_at;
         Ok(if stale { EarlierRequest::TooOld(remembered.at) } else { EarlierRequest::Answered(remembered) })
     }
 
@@ -83,13 +112,13 @@ impl Bucket {
         } else {
             store.insert(&eviction, &[]);
         }
-        self.requests.get_mut().inserted((now.0, request.0));
-        self.remembered += 1;
+        self.request_ids.head.get_mut().inserted((now.0, request.0));
+        self.request_ids.stored_in_entry += 1;
     }
 
     /// Deletes some stored answers to requests that are too old to be needed, at the end of a log entry.
     pub(crate) fn evict_some(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
-        let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.remembered);
+        let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.request_ids.stored_in_entry);
         self.evict(store, limit).map(|_| ())
     }
 
@@ -124,7 +153,7 @@ impl Bucket {
         store: &dyn Store,
         limit: u32,
     ) -> Result<Vec<(Elapsed, RequestId, Scope)>, Fault> {
-        let (at, request) = self.requests.get().low();
+        let (at, request) = self.request_ids.head.get().low();
         let from = key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
         let last = self.time().elapsed - Duration(REQUEST_WINDOW_MS);
         let mut found = Vec::new();
@@ -145,6 +174,15 @@ impl Bucket {
         scope: Scope,
     ) {
         store.delete(&key::eviction(self.id, at, request, scope));
-        self.requests.get_mut().deleted((at.0, request.0));
+        self.request_ids.head.get_mut().deleted((at.0, request.0));
+    }
+
+    /// Returns when the oldest remembered request was made, in elapsed time.
+    pub(crate) fn first_request(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
+        let from =
+            |(at, request): Point| key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
+        locate(store, &self.request_ids.head, from, &key::span(b'E', self.id)[1], |key| {
+            key::read_eviction(key).map(|(at, request, _)| (at.0, request.0))
+        })
     }
 }

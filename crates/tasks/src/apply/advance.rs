@@ -5,7 +5,7 @@
 //!
 //! 1. End tasks whose TTL is over. This comes first, so that they are not delivered once more.
 //! 2. End leases that have expired. Their tasks have failed or are interrupted (`no_report.rs`).
-//! 3. Let go of groups that wait for a failed task although their order is no longer strict (`release_holds.rs`).
+//! 3. Let go of groups that wait for a failed task although their order is no longer strict (`groups/release_holds.rs`).
 //! 4. Tell tasks that others, which they had to wait for, have ended.
 //! 5. Delete old data: request ids, keys of ended tasks, finished tasks and events. This comes last, after the other
 //!    steps of all buckets.
@@ -21,9 +21,8 @@ use crate::bucket::Bucket;
 use crate::clock::{BucketTime, Elapsed};
 use crate::outcome::Settled;
 use crate::rows::head::{Point, collect_due};
-use crate::rows::prefetch::{load, load_tasks};
+use crate::rows::prefetch::load_tasks;
 use crate::rows::{LeaseRow, State, key};
-use crate::workflow::unique_keys::{Holder, read_end};
 use crate::{Fault, Store};
 
 /// What an `Advance` command has done in one bucket.
@@ -102,7 +101,7 @@ impl Bucket {
         let more = self.first_ttl(store)?.is_some_and(|at| at <= wall)
             || self.first_lease(store)?.is_some_and(|at| at <= elapsed)
             || self.has_endings(store)?
-            || !self.needless_holds.is_empty();
+            || self.group_index.has_needless_holds();
         Ok(Advanced { rows: limit - left, dead, more })
     }
 
@@ -121,32 +120,6 @@ impl Bucket {
         left -= self.remove_events(store, left)?;
         self.forget_idle_groups(left)?;
         Ok(limit - left)
-    }
-
-    /// Deletes up to `limit` keys of ended tasks, which stayed reserved for some time after the end and are now
-    /// free. Returns how many.
-    fn evict_keys(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
-        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
-        let now = self.time().elapsed;
-        let ends = collect_due(
-            store,
-            &self.key_ends,
-            from,
-            &key::span(b'Z', self.id)[1],
-            now,
-            limit,
-            |key, value| {
-                let (until, id) = key::read_key_end(key)?;
-                Ok(((until.0, id.0), (Holder { id, until, next: None }, read_end(value)?.to_owned())))
-            },
-        )?;
-        if store.is_cold() {
-            load(store, ends.iter().map(|(ended, name)| key::task_key(ended.id.queue(), name)), |_, _| None);
-        }
-        for (ended, name) in &ends {
-            self.end_key_window(store, name, *ended)?;
-        }
-        Ok(ends.len() as u32)
     }
 
     /// Expires a task whose TTL is over, unless it is still needed.

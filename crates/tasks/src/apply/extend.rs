@@ -12,7 +12,6 @@ use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::cut;
 use crate::events::event::{EventKind, Facts};
-use crate::lifecycle::lease_absence::Absence;
 use crate::lifecycle::{LeaseTerm, Status};
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
@@ -104,14 +103,14 @@ impl Bucket {
     ) -> Result<Settled, Fault> {
         let at = self.lease_end(state, ttl)?.max(state.lease().until);
         let now = self.time().elapsed;
-        let earlier = self.absences.get(&state.token).map_or(Duration(0), |absence| absence.total(now));
+        let earlier = self.absences.total(state.token, now);
         let term = LeaseTerm { until: at, deadline: state.lease().deadline.max(at) };
         let spared = State { status: Status::Leased(term), ..*state };
         let settled = self.change_lease(store, id, state, &spared, None)?;
 
         // If the lease was long enough already, it has just been renewed, and its holder is not absent.
         if at > state.lease().until {
-            self.absences.insert(state.token, Absence { earlier, from: now, until: at });
+            self.absences.extend(state.token, earlier, now, at);
         }
         Ok(settled)
     }

@@ -99,7 +99,7 @@ impl Bucket {
         self.buffer.clear();
         notice.write(&mut self.buffer);
         store.insert(&key::notice(self.id, to, link), &self.buffer);
-        self.has_new_notices = true;
+        self.entry.has_new_notices = true;
         Ok(())
     }
 

@@ -27,7 +27,7 @@ impl Bucket {
         let requeue = match (step, all.pop_if(|last| last.is_running())) {
             (RequeueStep::Start(_), Some(_)) => return Ok(Err(Refusal::RequeueRunning(name.clone()))),
             (RequeueStep::Start(order), None) => {
-                self.has_new_jobs = true;
+                self.entry.has_new_jobs = true;
                 let before = self.next_id(number);
                 Requeue {
                     id: self.next_token().0,

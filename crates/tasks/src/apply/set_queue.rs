@@ -35,7 +35,7 @@ impl Bucket {
         let mut etag = before.revision;
         // A queue that this command creates gets a settings row, even if all settings are empty.
         if !exists || settings != before.settings {
-            self.has_new_jobs |= settings.has_webhook() != before.settings.has_webhook();
+            self.entry.has_new_jobs |= settings.has_webhook() != before.settings.has_webhook();
             etag = self.etag_after(etag);
             self.configure(store, number, |config| (config.settings, config.revision) = (settings, etag))?;
             self.tune_breaker(store, number)?;

@@ -32,7 +32,7 @@ impl Bucket {
                 let (queue, schedule) = named();
                 return Ok(Err(Refusal::ScheduleChanged { queue, schedule, etag: 0, given }));
             }
-            let all = self.meta.schedules + self.elsewhere.schedules;
+            let all = self.meta.schedules + self.entry.elsewhere.schedules;
             if all >= SCHEDULES_PER_SHARD_MAX {
                 return Ok(Err(Refusal::TooManySchedules(all)));
             }

@@ -33,7 +33,7 @@ impl Bucket {
                     | RawVerdict::Renew { .. }
                     | RawVerdict::Spare { .. }
             );
-            self.news.push(News::Unsettled(id, token, !keeps_lease));
+            self.notifications.push(News::Unsettled(id, token, !keeps_lease));
 
             // Hosts of 0.2.0 could not read the precise refusal.
             let is_known = self.version >= ClusterVersion::THIRD;

@@ -103,9 +103,9 @@ impl Seen {
         }
         ensure!(
             !machine.quarantine.is_empty()
-                || machine.endings.get().is_none_or(|known| known != self.endings.is_empty()),
+                || machine.endings.cached().is_none_or(|known| known != self.endings.is_empty()),
             "whether there are endings is {:?} in memory, but there are {}",
-            machine.endings.get(),
+            machine.endings.cached(),
             self.endings.len()
         );
         Ok(())

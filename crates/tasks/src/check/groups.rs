@@ -213,14 +213,14 @@ impl Bucket {
             check_head("prompt", head, first, |key| key::read_prompt(key).map(point_of))?;
         }
         ensure!(
-            grouped == self.grouped,
+            grouped == *self.group_index.queues(),
             "the queues with groups are {grouped:?} instead of {:?}",
-            self.grouped
+            self.group_index.queues()
         );
         ensure!(
-            open == self.groups_open,
+            open == self.group_index.count(),
             "there are {open} groups, but the bucket counts {}",
-            self.groups_open
+            self.group_index.count()
         );
         ensure!(stored.is_empty(), "{} rows of groups that do not exist", stored.len());
         ensure!(set.is_empty(), "{} groups have settings, but no queue", set.len());

@@ -95,18 +95,18 @@ impl Machine {
     /// Returns the unit of work to blame instead of `command`, if there is one.
     fn failed_unit(&self, command: Option<&Raw<'_>>) -> Option<WorkScope> {
         let buckets = || self.buckets.iter().flatten();
-        if let Some(unit) = buckets().find_map(|bucket| bucket.running) {
+        if let Some(unit) = buckets().find_map(|bucket| bucket.entry.running) {
             return Some(unit);
         }
 
         // At the end of an entry, a bucket writes the rows that it has buffered. That cannot be left out, so we blame
         // the work that may have changed them, one suspect per dry run. Many queues share the command for acks, timers
         // or notices, so that command is the last suspect.
-        let bucket = buckets().find(|bucket| bucket.is_finishing)?;
+        let bucket = buckets().find(|bucket| bucket.entry.is_finishing)?;
         let mut suspects = Vec::new();
-        let is_background = !bucket.has_command || matches!(command, Some(Raw::Advance { .. }));
+        let is_background = !bucket.entry.has_command || matches!(command, Some(Raw::Advance { .. }));
         if is_background || matches!(command, Some(Raw::Settle(_))) {
-            suspects.extend(bucket.writing.map(WorkScope::Queue));
+            suspects.extend(bucket.entry.writing.map(WorkScope::Queue));
         }
         if let Some(Raw::Link(LinkStep::Notify(notices))) = command {
             suspects

@@ -43,9 +43,9 @@ impl Bucket {
         if self.quarantine.covers(scope) {
             return Ok(None);
         }
-        let outer = self.running.replace(scope);
+        let outer = self.entry.running.replace(scope);
         let done = work(self)?;
-        self.running = outer;
+        self.entry.running = outer;
         Ok(Some(done))
     }
 
@@ -77,7 +77,7 @@ impl Bucket {
         for head in [&self.leases, &self.ttls, &self.slots.head] {
             head.set(Head::UNKNOWN);
         }
-        self.endings.set(None);
+        self.endings.invalidate();
     }
 }
 

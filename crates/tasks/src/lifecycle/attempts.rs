@@ -166,7 +166,7 @@ impl Bucket {
         if let Some(queue) = self.queues.get_mut(state.queue) {
             queue.health.ended(&ended, history.started_at, now);
         }
-        self.ended_attempts.push(ended);
+        self.entry.ended_attempts.push(ended);
         if !is_known {
             return Ok(());
         }

@@ -404,7 +404,7 @@ impl Bucket {
     /// [`Bucket::end_group_lease`] is called.
     pub(crate) fn remove_lease(&mut self, store: &mut dyn Store, state: &State) -> Result<(), Fault> {
         store.delete(&key::lease(self.id, state.lease().until, state.token));
-        self.absences.remove(&state.token);
+        self.absences.clear(state.token);
         self.leases.get_mut().deleted((state.lease().until.0, state.token.0.into()));
         let queue = self.queue_mut(state.queue)?;
         // Consumers may be waiting because the concurrency limit was reached. They have to look again.

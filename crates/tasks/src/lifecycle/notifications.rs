@@ -3,6 +3,8 @@
 //! They are kept only in memory, and only until the next entry. No row depends on them. Whoever misses one, for example
 //! because the leader has changed, finds out the same by asking.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_types::{QueueName, TaskId, TaskState, Token};
@@ -54,7 +56,7 @@ impl Machine {
         let mut news = Vec::new();
         for id in &self.active {
             if let Some(bucket) = &mut self.buckets[usize::from(id.number())] {
-                news.append(&mut bucket.news);
+                news.append(&mut bucket.notifications.pending);
             }
         }
         news
@@ -65,10 +67,29 @@ impl Machine {
     pub fn watch(&mut self, id: TaskId, is_watched: bool) {
         let Some(bucket) = &mut self.buckets[usize::from(id.bucket().number())] else { return };
         if is_watched {
-            bucket.watched.insert(id)
+            bucket.notifications.watched.insert(id)
         } else {
-            bucket.watched.remove(&id)
+            bucket.notifications.watched.remove(&id)
         };
+    }
+}
+
+/// A bucket's pending notifications, and the tasks that callers wait for.
+#[derive(Debug, Default)]
+pub(crate) struct Notifications {
+    /// What the leader must pass on after the last log entry.
+    pending: Vec<News>,
+    /// The open tasks whose end is news. Only the leader has any.
+    watched: BTreeSet<TaskId>,
+}
+
+impl Notifications {
+    pub(crate) fn begin_entry(&mut self) {
+        self.pending.clear();
+    }
+
+    pub(crate) fn push(&mut self, notification: News) {
+        self.pending.push(notification);
     }
 }
 
@@ -82,7 +103,7 @@ impl Bucket {
         why: Revocation,
     ) -> Result<(), Fault> {
         if state.phase() == TaskState::Leased {
-            self.news.push(News::Revoked(self.owner(store, id, state)?, state.token, why));
+            self.notifications.pending.push(News::Revoked(self.owner(store, id, state)?, state.token, why));
         }
         Ok(())
     }
@@ -96,9 +117,9 @@ impl Bucket {
         result: Option<&[u8]>,
         error: impl FnOnce() -> String,
     ) {
-        if self.watched.remove(&id) {
+        if self.notifications.watched.remove(&id) {
             let result = Some(Bytes::copy_from_slice(result.unwrap_or_default()));
-            self.news.push(News::Ended(id, TaskEnd { state, result, last_error: error() }));
+            self.notifications.pending.push(News::Ended(id, TaskEnd { state, result, last_error: error() }));
         }
     }
 }

@@ -250,8 +250,12 @@ impl Machine {
         }
         let goal = self.policies.recent_bytes - self.policies.recent_bytes / FREED_PART
             + self.quarantined_recent_bytes();
-        let ended: u32 =
-            self.active.iter().filter_map(|id| self.bucket(*id)).map(|bucket| bucket.ended).sum();
+        let ended: u32 = self
+            .active
+            .iter()
+            .filter_map(|id| self.bucket(*id))
+            .map(|bucket| bucket.evictions.kept_in_entry())
+            .sum();
         let mut left = TRIMMED_PER_ENTRY + 2 * ended;
 
         let buckets = self

@@ -17,6 +17,8 @@
 //! - Each entry deletes at most `EVICTIONS_PER_ENTRY` tasks, and two for each one that it has ended. So deleting
 //!   is faster than adding, but no entry takes long. `Advance` commands delete more.
 
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use z4_machine::ReadExt as _;
@@ -80,6 +82,31 @@ impl Finished {
     }
 }
 
+/// Which of a bucket's queues must delete a finished task next.
+#[derive(Debug, Default)]
+pub(crate) struct EvictionOrder {
+    /// The queues that keep finished tasks, each with a time. Before that time, none of the queue's finished tasks
+    /// has to be deleted.
+    queues: RefCell<BTreeSet<(Millis, u32)>>,
+    /// How many finished tasks were kept since the current log entry began. For each of them, the entry deletes a few
+    /// old ones.
+    kept_in_entry: u32,
+}
+
+impl EvictionOrder {
+    pub(crate) fn begin_entry(&mut self) {
+        self.kept_in_entry = 0;
+    }
+
+    pub(super) fn kept_in_entry(&self) -> u32 {
+        self.kept_in_entry
+    }
+
+    pub(crate) fn queues(&self) -> Ref<'_, BTreeSet<(Millis, u32)>> {
+        self.queues.borrow()
+    }
+}
+
 impl Bucket {
     /// Stores a task that has just reached the state `ended`, or deletes it if its queue keeps no finished tasks.
     #[inline]
@@ -116,7 +143,7 @@ impl Bucket {
         }
         self.remove_from_indexes(store, id, state)?;
         self.queue_mut(state.queue)?.stats.forget_payload(state.payload_bytes);
-        self.ended += 1;
+        self.evictions.kept_in_entry += 1;
 
         // Both branches change the state, so they come before it is written.
         if is_recent {
@@ -201,7 +228,7 @@ impl Bucket {
     /// Sets the time at which a queue must next delete a finished task. `None`: the queue has no finished tasks.
     pub(crate) fn evict_by(&self, number: u32, at: Option<Millis>) {
         let Some(queue) = &self.queues[number] else { return };
-        let mut order = self.evictions.borrow_mut();
+        let mut order = self.evictions.queues.borrow_mut();
         if let Some(before) = queue.evict_at.replace(at) {
             order.remove(&(before, number));
         }
@@ -214,7 +241,7 @@ impl Bucket {
     /// finished tasks than it may keep.
     pub(crate) fn first_eviction(&self, store: &dyn Read) -> Result<Option<(Millis, u32)>, Fault> {
         loop {
-            let first = self.evictions.borrow().first().copied();
+            let first = self.evictions.queues.borrow().first().copied();
             let Some((at, number)) = first else { return Ok(None) };
             let exact = self.evicts_at(store, number)?;
             if exact == at {
@@ -254,7 +281,7 @@ impl Bucket {
 
     /// Deletes some old finished tasks, at the end of a log entry.
     pub(crate) fn evict_some_finished(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
-        let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.ended);
+        let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.evictions.kept_in_entry);
         self.evict_finished(store, limit).map(|_| ())
     }
 

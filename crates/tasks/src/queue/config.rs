@@ -141,7 +141,7 @@ impl Bucket {
     fn tuned(&mut self, number: u32) -> Result<(), Fault> {
         let groups = self.queue_mut(number)?.groups.as_mut();
         if groups.is_some_and(|groups| groups.first_needless_hold().is_some()) {
-            self.needless_holds.insert(number);
+            self.group_index.add_needless_holds(number);
         }
         self.touch(number)
     }
@@ -170,7 +170,9 @@ impl Bucket {
             store.put(&key::config(number), &value);
             queue.config = Some(config);
         }
-        self.news.extend(news);
+        if let Some(news) = news {
+            self.notifications.push(news);
+        }
         self.resolve_and_tell(number)
     }
 
@@ -194,7 +196,7 @@ impl Bucket {
         let before = std::mem::replace(&mut self.policies, Arc::clone(policies));
         self.raise(store)?;
         if before.is_held && !policies.is_held {
-            self.has_new_notices = true;
+            self.entry.has_new_notices = true;
             self.queues.numbers().into_iter().try_for_each(|number| self.touch(number))?;
         }
         for number in self.queues.numbers() {

@@ -150,7 +150,7 @@ impl Machine {
     pub fn absence(&self, lease: &Lease, now: Time) -> Duration {
         let Some(bucket) = self.bucket(lease.id.bucket()) else { return Duration(0) };
         let elapsed = bucket.meta.time_at(now).elapsed;
-        bucket.absences.get(&lease.token).map_or(Duration(0), |absence| absence.total(elapsed))
+        bucket.absences.total(lease.token, elapsed)
     }
 
     /// Returns each bucket that is in use, with a token that is larger than those of all its leases.

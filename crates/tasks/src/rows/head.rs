@@ -43,7 +43,8 @@ impl IndexTime for Elapsed {
 }
 
 /// What we know about the first row of an index. This often saves us from searching for the row in storage.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The default is [`Head::UNKNOWN`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     /// The index has no row before this position. If `known` is set, it has one exactly at this position.
     low: Point,

@@ -33,6 +33,7 @@
 //! - A task still counts as blocked until the edges of its predecessors have been processed.
 //! - When a blocked task becomes due, its group is created even if the shard has too many groups already.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use z4_machine::ReadExt as _;
@@ -134,6 +135,23 @@ pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, Malformed> {
         [1] => Ok(Ending::Done),
         [2] => Ok(Ending::Failed),
         _ => Err(Malformed("unknown ending")),
+    }
+}
+
+/// Caches whether a bucket has endings, so that most entries need not scan for them.
+#[derive(Debug, Default)]
+pub(crate) struct PendingEndings {
+    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`). `None`: not known.
+    exist: Cell<Option<bool>>,
+}
+
+impl PendingEndings {
+    pub(crate) fn cached(&self) -> Option<bool> {
+        self.exist.get()
+    }
+
+    pub(crate) fn invalidate(&self) {
+        self.exist.set(None);
     }
 }
 
@@ -306,7 +324,7 @@ impl Bucket {
             let bound = TaskId::new(Millis(0), id.queue(), self.meta.next_counter);
             store.put(&key::ending(id, bound), &[ending as u8]);
             // A quarantine may hide the new row.
-            self.endings.set(self.quarantine.is_empty().then_some(true));
+            self.endings.exist.set(self.quarantine.is_empty().then_some(true));
         }
         Ok(())
     }
@@ -330,7 +348,7 @@ impl Bucket {
             )?;
             if !rows.is_empty() && !is_awaited(store, id)? {
                 rows.iter().for_each(|row| store.delete(row));
-                self.endings.set(None);
+                self.endings.invalidate();
             }
         }
         Ok(())
@@ -338,11 +356,11 @@ impl Bucket {
 
     /// Returns whether tasks have ended and those that wait for them must still be told.
     pub(crate) fn has_endings(&self, store: &dyn Read) -> Result<bool, Fault> {
-        if let Some(known) = self.endings.get() {
+        if let Some(known) = self.endings.exist.get() {
             return Ok(known);
         }
         let found = self.first_ending(store)?.is_some();
-        self.endings.set(Some(found));
+        self.endings.exist.set(Some(found));
         Ok(found)
     }
 
@@ -369,7 +387,7 @@ impl Bucket {
         let mut left = limit;
         while left > 0 && !self.budget.is_used_up() && self.has_endings(store)? {
             let Some((predecessor, bound, ending)) = self.first_ending(store)? else {
-                self.endings.set(Some(false));
+                self.endings.exist.set(Some(false));
                 break;
             };
 
@@ -399,7 +417,7 @@ impl Bucket {
             left -= done as u32;
             if all && done == found.len() {
                 store.delete(&key::ending(predecessor, bound));
-                self.endings.set(None);
+                self.endings.invalidate();
                 self.budget.end_step(store);
             }
         }

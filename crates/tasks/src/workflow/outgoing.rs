@@ -116,7 +116,10 @@ impl Machine {
 
     /// Returns the buckets to which the last entry has added such work.
     pub fn buckets_with_new_jobs(&self) -> impl Iterator<Item = BucketId> {
-        self.active.iter().copied().filter(|id| self.bucket(*id).is_some_and(|bucket| bucket.has_new_jobs))
+        self.active
+            .iter()
+            .copied()
+            .filter(|id| self.bucket(*id).is_some_and(|bucket| bucket.entry.has_new_jobs))
     }
 }
 
@@ -171,7 +174,7 @@ impl Bucket {
         let stats = &mut self.queue_mut(from)?.stats;
         stats.outgoing += 1;
         stats.outgoing_bytes += value.len() as u64;
-        self.has_new_jobs = true;
+        self.entry.has_new_jobs = true;
         Ok(())
     }
 

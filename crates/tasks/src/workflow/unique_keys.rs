@@ -30,6 +30,8 @@
 //! - Cluster version 2 could break the invariants by sending back a task that waited behind another. Its rows may
 //!   therefore name a dead next task, omit an open task, or have a stale window. Version 3 tolerates these (ADR-0070).
 
+use std::cell::Cell;
+
 use z4_machine::ReadExt as _;
 use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
 
@@ -40,7 +42,8 @@ use crate::codec::{Item, Malformed, RawKey, Reader};
 use crate::command::{Due, OnConflict, Target, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::outcome::Refusal;
-use crate::rows::head::{Point, locate};
+use crate::rows::head::{Head, Point, collect_due, locate};
+use crate::rows::prefetch::load;
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::{Fault, Read, Store};
@@ -124,6 +127,19 @@ pub(crate) fn take_unused_key(store: &mut dyn Store, queue: u32, name: &str, id:
 /// Reads a row of the index of reserved keys. The value of the row is the key.
 pub(crate) fn read_end(value: &[u8]) -> Result<&str, Malformed> {
     std::str::from_utf8(value).map_err(|_| Malformed("key end"))
+}
+
+/// A bucket's in-memory state for the keys that finished tasks still reserve.
+#[derive(Debug, Default)]
+pub(crate) struct KeyWindows {
+    /// Where to find the key of an ended task that becomes free first.
+    head: Cell<Head>,
+}
+
+impl KeyWindows {
+    pub(crate) fn head(&self) -> Head {
+        self.head.get()
+    }
 }
 
 impl Bucket {
@@ -403,7 +419,7 @@ impl Bucket {
         }
         store.put(&row, &ended.write());
         store.insert(&key::key_end(until, id), name.as_bytes());
-        self.key_ends.get_mut().inserted((until.0, id.0));
+        self.key_windows.head.get_mut().inserted((until.0, id.0));
         Ok(())
     }
 
@@ -412,7 +428,7 @@ impl Bucket {
     fn forget_key_end(&mut self, store: &mut dyn Store, holder: Holder) {
         let Holder { id, until, .. } = holder;
         store.delete(&key::key_end(until, id));
-        self.key_ends.get_mut().deleted((until.0, id.0));
+        self.key_windows.head.get_mut().deleted((until.0, id.0));
     }
 
     /// Deletes the rows of a key that was still reserved after the end of its task.
@@ -484,7 +500,7 @@ impl Bucket {
     /// Returns when the next reserved key becomes free, in elapsed time.
     pub(crate) fn first_key_end(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
         let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
-        locate(store, &self.key_ends, from, &key::span(b'Z', self.id)[1], |key| {
+        locate(store, &self.key_windows.head, from, &key::span(b'Z', self.id)[1], |key| {
             key::read_key_end(key).map(|(until, id)| (until.0, id.0))
         })
     }
@@ -502,5 +518,31 @@ impl Bucket {
         };
         let open = holder.filter(|holder| holder.is_open()).map(|holder| holder.id);
         Ok(open.ok_or_else(|| Refusal::KeyNotFound { queue: queue.clone(), key: name.into() }))
+    }
+
+    /// Deletes up to `limit` keys of ended tasks, which stayed reserved for some time after the end and are now
+    /// free. Returns how many.
+    pub(crate) fn evict_keys(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+        let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
+        let now = self.time().elapsed;
+        let ends = collect_due(
+            store,
+            &self.key_windows.head,
+            from,
+            &key::span(b'Z', self.id)[1],
+            now,
+            limit,
+            |key, value| {
+                let (until, id) = key::read_key_end(key)?;
+                Ok(((until.0, id.0), (Holder { id, until, next: None }, read_end(value)?.to_owned())))
+            },
+        )?;
+        if store.is_cold() {
+            load(store, ends.iter().map(|(ended, name)| key::task_key(ended.id.queue(), name)), |_, _| None);
+        }
+        for (ended, name) in &ends {
+            self.end_key_window(store, name, *ended)?;
+        }
+        Ok(ends.len() as u32)
     }
 }

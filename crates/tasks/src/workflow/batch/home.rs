@@ -132,7 +132,7 @@ impl Bucket {
         };
         batch.save(store, &key::batch(id));
         self.queue_mut(number)?.stats.batches += 1;
-        self.has_new_jobs = true;
+        self.entry.has_new_jobs = true;
         self.open_part(store, id)?;
 
         for (kind, callback) in [(Callback::Success, open.on_success), (Callback::End, open.on_end)] {
@@ -207,7 +207,7 @@ impl Bucket {
         }
 
         batch.save(store, &key::batch(id));
-        self.has_new_jobs = true;
+        self.entry.has_new_jobs = true;
         Ok(Ok(()))
     }
 

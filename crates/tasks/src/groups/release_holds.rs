@@ -33,14 +33,14 @@ impl Bucket {
 
     /// When a group is no longer serial, its tasks need not wait for a failed one any more. This puts up to `limit`
     /// such failed tasks back among the other waiting tasks, and returns how many they were.
-    pub(super) fn release_holds(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn release_holds(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
         let mut lifted = 0;
         while lifted < limit
             && !self.budget.is_used_up()
-            && let Some(&number) = self.needless_holds.first()
+            && let Some(&number) = self.group_index.needless_holds.first()
         {
             let Some(hold) = self.needless_hold(number) else {
-                self.needless_holds.remove(&number);
+                self.group_index.needless_holds.remove(&number);
                 continue;
             };
             let id = TaskId(hold.point.1);
@@ -58,10 +58,10 @@ impl Bucket {
         }
         // A replica that opens its rows now does not know of a queue in which nothing is left to do. So this one must
         // forget it, too.
-        while let Some(&number) = self.needless_holds.first()
+        while let Some(&number) = self.group_index.needless_holds.first()
             && self.needless_hold(number).is_none()
         {
-            self.needless_holds.remove(&number);
+            self.group_index.needless_holds.remove(&number);
         }
         Ok(lifted)
     }
