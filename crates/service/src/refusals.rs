@@ -68,6 +68,7 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::KeyTaken { id, .. }
         | Refusal::KeyLeased { id, .. }
         | Refusal::KeyUsed { id, .. }
+        | Refusal::KeyConflict { id, .. }
         | Refusal::KeyOutsideBatch { id, .. } => {
             Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
@@ -125,7 +126,10 @@ pub fn refused(why: &Refusal) -> Failure {
         Refusal::TaskBlocked { first, .. } => {
             Failure::new(Kind::Conflict, reason::TASK_BLOCKED, why.to_string()).with_task(*first)
         }
-        Refusal::AfterUnknown(id) | Refusal::AfterFuture(id) | Refusal::AfterElsewhere(id) => {
+        Refusal::AfterUnknown(id)
+        | Refusal::AfterForgotten(id)
+        | Refusal::AfterFuture(id)
+        | Refusal::AfterElsewhere(id) => {
             Failure::new(Kind::Conflict, reason::AFTER_UNKNOWN, why.to_string()).with_task(*id)
         }
         Refusal::AfterFailed(id) => {
@@ -142,7 +146,9 @@ pub fn refused(why: &Refusal) -> Failure {
         }
         Refusal::QueueHasJobs(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
         Refusal::BatchNotFound(_) => Failure::new(Kind::NotFound, reason::BATCH_NOT_FOUND, why.to_string()),
-        Refusal::BatchFinished(_) => Failure::new(Kind::Conflict, reason::BATCH_FINISHED, why.to_string()),
+        Refusal::BatchFinished(_) | Refusal::BatchNotRejoinable(_) => {
+            Failure::new(Kind::Conflict, reason::BATCH_FINISHED, why.to_string())
+        }
         Refusal::BatchTooWide(_) | Refusal::TooManyBatches(_) => {
             Failure::new(Kind::Conflict, reason::BATCH_LIMIT, why.to_string())
         }

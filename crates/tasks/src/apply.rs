@@ -49,6 +49,7 @@ use std::sync::Arc;
 use z4_machine::bug_log::WorkScope;
 use z4_types::{BUCKETS, BucketId, Time};
 
+use crate::apply::create::Arrival;
 use crate::bucket::Bucket;
 use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
 use crate::command::Target;
@@ -144,11 +145,11 @@ impl Machine {
         let (of, named) = (BucketId::of, BucketId::of_name);
         Ok(match command {
             Raw::Create(create) => self.one(store, named(create.queue), |bucket, store| {
-                bucket.create(store, create, &Standings::new())
+                bucket.create(store, create, &Standings::new(), Arrival::Push)
             })?,
             Raw::CreateLinked(standings, create) => {
                 self.one(store, named(create.queue), |bucket, store| {
-                    bucket.create(store, create, &standings)
+                    bucket.create(store, create, &standings, Arrival::Push)
                 })?
             }
             Raw::Import(import) => {

@@ -42,6 +42,7 @@ use crate::rows::{Meta, QueueRecord, key};
 use crate::schedule::slots::Slots;
 use crate::settings::{Effective, Policies};
 use crate::workflow::dependencies::PendingEndings;
+use crate::workflow::results::ResultReaders;
 use crate::workflow::unique_keys::KeyWindows;
 use crate::{EndedAttempt, Fault, Read, Store};
 
@@ -163,6 +164,7 @@ pub(crate) struct Bucket {
     pub(crate) evictions: EvictionOrder,
     pub(crate) group_index: GroupIndex,
     pub(crate) absences: LeaseAbsences,
+    pub(crate) result_readers: ResultReaders,
 }
 
 /// What a bucket knows about the log entry that it is applying, or has just applied.
@@ -236,6 +238,7 @@ impl Bucket {
             evictions: EvictionOrder::default(),
             group_index: GroupIndex::default(),
             absences: LeaseAbsences::default(),
+            result_readers: ResultReaders::default(),
             entry: EntryState::default(),
         };
         bucket.read_queues(store)?;
@@ -469,12 +472,12 @@ impl Bucket {
     }
 
     /// Returns the number of a queue. Creates the queue if it does not exist.
-    pub(crate) fn intern(&mut self, store: &mut dyn Store, name: &str) -> u32 {
+    pub(crate) fn intern(&mut self, store: &mut dyn Store, name: &str) -> Result<u32, Fault> {
         if let Some(&number) = self.names.get(name) {
-            return number;
+            return Ok(number);
         }
         // The bucket may have had queues that a rescue or a restore has forgotten.
-        self.meta.raise(self.policies.floor);
+        self.raise_counters(store)?;
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.meta.next_queue += 1;
             self.queues.grow()
@@ -489,7 +492,7 @@ impl Bucket {
         self.dirty.push(number);
         self.queues[number] = Some(queue);
         self.names.insert(name.into(), number);
-        number
+        Ok(number)
     }
 
     /// Deletes a queue that has no tasks. Another queue can get its number.

@@ -197,8 +197,8 @@ impl Bucket {
                     None => ensure!(holder.id == id, "another task has the key of task {id}"),
                     Some(_) if holder.id == id => {
                         ensure!(
-                            state.phase() == TaskState::Leased,
-                            "another task waits for the key of task {id}, which is not leased"
+                            matches!(state.phase(), TaskState::Leased | TaskState::Waiting),
+                            "another task waits for the key of task {id}, which cannot run"
                         );
                     }
                     Some(next) => {

@@ -16,6 +16,8 @@ pub(crate) use purge::{IN_GROUPS, KEYS, LEASED, WALK};
 pub use purge::{Purge, PurgeCursor};
 pub use schedule::{Fire, Firing, PauseSchedule, RunSchedule, SetSchedule, check_schedule_name};
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Duration, Priority, QueueName, RequestId, TaskId, Token};
@@ -281,6 +283,8 @@ pub struct Past {
     pub(crate) last_error: String,
     pub(crate) progress: String,
     pub(crate) result: Option<Vec<u8>>,
+    /// The tasks in its `after` that had succeeded already. Needs cluster version 3, unless it is empty.
+    pub done_dependencies: BTreeSet<TaskId>,
 }
 
 /// A command in a log entry. The types of the answers are in [`Outcome`](crate::outcome::Outcome).

@@ -38,6 +38,7 @@ pub(crate) mod attempt_info;
 pub(crate) mod attempts;
 pub(crate) mod backoff;
 pub(crate) mod cause;
+pub(crate) mod counter_ranges;
 pub(crate) mod index;
 pub(crate) mod lease_absence;
 pub(crate) mod lease_owner;
@@ -393,6 +394,11 @@ impl Bucket {
             .find(store, id)?
             .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
         if found.state.phase().is_finished() {
+            // Before its TTL, the task is being evicted because its queue has too many, which is a hard limit.
+            let is_due = found.state.ttl_at <= self.time().wall;
+            if is_due && self.keep_for_readers(store, id, &found)? {
+                return Ok(());
+            }
             return self.remove(store, id, &found);
         }
         if let Some(number) = group {
@@ -493,6 +499,7 @@ impl Bucket {
         if self.version >= ClusterVersion::SECOND {
             self.notify_dependents(store, final_end(id), id.queue(), ending)?;
         }
+        self.remove_result_reader(store, id)?;
         self.count_in_batch(store, id, from, outcome)
     }
 

@@ -434,8 +434,8 @@ pub enum Refusal {
     /// The new task names a task in `after` that has already failed. According to its `on_failure` policy, the new
     /// task would be cancelled at once.
     #[error(
-        "task {0} in `after` has failed: it is dead, or was cancelled or expired; redrive it first, or \
-         set on_failure to run"
+        "task {0} in `after` did not succeed: it is dead, or was cancelled, expired, moved or superseded; redrive it \
+         first, or set on_failure to run"
     )]
     AfterFailed(TaskId),
     /// The disk is nearly full, and the result of a task would need space. The host refuses this, not the state
@@ -597,4 +597,45 @@ pub enum Refusal {
         "a task on its way to this queue triggers a bug in z4, and waits for a fix; run `z4t bug-report`"
     )]
     RowQuarantined(RowId),
+    /// Merging with the task that has the key, or replacing it, would break a relationship (ADR-0072).
+    #[error("the key {key} is taken by task {id}, {conflict}")]
+    KeyConflict {
+        /// The key that is taken.
+        key: Box<str>,
+        /// The task that has the key.
+        id: TaskId,
+        /// What would be lost.
+        conflict: KeyConflict,
+    },
+    /// A task in `after` has finished, but its outcome is no longer known.
+    #[error(
+        "task {0} in `after` is no longer stored, and z4 cannot tell whether it succeeded; if you know that it did, \
+         remove it from `after`"
+    )]
+    AfterForgotten(TaskId),
+    /// An imported task was removed from this batch, which has finished since.
+    #[error(
+        "the task belongs to batch {0}, which has finished without it, so `on_success` would never fire; to run the \
+         task anyway, pass --without-batch, or remove its label z4.batch"
+    )]
+    BatchNotRejoinable(TaskId),
+}
+
+/// Why a task cannot share or take over the key of another task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+pub enum KeyConflict {
+    /// The two tasks have different dependencies.
+    #[error("which has different dependencies; give the same `after`, or use the key policy replace")]
+    Dependencies,
+    /// Replacing the task would fail its dependents.
+    #[error("which other tasks are waiting for; cancel it first, or use the key policy debounce or coalesce")]
+    Dependents,
+    /// The task is in a batch, and the new task is not in the same batch.
+    #[error(
+        "which belongs to a batch that this push does not; push into that batch, or wait until the task has ended"
+    )]
+    Batch,
+    /// Another task has the key that the redriven task has given up.
+    #[error("and this dead task needs it to run; redrive again when that task has finished, or cancel it")]
+    TakenWhileDead,
 }

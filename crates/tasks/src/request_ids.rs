@@ -129,6 +129,7 @@ impl Bucket {
         while evicted < limit && self.evictable(store)? {
             // This can take several rounds, because a scan finds the rows before they are deleted.
             let batch = self.collect_requests(store, limit - evicted)?;
+            self.summarize_tombstones(store, batch.iter().map(|&(_, request, scope)| (request, scope)))?;
             for &(at, request, scope) in &batch {
                 if scope == Scope::Notice {
                     self.raise_link_floor(store, TaskId(request.0))?;

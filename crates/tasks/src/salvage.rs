@@ -95,7 +95,8 @@ pub fn salvage(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Resul
             "a push of the last minutes may create its task again if it is repeated",
         );
     }
-    if shard.version >= ClusterVersion::SECOND && b"cegkpx".iter().any(|letter| rows.has_gap_in(&[*letter])) {
+    if shard.version >= ClusterVersion::SECOND && b"cegkpxy".iter().any(|letter| rows.has_gap_in(&[*letter]))
+    {
         losses.add("steps", "", "", "batches may be lost, and tasks on their way to a queue lost or doubled");
     }
     if [b"A", b"a", b"o"].iter().any(|letter| rows.has_gap_in(*letter)) {
@@ -155,6 +156,7 @@ fn rebuild(
     for letter in DERIVED {
         rows.clear(&prefix(*letter, id))?;
     }
+    crate::workflow::results::clear_readers(rows, id)?;
     let counted = queues::reset(rows, id, shard.time, floor, losses)?;
     other_rows::keep_whole_streams(rows, id, losses)?;
     other_rows::keep_reserved_keys(rows, id)?;
@@ -166,6 +168,11 @@ fn rebuild(
     tasks::index_all(rows, &mut bucket, traces, floor, losses)?;
     other_rows::index_schedules(rows, &mut bucket, losses)?;
     hand_over::count_again(rows, &mut bucket)?;
+
+    // Tombstones may be lost, so no task that is gone can count as done any more.
+    if has_gap(rows, id, b"Pl") {
+        bucket.skip_ids(rows, vec![(1, bucket.meta.next_counter - 1)])?;
+    }
     queues::balance(&mut bucket, &counted, losses)?;
 
     bucket.write_lines(rows);

@@ -75,26 +75,28 @@ async fn take_steps(batches: Batches<'_>, page: Vec<Batch>) -> Found {
     let hasty = || Batches(batches.0.until(batches.0.deadline.sooner(READ_TIMEOUT)));
     let first = hasty().parts(&page).await;
 
+    let version = batches.0.handle().registry().upgrade.current.cluster();
     let mut steps = Vec::new();
     let mut ending = Vec::new();
     let mut unconfirmed = Vec::new();
     for (batch, parts) in page.into_iter().zip(first) {
         let Ok(parts) = parts else { continue };
-        for step in batch.next_steps(&parts) {
-            if let BatchStep::Ended { .. } = step {
-                ending.push(batch.clone());
-                unconfirmed.push((batch.id, step, parts.clone()));
-            } else {
-                steps.push(batches.step(batch.id, step));
-            }
+        let next = batch.next_steps(&parts, version);
+        if next.iter().any(BatchStep::needs_confirmation) {
+            unconfirmed.push((batch.id, next, parts));
+            ending.push(batch);
+        } else {
+            steps.extend(next.into_iter().map(|step| batches.step(batch.id, step)));
         }
     }
 
     // These go first, to leave a redrive as little time as possible.
     let second = hasty().parts(&ending).await;
-    for ((id, step, before), now) in unconfirmed.into_iter().zip(second) {
+    for ((id, next, before), now) in unconfirmed.into_iter().zip(second) {
         if now.is_ok_and(|now| now == before) {
-            steps.insert(0, batches.step(id, step));
+            for step in next {
+                steps.insert(0, batches.step(id, step));
+            }
         }
     }
 

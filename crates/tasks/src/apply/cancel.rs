@@ -1,10 +1,10 @@
 //! Cancel: ends tasks that have not finished yet. If a consumer is working on one, it learns of this when it
 //! settles.
 
-use z4_types::TaskId;
+use z4_types::{ClusterVersion, TaskId};
 
 use crate::bucket::Bucket;
-use crate::command::Target;
+use crate::command::{Target, Which};
 use crate::outcome::Refusal;
 use crate::{Fault, Store};
 
@@ -22,9 +22,19 @@ impl Bucket {
         store: &mut dyn Store,
         target: &Target,
     ) -> Result<Result<(), Refusal>, Fault> {
-        match self.target(store, target)? {
-            Ok((id, found)) => self.cancel_one(store, id, &found).map(Ok),
-            Err(refusal) => Ok(Err(refusal)),
+        let (id, found) = match self.target(store, target)? {
+            Ok(task) => task,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+
+        // A key can name two tasks. The second one would run as soon as the first is cancelled.
+        let names_key = self.version >= ClusterVersion::THIRD && matches!(target.which, Which::Key { .. });
+        if names_key
+            && let Some(next) = self.next_with_key(store, id, &found.state)?
+            && let Some(behind) = self.find(store, next)?.filter(|behind| !behind.state.phase().is_finished())
+        {
+            self.cancel_one(store, next, &behind)?;
         }
+        self.cancel_one(store, id, &found).map(Ok)
     }
 }

@@ -30,12 +30,22 @@ use crate::{Fault, Store};
 /// In the stored answer to a batch, this stands in place of a task id if the task was refused.
 const REFUSED: TaskId = TaskId(0);
 
+/// How new tasks reach their queue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    /// From a client or an outbox.
+    Push,
+    /// From a bucket. Their batch already counts them, so it cannot refuse them.
+    FollowUp,
+}
+
 impl Bucket {
     pub(crate) fn create(
         &mut self,
         store: &mut dyn Store,
         command: RawCreate<'_>,
         standings: &Standings,
+        arrival: Arrival,
     ) -> Result<Outcome, Fault> {
         if self.has_old_links(store, standings)? {
             return Ok(Outcome::LinksTooOld);
@@ -102,11 +112,21 @@ impl Bucket {
                 in_a_row = false;
                 continue;
             }
+            if self.version >= ClusterVersion::THIRD
+                && arrival == Arrival::Push
+                && let Some(batch) = item.batch()
+                && !self.accepts_members(store, batch)?
+            {
+                created.push(Err(Refusal::BatchFinished(batch)));
+                in_a_row = false;
+                continue;
+            }
+
             // The queue is created here and not earlier, so that an empty batch or a repeated one creates none.
             let (number, effective) = match &queue {
                 Some((number, effective)) => (*number, effective),
                 None => {
-                    let number = self.intern(store, command.queue);
+                    let number = self.intern(store, command.queue)?;
                     self.tune_events(number)?;
                     let found = queue.insert((number, Arc::clone(&self.queue(number)?.effective)));
                     (number, &found.1)
@@ -171,15 +191,16 @@ impl Bucket {
         let mut replaced = None;
         let mut is_unused = false;
         if let Some(key) = &item.key {
-            match self.claim(store, number, key)? {
+            let claim = self.claim(store, number, key)?;
+            if let Claim::Kept(id) | Claim::Debounced(id) | Claim::Coalesced(id) = claim
+                && let Some(refusal) = self.refuse_merge(store, id, &item, standings)?
+            {
+                return Ok(Err(refusal));
+            }
+            match claim {
                 Claim::Unused => is_unused = true,
                 Claim::Free => {}
                 Claim::From(id) => replaced = self.find(store, id)?.map(|found| (id, found)),
-                Claim::Kept(id) | Claim::Debounced(id) | Claim::Coalesced(id)
-                    if self.is_outside(store, id, item.batch())? =>
-                {
-                    return Ok(Err(Refusal::KeyOutsideBatch { key: key.name.into(), id }));
-                }
                 Claim::Kept(id) => return Ok(Ok(Made { id, existed: true })),
                 ref claim @ (Claim::Debounced(id) | Claim::Coalesced(id)) => {
                     let mut item = item;
@@ -198,6 +219,15 @@ impl Bucket {
                 Claim::Refused(refusal) => return Ok(Err(refusal)),
             }
         }
+
+        // A dead task does not have to be cancelled: it can give up its key instead.
+        if let (Some(key), Some((id, found))) = (item.key, replaced)
+            && found.state.phase() != TaskState::Dead
+            && let Some(conflict) = self.replacement_conflict(store, id, &item)?
+        {
+            return Ok(Err(Refusal::KeyConflict { key: key.name.into(), id, conflict }));
+        }
+
         let going = replaced.map(|(id, _)| id);
         let blockers = match self.blockers(store, &item, going, standings, known_open)? {
             Ok(blockers) => blockers,
@@ -207,6 +237,8 @@ impl Bucket {
         if let Some(refusal) = self.too_many(number, effective, &item, leaves)? {
             return Ok(Err(refusal));
         }
+
+        // Nothing can refuse the task any more, so we can change rows.
         if let Some((id, found)) = replaced {
             known_open.remove(&id);
             known_open.remove(&final_end(id));
@@ -223,14 +255,6 @@ impl Bucket {
         Ok(Ok(self.create_one(store, number, effective, item, &blockers)?.into()))
     }
 
-    /// Returns whether a task is open, and `batch` would not wait for it.
-    fn is_outside(&self, store: &dyn Store, id: TaskId, batch: Option<TaskId>) -> Result<bool, Fault> {
-        if batch.is_none() || self.version < ClusterVersion::SECOND || self.batch_of(store, id)? == batch {
-            return Ok(false);
-        }
-        Ok(self.find(store, id)?.is_some_and(|found| !found.state.phase().is_finished()))
-    }
-
     /// Frees the key of a waiting or dead task for the `new` one.
     fn give_way(
         &mut self,
@@ -241,7 +265,11 @@ impl Bucket {
     ) -> Result<(), Fault> {
         // The other policies get here only for a dead task, and do not mean to give it up.
         let replaces = new.key.is_some_and(|key| key.on_conflict == OnConflict::Replace);
-        if !replaces && self.is_needed(store, id)? {
+        let is_needed =
+            self.is_needed(store, id)? && (!replaces || self.replacement_conflict(store, id, new)?.is_some());
+        // Cancelling a dead letter would stop it on its way to the dead-letter queue.
+        let is_moving = self.version >= ClusterVersion::THIRD && self.refuse_if_moving(store, id)?.is_some();
+        if is_needed || is_moving {
             return self.take_key_from(store, id, &found.state);
         }
 
@@ -250,6 +278,7 @@ impl Bucket {
         if let Some(batch) = common_batch {
             // The new task takes its place there, so the batch can still succeed.
             self.count_in_part(store, batch, |counts| counts.cancelled -= 1)?;
+            self.take_cancelled_member(store, batch, id)?;
         }
         Ok(())
     }
@@ -352,6 +381,7 @@ impl Bucket {
         let facts = || Facts { key: name, ..Facts::placed(&state, item.group) };
         self.emit(store, queue, id, EventKind::Created, facts)?;
 
+        self.add_result_reader(store, id, &item);
         if let Some(batch) = item.batch() {
             self.join_batch(store, id, batch, false)?;
         }

@@ -1,7 +1,7 @@
 //! Failures: what happens to a task after a nack or an expired lease. It is tried again, or it is dead.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{ClusterVersion, Duration, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::command::Retry;
@@ -57,6 +57,10 @@ impl Bucket {
         self.remove_lease(store, leased)?;
         if matches!(next_try, NextTry::Never) || state.failures >= max_attempts {
             self.end_group_lease(leased)?;
+            // A dead task must not hold up the newer task with its key.
+            if self.version >= ClusterVersion::THIRD && self.next_with_key(store, id, leased)?.is_some() {
+                state = self.without_key(store, id, state)?;
+            }
             self.move_if_wanted(store, id)?;
             self.queue_mut(state.queue)?.deaths += 1;
             self.die(store, id, Some(leased), state, texts)?;

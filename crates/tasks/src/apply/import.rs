@@ -18,6 +18,7 @@ use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Made, Outcome, Refusal};
 use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::workflow::batch::part::batch_part;
+use crate::workflow::dependencies::Blocker;
 use crate::workflow::unique_keys::{Claim, Holder, holder};
 use crate::{EventKind, Fault, Standings, Store};
 
@@ -39,14 +40,35 @@ impl Bucket {
         if let Some(queues) = self.queues_full().filter(|_| self.named(import.queue.as_str()).is_none()) {
             return Ok(Outcome::Created(vec![Err(Refusal::TooManyQueues(queues)); import.tasks.len()]));
         }
-        let queue = self.intern(store, import.queue.as_str());
+        let queue = self.intern(store, import.queue.as_str())?;
         self.tune_events(queue)?;
         let mut known_open = BTreeSet::new();
         let mut made = Vec::with_capacity(import.tasks.len());
-        self.each_within_budget(store, &Vec::from_iter(&import.tasks), |bucket, store, task| {
-            made.push(bucket.import_one(store, queue, task, &import.standings, &mut known_open)?);
-            Ok(())
-        })?;
+        let mut skipped = Vec::new();
+        self.each_within_budget(
+            store,
+            &Vec::from_iter(&import.tasks),
+            |bucket, store, line @ (task, past)| {
+                // The row is too large to be written for each task, but a dependent must see it.
+                if !task.after.is_empty() {
+                    bucket.skip_ids(store, std::mem::take(&mut skipped))?;
+                }
+                let next_counter = bucket.meta.next_counter;
+                let result = bucket.import_one(store, queue, line, &import.standings, &mut known_open)?;
+
+                // Tasks that are refused or missing from the file must not pass for tasks that were done.
+                let counter = past.id.counter();
+                match result {
+                    Ok(_) => skipped.push((next_counter, counter.saturating_sub(1))),
+                    Err(_) if counter < next_counter => skipped.push((counter, counter)),
+                    Err(_) => {}
+                }
+                made.push(result);
+                Ok(())
+            },
+        )?;
+        self.skip_ids(store, skipped)?;
+
         made.resize(import.tasks.len(), Err(Refusal::OverBudget));
         Ok(Outcome::Created(made))
     }
@@ -61,8 +83,9 @@ impl Bucket {
     ) -> Result<Result<Made, Refusal>, Fault> {
         let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
 
-        // A cancel that is undone must not spoil the batch. Other tasks leave it, or their follow-ups would be refused.
+        // A task that cannot join its batch loses the label, or its follow-ups would be refused.
         let batch = self.batch_to_rejoin(store, id, task)?;
+        let lost_batch = task.batch().filter(|_| batch.is_none() && !past.state.is_finished());
         let mut task = Cow::Borrowed(task);
         if batch != task.batch() && self.version >= ClusterVersion::SECOND {
             task.to_mut().metadata.retain(|(name, _)| name != labels::BATCH);
@@ -85,6 +108,14 @@ impl Bucket {
             return Ok(Err(Refusal::AfterUnknown(id)));
         }
 
+        // An undo must restore the batch too. Tasks from another cluster never had one here, so they can do without.
+        if let Some(batch) = lost_batch
+            && self.version >= ClusterVersion::THIRD
+            && self.may_have_failed(store, id)?
+        {
+            return Ok(Err(Refusal::BatchNotRejoinable(batch)));
+        }
+
         let ahead = self.ahead_with_key(store, queue, &task)?;
         if let Some(key) = &item.key
             && ahead.is_none()
@@ -93,7 +124,7 @@ impl Bucket {
         {
             return Ok(Err(refusal));
         }
-        let blockers = match self.blockers(store, &item, None, standings, known_open)? {
+        let blockers = match self.imported_blockers(store, &task, past, standings, known_open)? {
             Ok(blockers) => blockers,
             Err(refusal) => return Ok(Err(refusal)),
         };
@@ -111,7 +142,7 @@ impl Bucket {
 
         match (item.key, ahead) {
             (None, _) => {}
-            (Some(key), Some((holder, state))) if state.phase() == TaskState::Leased => {
+            (Some(key), Some((holder, state))) if self.can_have_next(state.phase()) => {
                 self.take_key_next(store, queue, key.name, holder, id);
             }
             (Some(key), ahead) => {
@@ -139,19 +170,23 @@ impl Bucket {
         let stats = &mut self.queue_mut(queue)?.stats;
         (stats.pushed, stats.bytes) = (stats.pushed + 1, stats.bytes + u64::from(state.payload_bytes));
         self.emit(store, queue, id, EventKind::Created, || Facts::placed(&state, item.group))?;
+        self.add_result_reader(store, id, &item);
         if blockers.is_empty() {
             self.resume(store, id, state, item.group, past)?;
         } else {
             self.block(store, id, &mut state, &blockers, task.on_failure)?;
         }
 
-        if let Some(batch) = batch {
-            self.join_batch(store, id, batch, true)?;
+        let is_unfinished = !blockers.is_empty() || !past.state.is_finished();
+        if let Some(batch) = batch.filter(|_| is_unfinished) {
+            let is_back =
+                self.version < ClusterVersion::THIRD || self.take_cancelled_member(store, batch, id)?;
+            self.join_batch(store, id, batch, is_back)?;
         }
         Ok(Ok(id.into()))
     }
 
-    /// Returns the unfinished batch that counts this task as cancelled.
+    /// Returns the batch of an imported task, if it can join that.
     fn batch_to_rejoin(
         &self,
         store: &dyn Store,
@@ -159,6 +194,9 @@ impl Bucket {
         task: &NewTask,
     ) -> Result<Option<TaskId>, Fault> {
         let Some(batch) = task.batch() else { return Ok(None) };
+        if self.version >= ClusterVersion::THIRD {
+            return Ok(self.accepts_members(store, batch)?.then_some(batch));
+        }
         let was_cancelled = self.phase(store, id)? == Some(TaskState::Cancelled);
         Ok(batch_part(store, self.id, batch)?.filter(|_| was_cancelled).map(|_| batch))
     }
@@ -177,6 +215,11 @@ impl Bucket {
             || holder(store, queue, &key.name)? != Some(Holder::open(ahead))
         {
             return Ok(None);
+        }
+
+        if self.version >= ClusterVersion::THIRD {
+            let state = self.find(store, ahead)?.map(|found| found.state);
+            return Ok(state.filter(|state| state.phase() != TaskState::Blocked).map(|state| (ahead, state)));
         }
 
         // One that has failed since and holds up its serial group would lose that place.
@@ -236,5 +279,22 @@ impl Bucket {
             return Ok(());
         }
         self.end(store, id, &FoundTask { state, has_state: true }, past.state, past.result.as_deref())
+    }
+
+    /// Returns the open dependencies of an imported task. Those that were done before its export stay done.
+    fn imported_blockers(
+        &mut self,
+        store: &mut dyn Store,
+        task: &NewTask,
+        past: &Past,
+        standings: &Standings,
+        known_open: &mut BTreeSet<TaskId>,
+    ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
+        let mut pending =
+            NewTask { after: task.after.clone(), on_failure: task.on_failure, ..NewTask::default() };
+        pending.after.retain(|id| !past.done_dependencies.contains(id));
+        let mut bytes = Vec::new();
+        put_item(&mut bytes, &pending);
+        self.blockers(store, &Item::read(&mut Reader::new(&bytes))?, None, standings, known_open)
     }
 }

@@ -12,8 +12,9 @@ use crate::command::OnFailure;
 use crate::machine::Machine;
 use crate::rows::key::{self, Scope};
 use crate::rows::{Meta, Remembered};
-use crate::workflow::dependencies::{Ending, read_linked_edge};
+use crate::workflow::dependencies::{Ending, read_linked_edge, task_of};
 use crate::workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
+use crate::workflow::results;
 use crate::{Fault, Read, Store};
 
 /// How many waiting tasks one `Notify` tells. This takes a few milliseconds.
@@ -40,6 +41,12 @@ impl Machine {
                 notices.retain(|notice| self.serves(notice.to));
                 let (mut handled, mut left) = (Vec::new(), TOLD_PER_NOTIFY);
                 for notice in notices {
+                    if notice.is_result_query() {
+                        let is_needed = results::has_reader(store, notice.to, notice.task)?;
+                        handled.push(Notice { is_done: !is_needed, ..notice });
+                        continue;
+                    }
+
                     let told = self.within(store, notice.to, |bucket, store| {
                         bucket.isolated(notice.scope(), |bucket| bucket.notify(store, notice, left))
                     })?;
@@ -60,6 +67,9 @@ impl Machine {
                     if store.get(&row)?.is_some() {
                         store.delete(&row);
                     }
+                    if notice.is_result_query() {
+                        results::unpin(store, *notice)?;
+                    }
                 }
                 Ok(LinkAnswer::Handled(notices))
             }
@@ -71,13 +81,14 @@ impl Bucket {
     fn link(&mut self, store: &mut dyn Store, task: TaskId, to: BucketId) -> Result<Standing, Fault> {
         match self.phase_for_dependent(store, task)? {
             None => return Ok(Standing::Unknown),
-            Some(TaskState::Done) => return Ok(Standing::Done),
+            Some(TaskState::Done) if self.is_outcome_forgotten(store, task_of(task))? => {
+                return Ok(Standing::Forgotten);
+            }
+            Some(TaskState::Done) => return self.pin_result(store, task, to).map(|()| Standing::Done),
             Some(TaskState::Dead | TaskState::Cancelled | TaskState::Expired) => return Ok(Standing::Failed),
             Some(TaskState::Waiting | TaskState::Leased | TaskState::Blocked) => {}
         }
-        // Links are numbered by the counter of the task ids, so the bound of an ending applies to them too.
-        let link = self.meta.next_counter;
-        self.meta.next_counter += 1;
+        let link = self.next_link();
         let dependent = TaskId::new(Millis(0), u32::from(to.number()) << 16, link);
         store.insert(&key::edge(task, dependent), &[on_failure_byte(OnFailure::Run)]);
         self.queue_mut(task.queue())?.stats.awaited += 1;
@@ -96,11 +107,25 @@ impl Bucket {
         self.remove_edge(store, task, dependent)?;
         let (to, link) = (dependent.bucket(), dependent.counter());
         let notice = Notice { task, to, link, bound: bound.counter(), is_done: ending == Ending::Done };
+        self.add_notice(store, notice);
+        if ending == Ending::Done {
+            self.pin_result(store, task, to)?;
+        }
+        Ok(())
+    }
+
+    /// Links are numbered by the counter of the task ids, so the bound of an ending applies to them too.
+    pub(crate) fn next_link(&mut self) -> u64 {
+        let link = self.meta.next_counter;
+        self.meta.next_counter += 1;
+        link
+    }
+
+    pub(crate) fn add_notice(&mut self, store: &mut dyn Store, notice: Notice) {
         self.buffer.clear();
         notice.write(&mut self.buffer);
-        store.insert(&key::notice(self.id, to, link), &self.buffer);
+        store.insert(&key::notice(self.id, notice.to, notice.link), &self.buffer);
         self.entry.has_new_notices = true;
-        Ok(())
     }
 
     /// Tells up to `limit` tasks that wait for the task of a notice. Returns how many.

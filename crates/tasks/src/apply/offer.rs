@@ -4,6 +4,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_machine::bug_log::WorkScope;
 use z4_types::{ClusterVersion, QueueName};
 
+use super::create::Arrival;
 use crate::bucket::Bucket;
 use crate::codec::{Stored as _, encode_create, read_create};
 use crate::command::NewTask;
@@ -40,14 +41,16 @@ impl Bucket {
         };
         let class = xxh3_64_with_seed(offer.queue.as_str().as_bytes(), source);
 
+        let arrival =
+            if matches!(offer.source, Source::Bucket(_)) { Arrival::FollowUp } else { Arrival::Push };
         let mut rows = Vec::new();
         for (row, task) in offer.rows {
             let create = |bucket: &mut Self| {
-                let made = bucket.create_single(store, &offer.queue, &task)?;
+                let made = bucket.create_single(store, &offer.queue, &task, arrival)?;
 
                 // A bad row of an outbox stays in its table. A follow-up has no such place, and must not vanish.
                 let is_bad = made.as_ref().is_err_and(|why| !why.will_pass());
-                if is_bad && matches!(offer.source, Source::Bucket(_)) {
+                if is_bad && arrival == Arrival::FollowUp {
                     return bucket.create_dead(store, &offer.queue, task);
                 }
                 Ok(made)
@@ -88,9 +91,10 @@ impl Bucket {
         store: &mut dyn Store,
         queue: &QueueName,
         task: &NewTask,
+        arrival: Arrival,
     ) -> Result<Result<Made, Refusal>, Fault> {
         let command = encode_create(queue, None, std::slice::from_ref(task));
-        match self.create(store, read_create(&command)?, &Standings::new())? {
+        match self.create(store, read_create(&command)?, &Standings::new(), arrival)? {
             Outcome::Created(mut made) => Ok(made.remove(0)),
             _ => unreachable!("a create without links has no other outcome"),
         }
@@ -103,9 +107,9 @@ impl Bucket {
         queue: &QueueName,
         mut task: NewTask,
     ) -> Result<Result<Made, Refusal>, Fault> {
-        let key = task.key.take().map(|key| key.name).unwrap_or_default();
+        let key = task.surrender_key(self.version).unwrap_or_default();
         task.after.clear();
-        let made = self.create_single(store, queue, &task)?;
+        let made = self.create_single(store, queue, &task, Arrival::FollowUp)?;
 
         // In a cancelled batch, it has ended already.
         if let Ok(Made { id, .. }) = made

@@ -28,6 +28,9 @@ impl Bucket {
             return Ok(Err(refusal));
         }
 
-        self.revive(store, id, dead, delay).map(Ok)
+        match self.reclaim_key(store, id, dead)? {
+            Ok(dead) => self.revive(store, id, dead, delay).map(Ok),
+            Err(refusal) => Ok(Err(refusal)),
+        }
     }
 }

@@ -46,7 +46,7 @@ impl Bucket {
     /// Raises all numbers to the floor of the policies.
     pub(crate) fn raise(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
         let floor = self.policies.floor;
-        if !self.meta.raise(floor) {
+        if !self.raise_counters(store)? {
             return Ok(());
         }
         for number in self.queues.numbers() {
@@ -70,5 +70,14 @@ impl Bucket {
             );
         }
         Ok(())
+    }
+
+    /// Raises the bucket's counters to the floor of the policies. Returns false if that was done before.
+    pub(crate) fn raise_counters(&mut self, store: &mut dyn Store) -> Result<bool, Fault> {
+        let first_skipped = self.meta.next_counter;
+        let is_raised = self.meta.raise(self.policies.floor);
+        // Lost tasks have such ids, and must not pass for tasks that were done.
+        self.skip_ids(store, vec![(first_skipped, self.meta.next_counter - 1)])?;
+        Ok(is_raised)
     }
 }

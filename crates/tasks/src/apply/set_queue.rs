@@ -28,7 +28,7 @@ impl Bucket {
         if let Some(queues) = self.queues_full().filter(|_| !exists) {
             return Ok(Err(Refusal::TooManyQueues(queues)));
         }
-        let number = self.intern(store, name);
+        let number = self.intern(store, name)?;
         let before = self.queue(number)?.config.as_deref().cloned().unwrap_or_default();
         let mut settings = before.settings.clone();
         settings.patch(&set.patch);

@@ -39,7 +39,7 @@ impl Bucket {
             if let Some(queues) = self.queues_full().filter(|_| !self.names.contains_key(queue.as_str())) {
                 return Ok(Err(Refusal::TooManyQueues(queues)));
             }
-            let number = self.intern(store, queue.as_str());
+            let number = self.intern(store, queue.as_str())?;
             self.tune_events(number)?;
             self.meta.schedules += 1;
             let etag = self.etag_after(0);

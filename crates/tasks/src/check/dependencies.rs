@@ -38,8 +38,8 @@ impl Seen {
             edges.insert(key::read_linked_edge(&key)?, read_linked_edge(&value)?.0);
         }
         for (key, value) in rows(store, b'o', bucket)? {
-            let Notice { task, to, link, bound, .. } = Notice::read_row(&value)?;
-            if key != key::notice(task.bucket(), to, link) || link >= bound {
+            let notice @ Notice { task, to, link, bound, .. } = Notice::read_row(&value)?;
+            if key != key::notice(task.bucket(), to, link) || (link >= bound && !notice.is_result_query()) {
                 return Err(Fault::corrupt(format!("the notice of link {link} does not fit its row")));
             }
         }

@@ -1,5 +1,7 @@
 //! The bytes of an import (`docs/FORMATS.md`, "Recovery").
 
+use std::collections::BTreeSet;
+
 use z4_types::{
     Malformed, Millis, Reader, TaskId, TaskState, put_len, put_long_bytes, put_long_text, put_u32, put_u64,
     put_u128,
@@ -7,9 +9,12 @@ use z4_types::{
 
 use super::fields::{owned_queue, put_queue, queue_name};
 use super::item::{Item, put_item};
-use super::link;
 use super::raw::IMPORT;
+use super::{Stored as _, link};
 use crate::command::{Import, Past};
+
+const HAS_RESULT: u8 = 1;
+const HAS_DONE_DEPENDENCIES: u8 = 2;
 
 impl Import {
     pub(super) fn put(&self, out: &mut Vec<u8>) {
@@ -26,8 +31,15 @@ impl Import {
             put_u32(out, past.failures);
             put_long_text(out, &past.last_error);
             put_long_text(out, &past.progress);
-            out.push(past.result.is_some().into());
+            let has_done = !past.done_dependencies.is_empty();
+            out.push(
+                if past.result.is_some() { HAS_RESULT } else { 0 }
+                    | if has_done { HAS_DONE_DEPENDENCIES } else { 0 },
+            );
             past.result.iter().for_each(|result| put_long_bytes(out, result));
+            if has_done {
+                Vec::from_iter(past.done_dependencies.iter().copied()).put(out);
+            }
         }
     }
 
@@ -42,7 +54,7 @@ impl Import {
 
 fn read_past(reader: &mut Reader<'_>) -> Result<Past, Malformed> {
     let (id, state) = (TaskId(reader.u128("id")?), reader.u8("state")?);
-    Ok(Past {
+    let mut past = Past {
         id,
         state: TaskState::ALL
             .into_iter()
@@ -53,6 +65,16 @@ fn read_past(reader: &mut Reader<'_>) -> Result<Past, Malformed> {
         failures: reader.u32("failures")?,
         last_error: reader.long_text("last error")?.to_owned(),
         progress: reader.long_text("progress")?.to_owned(),
-        result: if reader.u8("flag")? == 1 { Some(reader.long_bytes("result")?.to_vec()) } else { None },
-    })
+        result: None,
+        done_dependencies: BTreeSet::new(),
+    };
+
+    let flags = reader.u8("flags")?;
+    if flags & HAS_RESULT != 0 {
+        past.result = Some(reader.long_bytes("result")?.to_vec());
+    }
+    if flags & HAS_DONE_DEPENDENCIES != 0 {
+        past.done_dependencies.extend(Vec::<TaskId>::read(reader)?);
+    }
+    Ok(past)
 }

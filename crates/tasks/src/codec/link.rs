@@ -78,6 +78,7 @@ pub(super) fn put_standings(out: &mut Vec<u8>, standings: &Standings) {
             Standing::Done => out.push(1),
             Standing::Failed => out.push(2),
             Standing::Unknown => out.push(3),
+            Standing::Forgotten => out.push(4),
         }
     }
 }
@@ -90,6 +91,7 @@ pub(super) fn read_standings(reader: &mut Reader<'_>) -> Result<Standings, Malfo
             1 => Ok((task, Standing::Done)),
             2 => Ok((task, Standing::Failed)),
             3 => Ok((task, Standing::Unknown)),
+            4 => Ok((task, Standing::Forgotten)),
             _ => Err(Malformed("unknown standing")),
         }
     })

@@ -122,7 +122,6 @@ structs! {
     OpenBatch { queue, request, description, on_success, on_end, tasks, is_closed }
     Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
     BatchCounts { open, succeeded, dead, cancelled }
-    Part { counts, revision, sweep, sweep_from, is_cancelled }
     Condition { etag, request_window }
     RequeueOrder { to, per_second, user }
     Requeue { id, order, before, total, moved, state }
@@ -148,6 +147,7 @@ enums! {
         7 OpenPart(bucket),
         8 Sweep { bucket, number, cancels },
         9 DropPart(bucket),
+        10 Seal { bucket, revision },
     }
     RequeueState {
         1 Running,
@@ -163,6 +163,7 @@ enums! {
 }
 
 plain! {
+    (): |_value, _out| {}, |_reader| Ok(());
     bool: |value, out| out.push((*value).into()), |reader| read_flag(reader, "flag");
     u64: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u64("number");
     u128: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u128("id");
@@ -177,6 +178,31 @@ plain! {
     NewTask: |value, out| put_item(out, value), |reader| Item::read(reader).map(Item::to_new_task);
     Box<NewTask>: |value, out| put_item(out, value), |reader| NewTask::read(reader).map(Self::new);
     BucketId: |value, out| out.extend(value.number().to_le_bytes()), |reader| read_bucket(reader);
+}
+
+/// Only a sealed part has the last byte, so other rows are as in cluster version 2.
+impl Stored for Part {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.counts.put(out);
+        self.revision.put(out);
+        self.sweep.put(out);
+        self.sweep_from.put(out);
+        self.is_cancelled.put(out);
+        if self.is_sealed {
+            true.put(out);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            counts: Stored::read(reader)?,
+            revision: Stored::read(reader)?,
+            sweep: Stored::read(reader)?,
+            sweep_from: Stored::read(reader)?,
+            is_cancelled: Stored::read(reader)?,
+            is_sealed: !reader.rest().is_empty() && bool::read(reader)?,
+        })
+    }
 }
 
 impl<T: Stored> Stored for Option<T> {

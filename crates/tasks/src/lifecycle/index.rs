@@ -170,6 +170,7 @@ impl Bucket {
         }
         if state.result_bytes.is_some() {
             store.delete(&key::result(id));
+            self.remove_pins(store, id)?;
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use std::fmt::Display;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::AWAITED_RESULT_MS;
-use z4_types::{Duration, Millis, TaskId, TaskState};
+use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::{Malformed, Reader};
@@ -31,7 +31,9 @@ use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::queue::decrease;
 use crate::rows::head::{First, Head, locate};
 use crate::rows::{State, key};
+use crate::settings::Effective;
 use crate::workflow::dependencies::{final_end, is_awaited};
+use crate::workflow::results::RECHECK_MIN;
 use crate::{Fault, Read, Store};
 
 /// How many old finished tasks are deleted at the end of each log entry, in addition to two for each task that has
@@ -123,12 +125,10 @@ impl Bucket {
         let queue = self.queue(state.queue)?;
         let effective = &queue.effective;
 
-        // Recent tasks can be evicted within seconds, which is too soon for a result that a dependent will read.
-        let has_no_retention = state.keep.0 == 0 && effective.keeps_recent;
         let is_result_awaited =
             result.is_some() && queue.stats.awaited > 0 && is_awaited(store, final_end(id))?;
-        if is_result_awaited && has_no_retention {
-            ended.keep = Duration(AWAITED_RESULT_MS);
+        if is_result_awaited && state.keep.0 == 0 {
+            ended.keep = self.keep_of_awaited_result(effective);
         }
 
         let is_retained = ended.keep.0 > 0 || effective.retention.age.0 > 0;
@@ -166,16 +166,35 @@ impl Bucket {
         Ok(())
     }
 
-    /// Keeps the result of a recent task for longer, because a dependent has come after its end.
+    /// Returns how long a result that a dependent may read is kept at first. `workflow/results.rs` extends that.
+    fn keep_of_awaited_result(&self, settings: &Effective) -> Duration {
+        if settings.keeps_recent {
+            Duration(AWAITED_RESULT_MS)
+        } else if self.version >= ClusterVersion::THIRD {
+            settings.retention.age.max(RECHECK_MIN)
+        } else {
+            Duration(0)
+        }
+    }
+
+    /// Keeps the result of a finished task for longer, because a dependent has come after its end.
     pub(crate) fn keep_result(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
-        let is_at_risk = |state: &State| state.result_bytes.is_some() && state.history.recent_row.is_some();
+        let has_readers = self.version >= ClusterVersion::THIRD;
+        let is_at_risk = |state: &State| {
+            let can_be_evicted =
+                if has_readers { state.keep.0 == 0 } else { state.history.recent_row.is_some() };
+            state.result_bytes.is_some() && can_be_evicted
+        };
         let Some(recent) = self.find(store, id)?.map(|found| found.state).filter(is_at_risk) else {
             return Ok(());
         };
         let texts = self.texts(store, id)?;
         self.remove_from_indexes(store, id, &recent)?;
 
-        let mut kept = State { keep: Duration(AWAITED_RESULT_MS), ..recent };
+        let settings = &self.queue(id.queue())?.effective;
+        let keep =
+            if has_readers { self.keep_of_awaited_result(settings) } else { Duration(AWAITED_RESULT_MS) };
+        let mut kept = State { keep, ..recent };
         kept.history.recent_row = None;
         let until = (kept.ended_at().expect("a recent task has ended") + kept.keep).min(Millis::MAX_NAMEABLE);
         self.set_ttl(store, id, &mut kept, until);

@@ -4,17 +4,30 @@
 //! it was deleted. Was it done, or cancelled? A row for every ended task would double the cost of an ack. But nearly
 //! all tasks end by an ack, and the id of a task tells whether it has ever existed. So we note only the exceptions, for
 //! ten minutes, among the request ids (`request_ids.rs`): a row for each task that was cancelled or has expired, and one for
-//! each purged queue, with the range of the purged ids. Every other task that is gone counts as done.
+//! each purged queue, with the range of the purged ids.
 //!
+//! When such a *tombstone* expires, its id moves into a bounded summary (`counter_ranges.rs`). A second summary has the
+//! ids that the bucket has skipped, which belong to tasks that a restore has lost or an import has left out. A task
+//! that is gone counts as done only if it has no tombstone and is in neither summary.
+//!
+//! # Invariants
+//! - A summary can err in one direction only: it may turn a success into an unknown outcome.
 //! # Caveats
-//! - After ten minutes, a cancelled task that was not kept looks like one that was done.
 //! - A purge leaves in doubt the tasks in its range that were done before.
+//! - Failures whose tombstones expired before cluster version 3 count as done.
+//!
+//! Sources: ADR-0072.
 
-use z4_types::{RequestId, TaskId, TaskState};
+use std::collections::BTreeMap;
 
+use z4_types::{ClusterVersion, RequestId, TaskId, TaskState};
+
+use super::counter_ranges::{self, CounterRange};
+use super::index::state_row;
 use crate::bucket::Bucket;
 use crate::request_ids::EarlierRequest;
 use crate::rows::key::Scope;
+use crate::rows::{Remembered, key};
 use crate::{Fault, Machine, Read, Store};
 
 /// The ends that are remembered.
@@ -31,7 +44,9 @@ impl Machine {
     /// # Errors
     /// If storage fails.
     pub fn ending(&self, store: &dyn Read, id: TaskId) -> Result<Option<TaskState>, Fault> {
-        self.bucket(id.bucket()).map_or(Ok(None), |bucket| bucket.ending(store, id))
+        let ending = self.bucket(id.bucket()).map_or(Ok(None), |bucket| bucket.ending(store, id))?;
+        let may_be_lost = ending == Some(TaskState::Done) && was_skipped(store, id)?;
+        Ok(ending.filter(|_| !may_be_lost))
     }
 }
 
@@ -78,7 +93,7 @@ impl Bucket {
                 EarlierRequest::TooOld(at) => at,
                 EarlierRequest::Unknown => continue,
             };
-            store.delete(&crate::rows::key::request(self.id, scope, RequestId(id.0)));
+            store.delete(&key::request(self.id, scope, RequestId(id.0)));
             self.forget_eviction(store, at, RequestId(id.0), scope);
         }
         Ok(())
@@ -100,11 +115,88 @@ impl Bucket {
                 ids.extend(earlier.ids);
                 Some(earlier.at)
             }
-            EarlierRequest::TooOld(at) => Some(at),
+            EarlierRequest::TooOld(at) => {
+                self.summarize_tombstones(store, [(request, Scope::Purged)])?;
+                Some(at)
+            }
             EarlierRequest::Unknown => None,
         };
         ids.sort_unstable_by_key(|id| id.counter());
         self.remember(store, Scope::Purged, request, stale, [ids[0], ids[ids.len() - 1]].into_iter(), None);
         Ok(())
     }
+
+    /// For a task that seems to be done: returns whether that is only because we no longer know better.
+    pub(crate) fn is_outcome_forgotten(&self, store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+        if self.version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
+            return Ok(false);
+        }
+        Ok(was_skipped(store, id)? || self.may_have_failed(store, id)?)
+    }
+
+    /// Returns whether a task may have finished in this bucket without success, however long ago.
+    pub(crate) fn may_have_failed(&self, store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+        for (scope, _) in FAILED {
+            if !matches!(self.recall(store, scope, RequestId(id.0))?, EarlierRequest::Unknown) {
+                return Ok(true);
+            }
+        }
+        let was_purged = self
+            .purged_range(store, id.queue())?
+            .is_some_and(|(first, last)| (first..=last).contains(&id.counter()));
+        Ok(was_purged || counter_ranges::contains(store, &key::forgotten_failures(id.queue()), id.counter())?)
+    }
+
+    /// Adds the tombstones among these request rows to the summaries of their queues. Call it before deleting the rows.
+    pub(crate) fn summarize_tombstones(
+        &self,
+        store: &mut dyn Store,
+        rows: impl IntoIterator<Item = (RequestId, Scope)>,
+    ) -> Result<(), Fault> {
+        if self.version < ClusterVersion::THIRD {
+            return Ok(());
+        }
+
+        let mut by_queue = BTreeMap::<u32, Vec<CounterRange>>::new();
+        for (request, scope) in rows {
+            match scope {
+                Scope::Cancelled | Scope::Expired | Scope::Dead => {
+                    let id = TaskId(request.0);
+                    by_queue.entry(id.queue()).or_default().push((id.counter(), id.counter()));
+                }
+                Scope::Purged => {
+                    let queue = request.0 as u32;
+                    by_queue.entry(queue).or_default().extend(self.purged_range(store, queue)?);
+                }
+                Scope::Batch | Scope::Task | Scope::Notice | Scope::Opened => {}
+            }
+        }
+
+        // These rows outlive their queues, because a new queue can get the same number.
+        for (queue, ranges) in by_queue {
+            counter_ranges::add(store, &key::forgotten_failures(queue), ranges)?;
+        }
+        Ok(())
+    }
+
+    /// Records ids that may belong to tasks which this bucket does not know.
+    pub(crate) fn skip_ids(&self, store: &mut dyn Store, ranges: Vec<CounterRange>) -> Result<(), Fault> {
+        if self.version < ClusterVersion::THIRD {
+            return Ok(());
+        }
+        counter_ranges::add(store, &key::skipped_ids(self.id), ranges)
+    }
+
+    /// Returns the range in a queue's purge tombstone, even if that has expired.
+    fn purged_range(&self, store: &dyn Read, queue: u32) -> Result<Option<CounterRange>, Fault> {
+        let Some(row) = store.get(&key::request(self.id, Scope::Purged, RequestId(queue.into())))? else {
+            return Ok(None);
+        };
+        let ids = Remembered::read(&row)?.ids;
+        Ok(ids.first().zip(ids.last()).map(|(first, last)| (first.counter(), last.counter())))
+    }
+}
+
+fn was_skipped(store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+    counter_ranges::contains(store, &key::skipped_ids(id.bucket()), id.counter())
 }

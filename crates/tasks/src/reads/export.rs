@@ -1,16 +1,18 @@
 //! Tasks as lines of JSON, with everything that is needed to import them again (`docs/FORMATS.md`, "Recovery").
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
-use z4_types::{BucketId, Duration, Millis, Priority, QueueName, SubMillis, TaskId, TaskState, cut};
+use z4_types::{
+    BucketId, ClusterVersion, Duration, Millis, Priority, QueueName, SubMillis, TaskId, TaskState, cut,
+};
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
-use crate::rows::{State, key, read_unlabelled_body};
+use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
 use crate::{Fault, Read};
 
@@ -44,6 +46,9 @@ pub struct TaskLine {
     pub(crate) key_window_ms: Option<Duration>,
     /// The ids of the tasks that it still waits for.
     pub after: Vec<String>,
+    /// Its whole `after`, if that also has finished tasks whose results it may read. Needs cluster version 3.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) all_after: Vec<String>,
     pub(crate) runs_after_failure: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) waits_for_retry: bool,
@@ -155,6 +160,12 @@ impl TaskLine {
         // JSON needs six bytes for most control characters.
         let text = text.filter(|text| text.chars().all(|each| !each.is_control() || "\n\r\t".contains(each)));
         let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
+        let reads_results = task.on_failure == OnFailure::Wait && !task.state.is_finished();
+        let has_done_dependencies =
+            reads_results && task.after.len() > after.len() && version(store)? >= ClusterVersion::THIRD;
+        let all_after = if has_done_dependencies { &task.after[..] } else { &[] };
+        let all_after = all_after.iter().map(TaskId::to_string).collect();
+
         let result = if task.result_bytes.is_some() { result(store, task.id)? } else { None };
         Ok(Self {
             id: task.id.to_string(),
@@ -172,7 +183,8 @@ impl TaskLine {
             key: task.key,
             key_window_ms: None,
             runs_after_failure: !after.is_empty() && task.on_failure == OnFailure::Run,
-            waits_for_retry: !after.is_empty() && task.on_failure == OnFailure::Wait,
+            waits_for_retry: has_done_dependencies || (reads_results && !after.is_empty()),
+            all_after,
             after: after.iter().map(TaskId::to_string).collect(),
             max_attempts: Some(task.max_attempts),
             retry: Some(task.retry),
@@ -220,6 +232,16 @@ impl TaskLine {
         let passed = ended_at.filter(|_| state.is_finished()).map_or(0, |at| now.0.saturating_sub(at.0));
         let window = Duration(self.key_window_ms.unwrap_or_default().0.saturating_sub(passed));
 
+        // Only `after` says what the task waits for. `all_after` adds the finished tasks, and the original order.
+        let mut after = self.after.iter().map(read_id).collect::<Result<Vec<_>, _>>()?;
+        let all_after = self.all_after.iter().map(read_id).collect::<Result<Vec<_>, _>>()?;
+        let [pending, all] = [&after, &all_after].map(|ids| BTreeSet::from_iter(ids.iter().copied()));
+        let mut done_dependencies = BTreeSet::new();
+        if self.waits_for_retry && !self.runs_after_failure && pending.is_subset(&all) {
+            done_dependencies = &all - &pending;
+            after = all_after;
+        }
+
         let task = NewTask {
             payload: bytes("payload_base64", self.payload_base64)?
                 .or(self.payload.map(String::into_bytes))
@@ -236,7 +258,7 @@ impl TaskLine {
             request: None,
             group: self.group,
             key: self.key.map(|name| Box::new(Key { name, window, ..Key::default() })),
-            after: self.after.iter().map(read_id).collect::<Result<_, _>>()?,
+            after,
             on_failure: match (self.runs_after_failure, self.waits_for_retry) {
                 (true, _) => OnFailure::Run,
                 (false, true) => OnFailure::Wait,
@@ -264,7 +286,13 @@ impl TaskLine {
                 last_error,
                 progress,
                 result,
+                done_dependencies,
             },
         ))
     }
+}
+
+fn version(store: &dyn Read) -> Result<ClusterVersion, Fault> {
+    let (version, _) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
+    Ok(version)
 }

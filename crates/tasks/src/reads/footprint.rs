@@ -6,7 +6,7 @@ use crate::rows::{QueueRecord, StreamRow, key};
 use crate::{Fault, Read, move_state};
 
 /// The kinds of rows whose keys begin with the number of their queue.
-const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbcdfghijkprsu";
+const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbcdfghijkprsuy";
 
 /// Returns the name and the number of each queue that the shard serves, sorted by name.
 ///
@@ -58,9 +58,9 @@ mod tests {
     #[test]
     fn each_kind_of_row_is_counted_or_has_a_reason() {
         let events = b"v";
-        let index_of_counted_rows = b"ALNXZaeqt";
+        let index_of_counted_rows = b"ALNXZaeqtz";
         let gone_within_minutes = b"EPYow";
-        let few_for_each_bucket = b"mnx";
+        let few_for_each_bucket = b"lmnx";
 
         let mut all =
             [BY_QUEUE, events, index_of_counted_rows, gone_within_minutes, few_for_each_bucket].concat();

@@ -8,6 +8,7 @@
 
 mod hand_over;
 mod link;
+mod relationships;
 mod schedule;
 
 pub(crate) use hand_over::{
@@ -15,6 +16,9 @@ pub(crate) use hand_over::{
     outgoing_id, part, read_outgoing, receipt,
 };
 pub(crate) use link::{NOTICES, link_floor, linked_edge, notice, read_linked_edge};
+pub(crate) use relationships::{
+    cancelled_member, forgotten_failures, result_pin, result_reader, result_sources, skipped_ids,
+};
 pub(crate) use schedule::{
     Waits, history, progress, read_history, read_schedule_of, read_slot, read_watch, schedule_of,
     schedules_of, slot, slots_from, watch,
@@ -33,7 +37,7 @@ pub(crate) const POLICIES: [u8; 1] = *b"O";
 pub(crate) const MOVE: [u8; 1] = *b"J";
 
 /// The first letters of all storage keys that belong to a bucket.
-pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZabcdefghijkmnopqrstuvwx";
+pub(crate) const LETTERS: &[u8] = b"ABCDEFGHIKLNPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Storage keys start with a letter for the kind of row, and the bucket. Returns the range of keys for one letter
 /// and bucket: the first possible key, and the first one after the range.

@@ -39,6 +39,8 @@ pub(crate) enum StoredText<'a> {
     SentBack,
     /// The last error of a dead task whose copy exists in another queue.
     Moved { to: &'a QueueName, error: &'a str },
+    /// The last error of a task that was not retried, because this newer task has its key.
+    Superseded { by: TaskId, error: &'a str },
 }
 
 impl fmt::Display for StoredText<'_> {
@@ -55,6 +57,8 @@ impl fmt::Display for StoredText<'_> {
             Self::NotInBatch(id) => {
                 write!(f, "a follow-up cannot join batch {id}, because this task is not in it")
             }
+            Self::Superseded { by, error: "" } => write!(f, "superseded by task {by}"),
+            Self::Superseded { by, error } => write!(f, "superseded by task {by}: {error}"),
             Self::SentBack => write!(f, "sent back"),
             Self::Moved { to, error } => write!(f, "moved to queue {to}: {error}"),
             Self::BreakerAuthor => write!(f, "z4 (circuit breaker)"),

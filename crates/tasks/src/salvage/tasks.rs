@@ -138,6 +138,9 @@ impl Indexer<'_> {
         }
 
         self.index(rows, id, item, &mut state, &texts)?;
+        if !state.phase().is_finished() {
+            self.bucket.add_result_reader(rows, id, item);
+        }
         if state.revision > 0 {
             let mut value = Vec::new();
             state.write(texts.as_texts(), &mut value);
@@ -211,7 +214,7 @@ impl Indexer<'_> {
         }
     }
 
-    /// Only a leased task and one behind it can share a key. Otherwise the newer one stays, as after a coalesce.
+    /// Only a task and one that is blocked behind it can share a key. Otherwise the newer one stays, as after a coalesce.
     fn take_key(
         &mut self,
         rows: &mut dyn DamagedRows,
@@ -224,10 +227,12 @@ impl Indexer<'_> {
         for other in earlier.into_iter().flat_map(|Holder { id, next, .. }| [Some(id), next]).flatten() {
             let Some(found) = self.bucket.find(rows, other)? else { continue };
             let phases = [found.state.phase(), state.phase()];
-            let can_share = phases.contains(&TaskState::Leased) && phases.contains(&TaskState::Blocked);
+            let can_share = phases.iter().any(|phase| self.bucket.can_have_next(*phase))
+                && phases.contains(&TaskState::Blocked);
             if partner.is_none() && can_share {
                 partner = Some(other);
             } else {
+                self.bucket.remove_result_reader(rows, other)?;
                 self.bucket.remove(rows, other, &found)?;
                 self.lose(
                     rows,
@@ -240,7 +245,7 @@ impl Indexer<'_> {
 
         match partner {
             None => self.bucket.take_key(rows, state.queue, name, id)?,
-            Some(next) if state.phase() == TaskState::Leased => {
+            Some(next) if state.phase() != TaskState::Blocked => {
                 self.bucket.take_key_next(rows, state.queue, name, id, next)
             }
             Some(leased) => self.bucket.take_key_next(rows, state.queue, name, leased, id),
@@ -367,7 +372,10 @@ impl Indexer<'_> {
             }
 
             // A task that has left no trace would pass for one that is done.
-            if phase == Some(TaskState::Done) && !is_body_lost(rows, task)? {
+            if phase == Some(TaskState::Done)
+                && !is_body_lost(rows, task)?
+                && !self.bucket.is_outcome_forgotten(rows, task)?
+            {
                 return self.bucket.notify_dependents(rows, predecessor, predecessor.queue(), Ending::Done);
             }
             if dependent.bucket() != self.bucket.id {

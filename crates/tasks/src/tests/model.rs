@@ -197,12 +197,9 @@ impl Model {
                 None => Err(Refusal::QueueNotFound(pause.queue.clone())),
             }),
             Command::Purge(purge) => Outcome::Purged(self.purge(purge)),
-            Command::CancelIf(tasks) => Outcome::Cancelled(
-                tasks
-                    .iter()
-                    .map(|target| self.target(target).and_then(|task| self.cancel(self.tasks[task].id)))
-                    .collect(),
-            ),
+            Command::CancelIf(tasks) => {
+                Outcome::Cancelled(tasks.iter().map(|target| self.cancel_if(target)).collect())
+            }
             Command::Redrive(tasks) => {
                 Outcome::Redriven(tasks.iter().map(|(target, delay)| self.redrive(target, *delay)).collect())
             }
@@ -244,6 +241,8 @@ impl Model {
         if task.state != State::Dead {
             return Err(Refusal::TaskNotDead(task.id));
         }
+        self.reclaim_key(position)?;
+        let task = &mut self.tasks[position];
         task.max_attempts = task.new.max_attempts.unwrap_or(effective.max_attempts);
         task.retry = task.new.retry.unwrap_or(effective.retry);
         (task.state, task.failures, task.place) = (State::Waiting, 0, self.now + delay.0);
@@ -688,6 +687,7 @@ impl Model {
         if is_final || task.failures >= task.max_attempts {
             (task.state, task.ttl_at) = (State::Dead, u64::MAX);
             let id = task.id;
+            self.surrender_key(position);
             self.notify_dependents(id, false);
             return Settled::Dead;
         }

@@ -47,6 +47,8 @@ fn stored_texts_have_the_released_words() {
         ("key", StoredText::KeyWasTaken("k")),
         ("outgoing", StoredText::TooManyOutgoing),
         ("batch", StoredText::NotInBatch(TaskId(7))),
+        ("superseded", StoredText::Superseded { by: TaskId(7), error: "" }),
+        ("superseded after an error", StoredText::Superseded { by: TaskId(7), error: "why" }),
         ("sent back", StoredText::SentBack),
         ("moved", StoredText::Moved { to: queue, error: "why" }),
         ("groups", StoredText::TooManyGroups(1_000)),

@@ -12,7 +12,8 @@
 //! part a   open 0 ───── a handler of b adds a task ──▶ open 1     differs: look again later
 //! part b                                ack ─▶ open 0 ─────▶ open 0
 //! ```
-//! [`Batch::next_steps`] says what that leader must do.
+//! A push could still arrive after the second round. So the leader first *seals* each part, which then refuses pushes,
+//! and looks again. A push is therefore either counted or refused. [`Batch::next_steps`] says what the leader must do.
 //!
 //! # Invariants
 //! - A queue's bucket has its part before the home lists the queue, and that happens before it has a task.
@@ -26,7 +27,7 @@ pub(crate) mod part;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId, labels};
+use z4_types::{BucketId, ClusterVersion, Millis, QueueName, RequestId, TaskId, labels};
 
 use crate::command::{FollowUp, NewTask};
 
@@ -77,6 +78,9 @@ pub struct Part {
     pub(crate) sweep_from: Option<TaskId>,
     /// Whether tasks that still arrive are cancelled.
     pub(crate) is_cancelled: bool,
+    /// Whether pushes and imports are refused, because the batch is about to finish.
+    #[serde(with = "z4_types::Since::<3>")]
+    pub(crate) is_sealed: bool,
 }
 
 /// The parts of a batch. `None`: a salvage or a restore has lost that part, or the batch has finished.
@@ -134,14 +138,30 @@ pub enum BatchStep {
     },
     /// Deletes a part of a finished batch.
     DropPart(BucketId),
+    /// Makes a part refuse further pushes, unless it has changed. Needs cluster version 3.
+    Seal {
+        /// The bucket of the part.
+        bucket: BucketId,
+        /// The revision at which no task was open.
+        revision: u64,
+    },
 }
 
 impl BatchStep {
+    /// Returns whether the leader must read all parts again, and find them unchanged, before it proposes this step.
+    #[must_use]
+    pub fn needs_confirmation(&self) -> bool {
+        matches!(self, Self::Ended { .. } | Self::Seal { .. })
+    }
+
     /// Returns the bucket that this step of the batch `id` changes.
     #[must_use]
     pub fn bucket(&self, id: TaskId) -> BucketId {
         match self {
-            Self::OpenPart(bucket) | Self::Sweep { bucket, .. } | Self::DropPart(bucket) => *bucket,
+            Self::OpenPart(bucket)
+            | Self::Sweep { bucket, .. }
+            | Self::Seal { bucket, .. }
+            | Self::DropPart(bucket) => *bucket,
             _ => id.bucket(),
         }
     }
@@ -160,17 +180,17 @@ impl Batch {
         self.queues.len() >= z4_types::limits::QUEUES_PER_BATCH_MAX
     }
 
-    /// Returns what the leader of its home must propose, given all its parts. Before [`BatchStep::Ended`], it must read
-    /// the parts again, and find them unchanged.
+    /// Returns what the leader of its home must propose, given all its parts. See [`BatchStep::needs_confirmation`].
     #[must_use]
-    pub fn next_steps(&self, parts: &Parts) -> Vec<BatchStep> {
+    pub fn next_steps(&self, parts: &Parts, version: ClusterVersion) -> Vec<BatchStep> {
         let existing = parts.iter().filter_map(|(bucket, part)| Some((*bucket, part.as_ref()?)));
         if self.finished.is_some() {
             let drops = Vec::from_iter(existing.map(|(bucket, _)| BatchStep::DropPart(bucket)));
             return if drops.is_empty() { vec![BatchStep::Archive] } else { drops };
         }
 
-        let unswept = existing.filter(|(_, part)| part.sweep < self.sweeps || part.sweep_from.is_some());
+        let unswept =
+            existing.clone().filter(|(_, part)| part.sweep < self.sweeps || part.sweep_from.is_some());
         let sweep =
             |(bucket, _)| BatchStep::Sweep { bucket, number: self.sweeps, cancels: self.is_cancelled };
         let mut steps = Vec::from_iter(unswept.map(sweep));
@@ -178,7 +198,16 @@ impl Batch {
         let counts = BatchCounts::of(parts);
         let has_ended = self.is_closed && steps.is_empty() && counts.open == 0;
         let is_news = !self.has_ended || counts.dead == 0;
-        if has_ended && is_news {
+        if !has_ended || !is_news {
+            return steps;
+        }
+
+        // With dead tasks the batch does not finish yet, and with a cancel its parts already refuse pushes.
+        if version >= ClusterVersion::THIRD && counts.dead == 0 && !self.is_cancelled {
+            let unsealed = existing.filter(|(_, part)| !part.is_sealed);
+            steps.extend(unsealed.map(|(bucket, part)| BatchStep::Seal { bucket, revision: part.revision }));
+        }
+        if steps.is_empty() {
             steps.push(BatchStep::Ended { revision: self.revision(), counts });
         }
         steps

@@ -19,7 +19,6 @@ use crate::lifecycle::index::state_row;
 use crate::outcome::Refusal;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{QueueRecord, State, key, read_unlabelled_body};
-use crate::workflow::dependencies::is_awaited;
 use crate::workflow::hand_over::Content;
 use crate::workflow::outgoing::moving_to;
 use crate::workflow::unique_keys::holder;
@@ -67,21 +66,12 @@ impl Bucket {
             Some(to) => return Ok(Err(Refusal::TaskMoving { id, to })),
             None => {}
         }
-        if self.version >= ClusterVersion::THIRD && self.has_ties(store, id, &found.state)? {
+        if self.version >= ClusterVersion::THIRD && self.has_relationships(store, id, &found.state)? {
             return Ok(Err(Refusal::TaskNotMovable(id)));
         }
 
         self.add_outgoing(store, id.queue(), to, Content::SentBack(id))?;
         self.kill(store, id, &found, StoredText::SentBack).map(Ok)
-    }
-
-    /// Returns whether a task has a key, dependencies, dependents or a batch. A real dead letter arrives with none of
-    /// these, but any task can be requeued, or be given the labels of a dead letter.
-    fn has_ties(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<bool, Fault> {
-        if state.has_key || state.phase() == TaskState::Blocked {
-            return Ok(true);
-        }
-        Ok(is_awaited(store, id)? || self.is_needed(store, id)?)
     }
 
     /// Returns a refusal if a dead task is on its way to another queue.
@@ -99,7 +89,13 @@ impl Bucket {
         id: TaskId,
         to: &QueueName,
     ) -> Result<(), Fault> {
-        let found = self.find(store, id)?.ok_or_else(|| lost(id))?;
+        let mut found = self.find(store, id)?.ok_or_else(|| lost(id))?;
+        if self.version >= ClusterVersion::THIRD {
+            self.edit_body(store, id, &mut found.state, |task| {
+                labels::set(&mut task.metadata, "z4.dead.moved_to", to.to_string())
+            })?;
+        }
+
         let key = if found.state.has_key { content(store, id)?.key } else { None };
         let reason = StoredText::Moved { to, error: &self.texts(store, id)?.last_error }.to_string();
         self.end_because(

@@ -182,7 +182,10 @@ impl Bucket {
                     Some(Standing::Failed) if after.on_failure != OnFailure::Run => {
                         return Ok(Err(Refusal::AfterFailed(task)));
                     }
-                    Some(Standing::Failed | Standing::Done) => {}
+                    Some(Standing::Forgotten) if after.on_failure != OnFailure::Run => {
+                        return Ok(Err(Refusal::AfterForgotten(task)));
+                    }
+                    Some(Standing::Failed | Standing::Forgotten | Standing::Done) => {}
                     Some(Standing::Open(link)) => open.push(Blocker { id, link: Some(*link) }),
                 }
                 continue;
@@ -208,6 +211,11 @@ impl Bucket {
                     known_open.insert(id);
                     open.push(Blocker { id, link: None });
                     continue;
+                }
+                TaskState::Done
+                    if after.on_failure != OnFailure::Run && self.is_outcome_forgotten(store, task)? =>
+                {
+                    return Ok(Err(Refusal::AfterForgotten(task)));
                 }
                 TaskState::Done => continue,
                 TaskState::Dead | TaskState::Cancelled | TaskState::Expired => {}

@@ -68,12 +68,14 @@ pub type Standings = BTreeMap<TaskId, Standing>;
 pub enum Standing {
     /// The task has not ended. The link with this number will tell when it has.
     Open(u64),
-    /// The task was acked, and its queue keeps it.
+    /// The task was acked.
     Done,
     /// The task is dead, was cancelled or has expired.
     Failed,
     /// The task does not exist.
     Unknown,
+    /// The task has finished, but its outcome is no longer known. Needs cluster version 3.
+    Forgotten,
 }
 
 /// A message to another bucket that a task has ended.

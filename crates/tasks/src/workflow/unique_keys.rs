@@ -17,12 +17,12 @@
 //! If *a* fails, is released or loses its lease, it is not tried again, because *b* has newer data. *b* is then due
 //! when *a* would have been, so the back-off still applies. *Debounce* does the same, and also postpones *b*.
 //!
-//! But if a batch or a dependent needs the success of *a*, cancelling it would fail them. Then *a* only passes its key
-//! on to *b*. It is tried again, and *b* goes on waiting for it.
+//! But if *a* has dependents, or either task is in a batch, *a* is retried and *b* keeps waiting (`relationships.rs`).
+//! A dead task never holds up newer work: it gives up its key, and must get it back to be redriven.
 //!
 //! # Invariants
-//! - The row of a key names the open task that has it. If this task is leased, the row can also name one task that
-//!   waits behind it. Dead tasks are open.
+//! - The row of a key names the open task that has it. If this task is leased or waiting, the row can also name one
+//!   task that is blocked behind it. Dead tasks are open.
 //! - If a key is taken after the end of its task, there is also a row that finds the key by the end of its window.
 //!   Whether the key is free depends only on the time, not on whether the rows were deleted already.
 //! # Caveats
@@ -33,19 +33,21 @@
 use std::cell::Cell;
 
 use z4_machine::ReadExt as _;
-use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState};
+use z4_types::limits::REASON_BYTES_MAX;
+use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState, cut, labels};
 
 use crate::apply::Debounced;
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::codec::{Item, Malformed, RawKey, Reader};
-use crate::command::{Due, OnConflict, Target, UpdateTask};
+use crate::command::{Due, Key, NewTask, OnConflict, Target, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
-use crate::outcome::Refusal;
+use crate::outcome::{KeyConflict, Refusal};
 use crate::rows::head::{Head, Point, collect_due, locate};
 use crate::rows::prefetch::load;
-use crate::rows::{State, key, read_unlabelled_body};
-use crate::workflow::dependencies::{final_end, is_awaited};
+use crate::rows::stored_texts::StoredText;
+use crate::rows::{State, key, read_body, read_unlabelled_body};
+use crate::task::check::check_key;
 use crate::{Fault, Read, Store};
 
 /// When a queue is deleted, so are the task keys that are still reserved after the end of their tasks. This is the
@@ -60,7 +62,7 @@ pub(crate) struct Holder {
     /// When a new task can get the key, in elapsed time. 0 while the task that has it is open.
     pub(crate) until: Elapsed,
     /// The task that gets the key when the present task has ended. Invariant: if there is one, the present task is
-    /// leased.
+    /// leased or waiting.
     pub(crate) next: Option<TaskId>,
 }
 
@@ -181,6 +183,9 @@ impl Bucket {
                 Claim::Refused(Refusal::KeyLeased { key: key(), id, until: leased_until() })
             }
             (_, OnConflict::Coalesce, None) => Claim::Coalesced(id),
+            (_, OnConflict::Debounce, Some(next)) if self.version >= ClusterVersion::THIRD => {
+                Claim::Debounced(next)
+            }
             (_, OnConflict::Debounce, _) => Claim::Debounced(id),
             _ => Claim::From(id),
         })
@@ -230,8 +235,13 @@ impl Bucket {
         store.put(&key::task_key(queue, name), &holder.write());
     }
 
-    /// Returns the task that waits for the key of a leased task, if there is one.
-    fn next_with_key(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Option<TaskId>, Fault> {
+    /// Returns the task that waits for the key of this task, if there is one.
+    pub(crate) fn next_with_key(
+        &self,
+        store: &dyn Store,
+        id: TaskId,
+        state: &State,
+    ) -> Result<Option<TaskId>, Fault> {
         if !state.has_key {
             return Ok(None);
         }
@@ -256,21 +266,18 @@ impl Bucket {
         self.waiting_behind(store, holder)
     }
 
-    /// Returns whether a batch or a dependent waits until this task succeeds, also if that takes a redrive.
-    pub(crate) fn is_needed(&self, store: &dyn Store, id: TaskId) -> Result<bool, Fault> {
-        let may_have_dependents = self.queue(id.queue())?.stats.awaited > 0;
-        Ok(self.batch_of(store, id)?.is_some() || (may_have_dependents && is_awaited(store, final_end(id))?))
-    }
-
-    /// Called before [`Bucket::yield_to_next`]. A task that is needed gives its key to the one behind it, so that it
-    /// can stay. Returns its new state, which the caller must write.
+    /// Called before [`Bucket::yield_to_next`]. Before cluster version 3, a needed task gave its key to the task
+    /// behind it in order to stay. Returns its new state, which the caller must write.
     pub(crate) fn pass_key_on_if_needed(
         &mut self,
         store: &mut dyn Store,
         id: TaskId,
         leased: &State,
     ) -> Result<State, Fault> {
-        if self.next_with_key(store, id, leased)?.is_none() || !self.is_needed(store, id)? {
+        if self.version >= ClusterVersion::THIRD
+            || self.next_with_key(store, id, leased)?.is_none()
+            || !self.is_needed(store, id)?
+        {
             return Ok(*leased);
         }
         self.without_key(store, id, *leased)
@@ -298,15 +305,22 @@ impl Bucket {
         Ok(())
     }
 
-    fn without_key(&mut self, store: &mut dyn Store, id: TaskId, mut state: State) -> Result<State, Fault> {
+    /// Takes the key from a task, and returns its new state. A label remembers the key for a redrive.
+    pub(crate) fn without_key(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut state: State,
+    ) -> Result<State, Fault> {
         self.free_key(store, id, &state, false)?;
-        self.edit_body(store, id, &mut state, |task| task.key = None)?;
+        let version = self.version;
+        self.edit_body(store, id, &mut state, |task| drop(task.surrender_key(version)))?;
         Ok(state)
     }
 
     /// Called when a lease ends without an ack. If a newer task is waiting for the key of the leased task, the
     /// leased task is cancelled instead of being tried again. The newer task then becomes due at `due` or later.
-    /// Returns when it is due, or `None` if no task is waiting for the key.
+    /// Returns when it is due, or `None` if the leased task stays.
     pub(crate) fn yield_to_next(
         &mut self,
         store: &mut dyn Store,
@@ -316,6 +330,10 @@ impl Bucket {
         reason: &str,
     ) -> Result<Option<Millis>, Fault> {
         let Some(next) = self.next_with_key(store, id, leased)? else { return Ok(None) };
+        if !self.can_be_superseded(store, id, next)? {
+            return Ok(None);
+        }
+
         let found = self
             .find(store, next)?
             .ok_or_else(|| Fault::corrupt(format!("task {next} waits for a key, but does not exist")))?;
@@ -324,6 +342,9 @@ impl Bucket {
             self.wait_longer(store, next, &found, due)?;
         }
         let found = FoundTask { state: *leased, has_state: true };
+        let superseded = StoredText::Superseded { by: next, error: reason }.to_string();
+        let reason =
+            if self.version >= ClusterVersion::THIRD { cut(&superseded, REASON_BYTES_MAX) } else { reason };
         self.end_because(store, id, &found, TaskState::Cancelled, None, Some(&reason))?;
         Ok(Some(due))
     }
@@ -544,5 +565,58 @@ impl Bucket {
             self.end_key_window(store, name, *ended)?;
         }
         Ok(ends.len() as u32)
+    }
+
+    /// Gives a dead task the key back that it has surrendered, if any. Returns its new state, which the caller must write.
+    pub(crate) fn reclaim_key(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        mut dead: State,
+    ) -> Result<Result<State, Refusal>, Fault> {
+        if dead.has_key || self.version < ClusterVersion::THIRD {
+            return Ok(Ok(dead));
+        }
+
+        // The key in a dead letter's labels belongs to the queue that it came from.
+        let body =
+            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let metadata = read_body(&body)?.metadata();
+        drop(body);
+        let is_own = |name: &&str| labels::origin(&metadata).is_none() && check_key("key", name).is_ok();
+        let Some(name) = labels::get(&metadata, labels::DEAD_KEY).filter(is_own) else { return Ok(Ok(dead)) };
+
+        let window = match holder(store, id.queue(), name)? {
+            Some(other) if other.is_open() => {
+                let conflict = KeyConflict::TakenWhileDead;
+                return Ok(Err(Refusal::KeyConflict { key: name.into(), id: other.id, conflict }));
+            }
+            // The redrive must not cut short the window of a task that has finished meanwhile.
+            Some(other) => other.until.since(self.time().elapsed),
+            None => Duration(0),
+        };
+        self.take_key(store, id.queue(), name, id)?;
+        self.edit_body(store, id, &mut dead, |task| {
+            task.metadata.retain(|(label, _)| label != labels::DEAD_KEY);
+            task.key = Some(Box::new(Key { name: name.to_owned(), window, ..Key::default() }));
+        })?;
+        Ok(Ok(dead))
+    }
+
+    /// Returns whether another task can wait for the key of a task in this state.
+    pub(crate) fn can_have_next(&self, phase: TaskState) -> bool {
+        phase == TaskState::Leased || (phase == TaskState::Waiting && self.version >= ClusterVersion::THIRD)
+    }
+}
+
+impl NewTask {
+    /// Removes the key of a task that is or will be dead, and returns its name. See [`Bucket::reclaim_key`].
+    pub(crate) fn surrender_key(&mut self, version: ClusterVersion) -> Option<String> {
+        let name = self.key.take()?.name;
+        // A dead letter's label already has the key for its way back.
+        if version >= ClusterVersion::THIRD && labels::origin(&self.metadata).is_none() {
+            labels::set(&mut self.metadata, labels::DEAD_KEY, name.clone());
+        }
+        Some(name)
     }
 }

@@ -50,6 +50,7 @@ use crate::checks::{Checked, Violation, ensure};
 use crate::model::Tag;
 use crate::report::Reached;
 use after::compare_waits;
+use state::KeyStatus;
 use state::{LateAck, Pause, Queue, State, Task, row, state_of};
 
 /// How a purged task has ended, as text for [`State::Ended`]. The key of such a task can be used again at once.
@@ -352,10 +353,11 @@ impl Judge {
             task.ended_at.get_or_insert(self.elapsed);
         }
         let key = task.key.clone().filter(|key| key.1.0 > 0);
-        let keeps = task.state != State::Ended(PURGE);
+        let keeps = task.state != State::Ended(PURGE) && task.key_status != KeyStatus::Surrendered;
+        let knows_window = task.key_status == KeyStatus::Original;
         let until = (self.now + key.as_ref().map_or(Duration(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
         // Of two tasks with a key, the one that ends last reserves it.
-        let until = Some(until).filter(|_| is_open || self.other_holder(id).is_none());
+        let until = Some(until).filter(|_| knows_window && (is_open || self.other_holder(id).is_none()));
         // There is no queue if it was deleted after the task had ended.
         if let Some(queue) = self.queues.get_mut(&name) {
             if is_open {
@@ -384,6 +386,9 @@ impl Judge {
                     (task.failures, task.expires) = (info.failures, info.expires_at);
                     (task.priority, task.max_attempts) = (info.priority.0, info.max_attempts);
                     task.payload = info.payload.len() as u64;
+                    if task.key.is_some() && info.key.is_none() {
+                        task.key_status = KeyStatus::Surrendered;
+                    }
                 }
             });
             self.adopt_waits(machine, rows, id);

@@ -44,6 +44,9 @@ impl Model {
                 if self.has_failed_lately(id)? && new.on_failure == OnFailure::Cancel {
                     return Err(Refusal::AfterFailed(id));
                 }
+                if self.gone.may_have_failed(id) && new.on_failure == OnFailure::Cancel {
+                    return Err(Refusal::AfterForgotten(id));
+                }
                 continue;
             };
             let failed = replaced == Some(id)
@@ -113,6 +116,8 @@ pub(super) struct Gone {
     pub(super) failed: BTreeMap<TaskId, u64>,
     /// For each queue number: the lowest and the highest counter of its purged tasks, and the time of the last purge.
     purged: BTreeMap<u32, (u64, u64, u64)>,
+    /// All ranges that `purged` has ever had.
+    all_purged: Vec<(u32, u64, u64)>,
 }
 
 impl Gone {
@@ -120,6 +125,16 @@ impl Gone {
         let earlier = self.purged.get(&id.queue()).filter(|(.., at)| now < at + REQUEST_WINDOW_MS);
         let (low, high) = earlier.map_or((u64::MAX, 0), |(low, high, _)| (*low, *high));
         self.purged.insert(id.queue(), (low.min(id.counter()), high.max(id.counter()), now));
+        self.all_purged.push((id.queue(), low.min(id.counter()), high.max(id.counter())));
+    }
+
+    fn may_have_failed(&self, id: TaskId) -> bool {
+        let covers = |&(queue, low, high): &(u32, u64, u64)| {
+            queue == id.queue() && (low..=high).contains(&id.counter())
+        };
+        let has_failed =
+            self.failed.keys().any(|failed| covers(&(failed.queue(), failed.counter(), failed.counter())));
+        has_failed || self.all_purged.iter().any(covers)
     }
 }
 

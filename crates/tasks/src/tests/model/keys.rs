@@ -1,10 +1,10 @@
 //! Task keys in the model: to find out who has a key, it looks at every task.
 
-use z4_types::{Millis, QueueName, TaskId, TaskState};
+use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, labels};
 
 use super::{Model, State, Task, due_at};
-use crate::command::{Key, NewTask, OnConflict};
-use crate::outcome::Refusal;
+use crate::command::{Key, NewTask, OnConflict, OnFailure, Target, Which};
+use crate::outcome::{KeyConflict, Refusal};
 
 /// What happens to a new task that has a key, depending on whether the key is free.
 pub(super) enum Claimed {
@@ -25,8 +25,8 @@ impl Model {
             let name = task.new.key.as_ref().map(|key| key.name.as_str());
             task.queue == *queue && name == Some(key) && !matches!(task.state, State::Finished { .. })
         };
-        // If two tasks have the key, it is the leased one.
-        let runs = |task: &&Task| matches!(task.state, State::Leased { .. });
+        // If two tasks have the key, it is the one that is not blocked.
+        let runs = |task: &&Task| task.state != State::Blocked;
         let mut having = self.tasks.iter().filter(has);
         if let Some(task) = having.clone().find(runs).or_else(|| having.next()) {
             return Some((task.id, None));
@@ -52,7 +52,12 @@ impl Model {
     /// Called when a lease ends without an ack. If another task is waiting for the key of the leased one, the
     /// leased task is cancelled, and the other one becomes due at `due` or later.
     pub(super) fn yield_to_next(&mut self, position: usize, due: u64) -> Option<u64> {
-        let next = self.open(self.other_holder(self.tasks[position].id)?)?;
+        let id = self.tasks[position].id;
+        let next = self.other_holder(id)?;
+        if self.waits.edges.iter().any(|edge| edge.0 == id && edge.1 != next) {
+            return None;
+        }
+        let next = self.open(next)?;
         let (now, next) = (self.now, &mut self.tasks[next]);
         let due = due.max(next.place);
         if due > next.place {
@@ -61,6 +66,58 @@ impl Model {
         }
         self.end(position, TaskState::Cancelled);
         Some(due)
+    }
+
+    /// A task that dies leaves its key to the task behind it.
+    pub(super) fn surrender_key(&mut self, position: usize) {
+        if self.other_holder(self.tasks[position].id).is_some() {
+            let new = &mut self.tasks[position].new;
+            labels::set(&mut new.metadata, labels::DEAD_KEY, new.key.take().expect("is shared").name);
+        }
+    }
+
+    pub(super) fn reclaim_key(&mut self, position: usize) -> Result<(), Refusal> {
+        let Task { queue, new, .. } = &self.tasks[position];
+        let Some(name) = labels::get(&new.metadata, labels::DEAD_KEY).map(str::to_owned) else {
+            return Ok(());
+        };
+        let window = match self.holder(queue, &name) {
+            Some((id, None)) => {
+                return Err(Refusal::KeyConflict {
+                    key: name.into(),
+                    id,
+                    conflict: KeyConflict::TakenWhileDead,
+                });
+            }
+            Some((_, Some(until))) => Duration(until - self.now),
+            None => Duration(0),
+        };
+        self.windows.remove(&(queue.clone(), name.clone()));
+
+        let new = &mut self.tasks[position].new;
+        new.metadata.retain(|(label, _)| label != labels::DEAD_KEY);
+        new.key = Some(Box::new(Key { name, window, ..Key::default() }));
+        Ok(())
+    }
+
+    fn has_same_dependencies(&self, task: &Task, new: &NewTask) -> bool {
+        let waits_for = |id: &TaskId| self.waits.edges.contains(&(*id, task.id));
+        let names_same =
+            new.after.iter().all(|id| task.new.after.contains(id) && new.on_failure == task.new.on_failure);
+        names_same
+            && match task.new.on_failure {
+                OnFailure::Run => self.blockers(new, None).is_ok_and(|open| open.iter().all(waits_for)),
+                _ => task.new.after.iter().all(|id| !waits_for(id) || new.after.contains(id)),
+            }
+    }
+
+    /// Cancels a task, and first the one behind it if the target is a key.
+    pub(super) fn cancel_if(&mut self, target: &Target) -> Result<(), Refusal> {
+        let id = self.tasks[self.target(target)?].id;
+        if let (Which::Key { .. }, Some(next)) = (&target.which, self.other_holder(id)) {
+            self.cancel(next)?;
+        }
+        self.cancel(id)
     }
 
     /// Returns what happens to a new task with this key, and updates the existing task if necessary.
@@ -85,7 +142,7 @@ impl Model {
         let waits_behind = matches!(asked, OnConflict::Coalesce | OnConflict::Debounce);
         let changed = match (state, next) {
             (State::Dead, _) => return Ok(Claimed::From(id)),
-            (_, next) if asked == OnConflict::Keep => return Ok(Claimed::By(next.unwrap_or(id))),
+            (_, next) if asked == OnConflict::Keep => next.unwrap_or(id),
             (_, Some(next)) if waits_behind => next,
             (State::Leased { .. }, None) if waits_behind && new.after.is_empty() => {
                 return Ok(Claimed::Behind(id));
@@ -93,8 +150,19 @@ impl Model {
             _ => id,
         };
         let position = self.open(changed).expect("it has the key");
+        let conflict = |conflict| Err(Refusal::KeyConflict { key: name(), id: changed, conflict });
+        let is_leased = matches!(self.tasks[position].state, State::Leased { .. });
+        let merges = asked == OnConflict::Keep || (waits_behind && !is_leased);
+        if merges && !self.has_same_dependencies(&self.tasks[position], new) {
+            return conflict(KeyConflict::Dependencies);
+        }
+        if !merges && !is_leased && self.waits.edges.iter().any(|edge| edge.0 == id) {
+            return conflict(KeyConflict::Dependents);
+        }
+
         let task = &mut self.tasks[position];
         match task.state {
+            _ if asked == OnConflict::Keep => Ok(Claimed::By(changed)),
             State::Leased { until, .. } => Err(Refusal::KeyLeased { key: name(), id, until: Millis(until) }),
             State::Waiting | State::Blocked if asked == OnConflict::Coalesce => {
                 let due = task.next_try().max(now);

@@ -40,7 +40,7 @@ pub(super) struct Cluster<'c> {
     pub(super) shards: Vec<Shard>,
     pub(super) bucket_move: Option<BucketMove>,
     pub(super) seen: Seen,
-    version: ClusterVersion,
+    pub(super) version: ClusterVersion,
     /// The shard that has served each bucket last.
     owners: BTreeMap<BucketId, usize>,
     last_number: u64,

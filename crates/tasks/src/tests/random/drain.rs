@@ -2,12 +2,13 @@
 
 use z4_types::{Duration, QueueName, TaskState, TaskStates};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, buckets};
 use super::values::{NAMES, QUEUES};
 use crate::command::{Command, Pause, Purge, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict};
 use crate::containment::budget::WORK_SCALE;
-use crate::outcome::Outcome;
-use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch};
+use crate::outcome::{Outcome, Refusal};
+use crate::rows::key;
+use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch, Read as _};
 
 /// The drain fails after this many rounds in a row in which no task ends.
 const IDLE_ROUNDS_MAX: u32 = 8;
@@ -47,6 +48,14 @@ impl Cluster<'_> {
             let outcomes =
                 self.propose(vec![Command::Purge(purge), Command::DeleteQueue { queue, etag: None }]);
             assert!(outcomes.contains(&Outcome::QueueDeleted(Ok(()))), "a drained queue cannot be deleted");
+        }
+
+        for bucket in buckets() {
+            let [from, to] = key::span(b'z', bucket);
+            self.replica(bucket)
+                .store
+                .scan(&from, Some(&to), &mut |_, _| panic!("a reader or a pin has outlived its task"))
+                .expect("reads");
         }
     }
 
@@ -123,6 +132,15 @@ impl Cluster<'_> {
             max_bytes: u64::MAX,
             ttl: Duration(0),
         }));
-        self.propose(commands);
+
+        // The task that has taken a dead task's key may itself be waiting for that task. Do what the refusal advises.
+        for outcome in self.propose(commands) {
+            if let Outcome::Redriven(results) = outcome
+                && let [Err(Refusal::KeyConflict { id, .. })] = results[..]
+                && self.task(id).is_some_and(|holder| holder.state == TaskState::Blocked)
+            {
+                self.propose(vec![Command::Cancel(vec![id])]);
+            }
+        }
     }
 }

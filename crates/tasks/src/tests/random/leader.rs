@@ -185,6 +185,7 @@ impl Cluster<'_> {
             BatchStepKind::Retry => Some(Command::Batch(id, BatchStep::Retry)),
             BatchStepKind::OpenPart | BatchStepKind::Join => self.join_batch(id, queue).and(None),
             BatchStepKind::Sweep
+            | BatchStepKind::Seal
             | BatchStepKind::Ended
             | BatchStepKind::DropPart
             | BatchStepKind::Archive => self.any_of(self.next_batch_steps(id)),
@@ -196,7 +197,7 @@ impl Cluster<'_> {
         let Some(batch) = unarchived else { return Vec::new() };
         let part =
             |bucket| (bucket, crate::batch_part(&self.replica(bucket).store, bucket, id).expect("reads"));
-        let steps = batch.next_steps(&batch.buckets().into_iter().map(part).collect());
+        let steps = batch.next_steps(&batch.buckets().into_iter().map(part).collect(), self.version);
         steps.into_iter().map(|step| Command::Batch(id, step)).collect()
     }
 

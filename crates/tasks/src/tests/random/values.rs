@@ -246,6 +246,7 @@ impl Cluster<'_> {
             key_window_ms: task.key.as_ref().map(|key| key.window),
             key: task.key.map(|key| key.name),
             after: task.after.iter().map(TaskId::to_string).collect(),
+            all_after: Vec::new(),
             runs_after_failure: task.on_failure == OnFailure::Run,
             waits_for_retry: task.on_failure == OnFailure::Wait,
             max_attempts: task.max_attempts,

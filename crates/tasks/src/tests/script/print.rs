@@ -237,6 +237,11 @@ pub(super) fn refused(refusal: &Refusal) -> String {
         Refusal::AfterFuture(id) => format!("refused: task {} is not created yet", number(id)),
         Refusal::AfterElsewhere(id) => format!("refused: task {} is elsewhere", number(id)),
         Refusal::AfterFailed(id) => format!("refused: task {} has failed", number(id)),
+        Refusal::KeyConflict { key, id, conflict } => {
+            format!("refused: task {} has key {key}: {conflict:?}", number(id))
+        }
+        Refusal::AfterForgotten(id) => format!("refused: the outcome of task {} is forgotten", number(id)),
+        Refusal::BatchNotRejoinable(id) => format!("refused: batch {} has finished without it", number(id)),
         Refusal::TaskDead(_) => "refused: dead".into(),
         Refusal::TaskNotDead(_) => "refused: not dead".into(),
         other => format!("refused: {other}"),

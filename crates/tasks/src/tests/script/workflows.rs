@@ -4,24 +4,25 @@
 //! ack ID then=QUEUE,… [options of push]     set QUEUE dlq=QUEUE     sendback ID to=QUEUE
 //! send QUEUE [rounds=N]                     a new sender hands over its outgoing rows, and dies after N rounds
 //! open QUEUE [tasks=QUEUE,… success=QUEUE end=QUEUE batch=REQUEST]     join BATCH QUEUE     push QUEUE in=BATCH
-//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID]
+//! close|retryall|cancelall BATCH           export QUEUE     import QUEUE [awaits=ID only=ID]
 //! pushif QUEUE etag=N within=MS             requeue QUEUE [ID… id=N to=QUEUE]     starts, sends or cancels
 //! quarantine ID                             suspends the work of a task for 30 seconds
-//! look BATCH                                takes the leader's steps, and prints the counts
+//! linked QUEUE [options of push]    notify  pushes after tasks of other buckets; delivers their notices
+//! look BATCH [rounds=N]                     takes the leader's steps, and prints the counts
 //! ```
 
 use std::collections::BTreeSet;
 
 use z4_machine::bug_log::WorkScope;
-use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId};
+use z4_types::{BucketId, BucketSet, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
 use crate::command::{Command, Condition, FollowUp, Import, Target};
 use crate::outcome::Outcome;
 use crate::{
-    BatchCounts, BatchStep, EntryBuilder, OpenBatch, RequeueOrder, RequeueState, RequeueStep, Sender, Source,
-    batch, batch_part, decode_entry, outgoing,
+    BatchCounts, BatchStep, EntryBuilder, LinkAnswer, LinkStep, OpenBatch, RequeueOrder, RequeueState,
+    RequeueStep, Sender, Source, batch, batch_part, decode_entry, outgoing,
 };
 
 fn queue(name: &str) -> QueueName {
@@ -83,7 +84,9 @@ impl Runner {
         match line.verb {
             "send" => self.send(BucketId::of(&line.queue()), line.number("rounds").unwrap_or(9)),
             "join" => self.join(self.id(line.about[0]), &queue(line.about[1])),
-            "look" => self.look(self.id(line.about[0])),
+            "look" => self.look(self.id(line.about[0]), line.number("rounds")),
+            "linked" => self.push_linked(line),
+            "notify" => self.notify(),
             "export" => self.exported = crate::export(&self.store, &line.queue(), None).expect("reads"),
             "quarantine" => {
                 let scope = WorkScope::Task(self.id(line.about[0]));
@@ -99,6 +102,9 @@ impl Runner {
     fn import(&mut self, line: &Line<'_>) {
         self.store.has_imports = true;
         let mut lines = self.exported.clone();
+        if let Some(only) = line.values.get("only") {
+            lines.retain(|exported| exported.id == self.id(only).to_string());
+        }
         if let Some(awaited) = line.values.get("awaits") {
             for exported in &mut lines {
                 exported.after = vec![self.id(awaited).to_string()];
@@ -157,8 +163,35 @@ impl Runner {
         self.propose(Command::Batch(batch, BatchStep::Join(queue.clone())));
     }
 
-    fn look(&mut self, id: TaskId) {
-        for _ in 0..100 {
+    fn push_linked(&mut self, line: &Line<'_>) {
+        let Some(Command::Create { queue, request, tasks }) = self.push(line) else {
+            panic!("the task is not valid")
+        };
+        let link = LinkStep::Link(BucketId::of(&queue), tasks[0].awaited().collect());
+        let Outcome::Linked(LinkAnswer::Standings(standings)) = self.propose(Command::Link(link)) else {
+            panic!("an answer")
+        };
+        let outcome = self.propose(Command::CreateLinked {
+            standings,
+            queue: queue.clone(),
+            request,
+            tasks: tasks.clone(),
+        });
+        self.print(&Command::Create { queue, request, tasks }, &outcome);
+    }
+
+    fn notify(&mut self) {
+        let notices = self.machine.notices(&self.store, &BucketSet::NONE, 100).expect("reads");
+        let Outcome::Linked(LinkAnswer::Handled(handled)) =
+            self.propose(Command::Link(LinkStep::Notify(notices)))
+        else {
+            panic!("an answer")
+        };
+        self.propose(Command::Link(LinkStep::Forget(handled)));
+    }
+
+    fn look(&mut self, id: TaskId, rounds: Option<u64>) {
+        for _ in 0..rounds.unwrap_or(100) {
             let batch = batch(&self.store, id).expect("reads").expect("exists");
             for are_finished in [false, true] {
                 let listed =
@@ -172,7 +205,7 @@ impl Runner {
 
             let part = |bucket| (bucket, batch_part(&self.store, bucket, id).expect("reads"));
             let parts = batch.buckets().into_iter().map(part).collect();
-            let steps = batch.next_steps(&parts);
+            let steps = batch.next_steps(&parts, self.version);
             for step in &steps {
                 self.propose(Command::Batch(id, step.clone()));
             }
@@ -186,7 +219,7 @@ impl Runner {
                 ));
             }
         }
-        panic!("the steps of a batch do not end");
+        assert!(rounds.is_some(), "the steps of a batch do not end");
     }
 
     fn propose(&mut self, command: Command) -> Outcome {

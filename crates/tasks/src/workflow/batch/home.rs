@@ -1,7 +1,7 @@
 //! A batch at its home: opening and closing it, its callbacks, and reading it.
 
 use z4_types::limits::{BATCHES_PER_QUEUE_MAX, FINISHED_BATCHES_MAX, OUTGOING_BYTES_MAX};
-use z4_types::{BucketId, QueueName, TaskId, labels};
+use z4_types::{BucketId, ClusterVersion, QueueName, TaskId, labels};
 
 use super::{Batch, BatchCounts, BatchStep, OpenBatch};
 use crate::bucket::Bucket;
@@ -112,7 +112,7 @@ impl Bucket {
             return Ok(Err(refusal));
         }
 
-        let number = self.intern(store, open.queue.as_str());
+        let number = self.intern(store, open.queue.as_str())?;
         self.tune_events(number)?;
         let id = self.next_id(number);
         self.meta.next_counter += 1;
@@ -170,6 +170,7 @@ impl Bucket {
             BatchStep::OpenPart(_) => self.open_part(store, id).map(Ok),
             BatchStep::Sweep { number, cancels, .. } => self.sweep(store, id, number, cancels).map(Ok),
             BatchStep::DropPart(_) => self.drop_part(store, id).map(Ok),
+            BatchStep::Seal { revision, .. } => self.seal_part(store, id, revision).map(Ok),
             BatchStep::Archive => self.archive(store, id).map(Ok),
             step => self.change_batch(store, id, step),
         }
@@ -183,6 +184,11 @@ impl Bucket {
     ) -> Result<Result<(), Refusal>, Fault> {
         let Some(mut batch) = batch(store, id)? else { return Ok(Err(Refusal::BatchNotFound(id))) };
         match step {
+            // The caller's `OpenPart` may have brought back a dropped part, which would accept its push.
+            BatchStep::Join(_) if batch.finished.is_some() && self.version >= ClusterVersion::THIRD => {
+                return Ok(Err(Refusal::BatchFinished(id)));
+            }
+
             // These are repeats.
             BatchStep::Close if batch.is_closed => return Ok(Ok(())),
             BatchStep::Cancel if batch.is_cancelled => return Ok(Ok(())),

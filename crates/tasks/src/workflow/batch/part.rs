@@ -3,7 +3,7 @@
 //! Each open or dead task of a batch has a small row that names the batch. So an ack need not read the task's labels,
 //! and changing them changes nothing here. In a queue without such rows, the end of a task costs one comparison.
 
-use z4_types::{BucketId, Duration, TaskId, TaskState};
+use z4_types::{BucketId, ClusterVersion, Duration, TaskId, TaskState};
 
 use super::{BatchCounts, Part};
 use crate::bucket::Bucket;
@@ -45,8 +45,52 @@ impl Bucket {
         Ok(())
     }
 
+    pub(super) fn seal_part(&self, store: &mut dyn Store, batch: TaskId, revision: u64) -> Result<(), Fault> {
+        if let Some(part) = batch_part(store, self.id, batch)?.filter(|part| part.revision == revision) {
+            Part { is_sealed: true, ..part }.save(store, &key::part(self.id, batch));
+        }
+        Ok(())
+    }
+
+    /// Deletes some rows of the part's cancelled members, and the part itself when none is left.
     pub(super) fn drop_part(&self, store: &mut dyn Store, batch: TaskId) -> Result<(), Fault> {
-        Part::take(store, &key::part(self.id, batch)).map(drop)
+        let Some(part) = batch_part(store, self.id, batch)? else { return Ok(()) };
+
+        // The rows are sorted by queue, so that quotas count them. We seek to the batch in each queue that has any.
+        let [mut from, end] = key::span(b'y', self.id).map(Vec::from);
+        let mut left = SWEPT_PER_STEP;
+        while part.counts.cancelled > 0
+            && let Some((row, ())) = <()>::scan(store, &from, &end, 1)?.pop()
+        {
+            let queue = key::read_queue(&row)?;
+            let [first, last] = [0, u128::MAX].map(|task| key::cancelled_member(queue, batch, TaskId(task)));
+            for (member, ()) in <()>::scan(store, &first, &last, left)? {
+                store.delete(&member);
+                left -= 1;
+            }
+            if left == 0 {
+                return Ok(());
+            }
+            [_, from] = key::of_queue(b'y', queue);
+        }
+
+        store.delete(&key::part(self.id, batch));
+        Ok(())
+    }
+
+    /// Returns whether a batch would wait for a task that is pushed or imported now.
+    pub(crate) fn accepts_members(&self, store: &dyn Read, batch: TaskId) -> Result<bool, Fault> {
+        Ok(batch_part(store, self.id, batch)?.is_some_and(|part| !part.is_sealed && !part.is_cancelled))
+    }
+
+    /// Returns whether a batch counts this task as cancelled, and deletes that record.
+    pub(crate) fn take_cancelled_member(
+        &self,
+        store: &mut dyn Store,
+        batch: TaskId,
+        task: TaskId,
+    ) -> Result<bool, Fault> {
+        Ok(<()>::take(store, &key::cancelled_member(task.queue(), batch, task))?.is_some())
     }
 
     /// Counts a new task in its batch, unless that has finished. One that `is_back` was counted as cancelled.
@@ -66,7 +110,8 @@ impl Bucket {
         };
         let Some(part) = self.count_in_part(store, batch, count)? else { return Ok(()) };
 
-        if is_back {
+        // An imported task may have had this row before.
+        if is_back || (self.version >= ClusterVersion::THIRD && found.state.may_be_imported()) {
             batch.save(store, &key::member(task));
         } else {
             store.insert(&key::member(task), &batch.to_row());
@@ -97,10 +142,17 @@ impl Bucket {
         to: TaskState,
     ) -> Result<(), Fault> {
         let Some(batch) = self.batch_of(store, task)? else { return Ok(()) };
-        self.count_in_part(store, batch, |counts| {
+        let part = self.count_in_part(store, batch, |counts| {
             *counts.of_state(from) = counts.of_state(from).saturating_sub(1);
             *counts.of_state(to) += 1;
         })?;
+
+        // An undo may bring the task back, long after its tombstone has expired.
+        let can_return = matches!(to, TaskState::Cancelled | TaskState::Expired)
+            && part.is_some_and(|part| !part.is_cancelled);
+        if can_return && self.version >= ClusterVersion::THIRD {
+            ().save(store, &key::cancelled_member(task.queue(), batch, task));
+        }
 
         if to.is_finished() {
             store.delete(&key::member(task));

@@ -65,7 +65,7 @@ fn is_done(state: State) -> Option<bool> {
 
 impl Judge {
     /// Returns the tasks that wait for the task `id`.
-    fn behind(&self, id: TaskId) -> Vec<TaskId> {
+    pub(super) fn behind(&self, id: TaskId) -> Vec<TaskId> {
         let waits = |other: &&TaskId| self.tasks[*other].waits.on.contains(&id);
         self.blocked.iter().filter(waits).copied().collect()
     }
@@ -110,7 +110,7 @@ impl Judge {
     ) -> Checked {
         let is_live = |id: &TaskId| self.sure(*id).is_some_and(|known| known.state.is_open());
         match refusal {
-            Refusal::AfterUnknown(id) => {
+            Refusal::AfterUnknown(id) | Refusal::AfterForgotten(id) => {
                 ensure!(
                     !is_live(id),
                     "AFTER",

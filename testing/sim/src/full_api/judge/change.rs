@@ -88,6 +88,9 @@ impl Judge {
         answer: &Result<Millis, Refusal>,
         reached: &mut Reached,
     ) -> Checked {
+        if let (Which::Id(id), Ok(_)) = (&target.which, answer) {
+            self.reclaims_key(*id);
+        }
         let Some(id) = self.condition(target, answer, reached)? else { return Ok(()) };
         let state = self.tasks[&id].state;
         match answer {

@@ -7,7 +7,7 @@ use z4_tasks::outcome::{Made, Refusal};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{Duration, Millis, QueueName, TaskId};
 
-use super::state::{LateAck, Queue, State, Task, due_of};
+use super::state::{KeyStatus, LateAck, Queue, State, Task, due_of};
 use super::{Judge, PREFIX};
 use crate::checks::{Checked, ensure};
 use crate::model::read_tag;
@@ -107,6 +107,7 @@ impl Judge {
             tag: read_tag(&task.payload).expect("the client wrote it"),
             group: task.group.clone(),
             key: task.key.as_ref().map(|key| (key.name.clone(), key.window)),
+            key_status: KeyStatus::Original,
             priority: task.priority.unwrap_or(effective.priority).0,
             deliver_at: due,
             due,
@@ -165,10 +166,16 @@ impl Judge {
                 );
                 reached.reach("backlog full");
             }
-            Refusal::KeyTaken { .. } | Refusal::KeyLeased { .. } | Refusal::KeyUsed { .. } => {
+            Refusal::KeyTaken { .. }
+            | Refusal::KeyLeased { .. }
+            | Refusal::KeyUsed { .. }
+            | Refusal::KeyConflict { .. } => {
                 self.key_refused(name, task, refusal, reached)?;
             }
-            Refusal::AfterUnknown(_) | Refusal::AfterFailed(_) | Refusal::AfterElsewhere(_) => {
+            Refusal::AfterUnknown(_)
+            | Refusal::AfterForgotten(_)
+            | Refusal::AfterFailed(_)
+            | Refusal::AfterElsewhere(_) => {
                 self.after_refused(name, task, refusal, reached)?;
             }
             _ => ensure!(

@@ -7,7 +7,7 @@ use z4_tasks::outcome::Refusal;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::Judge;
-use super::state::{LateAck, State, after, due_of};
+use super::state::{KeyStatus, LateAck, State, after, due_of};
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
 
@@ -25,7 +25,10 @@ impl Judge {
     /// Returns the open tasks that have a key.
     pub(super) fn holders(&self, name: &QueueName, key: &str) -> Vec<TaskId> {
         let Some(queue) = self.queues.get(name) else { return Vec::new() };
-        let has = |id: &&TaskId| self.tasks[*id].key.as_ref().is_some_and(|known| known.0 == key);
+        let has = |id: &&TaskId| {
+            let task = &self.tasks[*id];
+            task.key_status != KeyStatus::Surrendered && task.key.as_ref().is_some_and(|known| known.0 == key)
+        };
         queue.open.iter().filter(has).copied().collect()
     }
 
@@ -51,13 +54,28 @@ impl Judge {
 
     /// Notes that the lease of a task has ended without an ack, so that `next` runs in its place.
     pub(super) fn yields(&mut self, id: TaskId, next: TaskId) {
-        if self.doubted.contains(&next) {
+        // From cluster version 3 on, a task with other dependents is retried instead.
+        if self.doubted.contains(&next) || self.behind(id).len() > 1 {
+            self.doubt(next);
             return self.doubt(id);
         }
         self.change(id, |task| task.state = State::Ended("a newer one with its key"));
         self.expect_event(id, EventKind::Cancelled);
         // It inherits a back-off that only the rows tell.
         self.doubt(next);
+    }
+
+    /// Notes that a task was redriven, which gives it the key back that it may have surrendered.
+    pub(super) fn reclaims_key(&mut self, id: TaskId) {
+        let may_have_surrendered = self.doubted.contains(&id);
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        if let Some((_, window)) = &mut task.key
+            && (task.key_status == KeyStatus::Surrendered || may_have_surrendered)
+        {
+            task.key_status = KeyStatus::Reclaimed;
+            window.0 = window.0.max(1);
+            self.unsure_key(id);
+        }
     }
 
     /// Returns the task that a command names.
@@ -220,6 +238,16 @@ impl Judge {
                     "key {key} was refused because of task {id}, but {holders:?} have it"
                 );
                 reached.reach("key taken");
+            }
+            Refusal::KeyConflict { id, .. } => {
+                let may_be_blocked = self.sure(*id).is_none_or(|holder| holder.state == State::Blocked);
+                let has_relationships =
+                    may_be_blocked || !task.after.is_empty() || !self.behind(*id).is_empty();
+                ensure!(
+                    holders.contains(id) && has_relationships,
+                    "KEY",
+                    "key {key} was refused for no reason: {refusal}"
+                );
             }
             Refusal::KeyLeased { id, until, .. } => {
                 let leased = self.sure(*id).is_none_or(

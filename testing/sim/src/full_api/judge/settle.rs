@@ -81,7 +81,7 @@ impl Judge {
         // then.
         let returned = if task.is_dated { due } else { due.min(now) };
 
-        if matches!(settled, Settled::Retried(_) | Settled::Released(_))
+        if matches!(settled, Settled::Retried(_) | Settled::Released(_) | Settled::Dead)
             && let Some(next) = self.other_holder(id)
         {
             self.slow(one, reached);

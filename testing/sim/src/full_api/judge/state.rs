@@ -53,6 +53,8 @@ pub struct Task {
     pub group: Option<String>,
     /// The key of the task, and how long after its end nobody else can use this key.
     pub key: Option<(String, Duration)>,
+    /// Whether the task still has its key.
+    pub key_status: KeyStatus,
     /// The priority of the task.
     pub priority: u8,
     /// The earliest delivery time that somebody has given the task. Failures do not change it.
@@ -313,6 +315,17 @@ pub fn state_of(info: Option<&TaskInfo>) -> State {
         (_, Some(lease)) => State::Leased { token: lease.token, until: lease.until },
         (_, None) => State::Waiting,
     }
+}
+
+/// What has become of a task's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyStatus {
+    /// The task has the key that it was created with, if any.
+    Original,
+    /// The task is dead, and has left its key to a newer task.
+    Surrendered,
+    /// A redrive has given the key back, with a window that the judge does not know.
+    Reclaimed,
 }
 
 #[cfg(test)]
