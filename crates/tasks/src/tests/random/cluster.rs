@@ -13,6 +13,7 @@ use z4_types::{
 use super::super::strict::StrictStore;
 use super::leader::BucketMove;
 use super::promises::StoredTask;
+use super::relationships::TaskHistory;
 use super::values::QUEUES;
 use super::{bugs, kinds, print};
 use crate::command::{Command, PurgeCursor};
@@ -50,6 +51,8 @@ pub(super) struct Cluster<'c> {
     applied: Vec<Proposal>,
     /// Whether the previous cluster version has broken an invariant.
     has_old_damage: bool,
+    /// Whether the case began on the previous cluster version.
+    has_old_history: bool,
 }
 
 /// What clients and the leader have learned from answers and reads.
@@ -66,6 +69,7 @@ pub(super) struct Seen {
     pub(super) handled_notices: Vec<Notice>,
     pub(super) purge_cursor: Option<PurgeCursor>,
     pub(super) exported: Vec<TaskLine>,
+    pub(super) history: TaskHistory,
 }
 
 /// The commands of one entry.
@@ -155,6 +159,7 @@ impl<'c> Cluster<'c> {
             delayed: Vec::new(),
             applied: Vec::new(),
             has_old_damage: false,
+            has_old_history: false,
         };
         cluster.set_default_policies();
         cluster
@@ -213,7 +218,8 @@ impl<'c> Cluster<'c> {
     }
 
     pub(super) fn pass_time(&mut self) {
-        let durations = [(6, 1_000), (4, 1), (4, 100), (4, 30_000), (2, 700_000), (1, 90_000_000)];
+        let durations =
+            [(6, 1_000), (4, 1), (4, 100), (4, 30_000), (2, 700_000), (1, 90_000_000), (1, 700_000_000)];
         let duration = Duration(self.case.weighted(&durations));
         self.wait(duration);
         if self.case.one_in(3) {
@@ -373,6 +379,12 @@ impl<'c> Cluster<'c> {
         if is_newest && !self.has_old_damage {
             consistency.expect("the rows are consistent");
             self.check_promises(&before, commands);
+        }
+
+        // Relationships that the previous version has broken stay broken.
+        self.has_old_history |= !is_newest;
+        if !self.has_old_history {
+            self.check_relationships(&before, commands, &outcomes);
         }
         outcomes
     }

@@ -18,13 +18,13 @@ use crate::{Read as _, TaskInfo, task_of};
 /// A task with its ties to others.
 pub(super) struct StoredTask {
     pub(super) info: TaskInfo,
-    blockers: Vec<TaskId>,
-    batch: Option<TaskId>,
-    has_dependents: bool,
-    is_moving: bool,
+    pub(super) blockers: Vec<TaskId>,
+    pub(super) batch: Option<TaskId>,
+    pub(super) has_dependents: bool,
+    pub(super) is_moving: bool,
 }
 
-type Tasks = BTreeMap<TaskId, StoredTask>;
+pub(super) type Tasks = BTreeMap<TaskId, StoredTask>;
 
 impl Cluster<'_> {
     /// Reads all tasks again, and returns them as they were before.
