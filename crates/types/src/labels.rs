@@ -24,7 +24,7 @@ pub const DEAD_PREFIX: &str = "z4.dead.";
 pub const DEAD_QUEUE: &str = "z4.dead.queue";
 /// The id that it had there.
 pub const DEAD_TASK: &str = "z4.dead.task";
-/// The key that it had there.
+/// The key that it had there, or that a dead task has given up.
 pub const DEAD_KEY: &str = "z4.dead.key";
 /// Its last error.
 pub const DEAD_ERROR: &str = "z4.dead.error";
@@ -32,6 +32,8 @@ pub const DEAD_ERROR: &str = "z4.dead.error";
 pub const DEAD_MOVES: &str = "z4.dead.moves";
 /// How often it was delivered in its earlier queues.
 pub const DEAD_DELIVERIES: &str = "z4.dead.deliveries";
+/// For the original of a task that has moved: the queue of its copy.
+pub const MOVED_TO: &str = "z4.dead.moved_to";
 /// What *data labels* begin with. They can be as large as a payload, and count like one.
 pub const DATA_PREFIX: &str = "z4.data.";
 /// The URL that a task is posted to, in place of its queue's webhook.
@@ -86,7 +88,8 @@ pub fn origin(labels: &[(String, String)]) -> Option<QueueName> {
     QueueName::new(get(labels, DEAD_QUEUE)?).ok()
 }
 
-/// Returns the queue that a task has moved to. Only its copy has labels for that, so this reads its last error.
+/// Returns the queue that a task has moved to. A worker can forge this text.
+#[deprecated = "read the label `MOVED_TO` instead"]
 #[must_use]
 pub fn moved_to(last_error: &str) -> Option<&str> {
     last_error.strip_prefix("moved to queue ")?.split_once(": ").map(|(queue, _)| queue)

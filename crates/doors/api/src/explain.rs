@@ -11,7 +11,7 @@
 use z4_proto::v1::{self, Explanation, Obstacle};
 use z4_task_shard::{Explained, Held, Waiters};
 use z4_tasks::{AHEAD_MAX, HeldGroups, Hold, Paused, Why};
-use z4_types::Millis;
+use z4_types::{Millis, labels};
 
 use crate::convert::timestamp;
 use crate::messages::id_text;
@@ -27,9 +27,11 @@ pub(crate) fn task(explained: Explained, now: Millis) -> Explanation {
     };
     let mut said = match why {
         Why::Finished { state, at } => {
-            let remedy = match task.last_error.as_deref().and_then(z4_types::labels::moved_to) {
-                Some(to) => format!("look in queue {to}: it has moved there, and has a new id"),
-                None => "nothing; push a new task if it should run again".to_owned(),
+            let remedy = match labels::get(&task.metadata, labels::MOVED_TO) {
+                Some(to) if state == z4_types::TaskState::Cancelled => {
+                    format!("look in queue {to}: it has moved there, and has a new id")
+                }
+                _ => "nothing; push a new task if it should run again".to_owned(),
             };
             let said = say(Obstacle::Finished, format!("it has ended: {state} at {}", time(at)), remedy);
             let state = v1::TaskState::of(state, None, now).into();

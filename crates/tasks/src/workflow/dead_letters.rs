@@ -92,7 +92,7 @@ impl Bucket {
         let mut found = self.find(store, id)?.ok_or_else(|| lost(id))?;
         if self.version >= ClusterVersion::THIRD {
             self.edit_body(store, id, &mut found.state, |task| {
-                labels::set(&mut task.metadata, "z4.dead.moved_to", to.to_string())
+                labels::set(&mut task.metadata, labels::MOVED_TO, to.to_string())
             })?;
         }
 

@@ -79,7 +79,7 @@ pub(super) fn origin(task: &Task) -> Option<Card> {
 
 /// Says where a cancelled task has gone, if it has moved to or from a dead-letter queue.
 pub(super) fn moved(task: &Task) -> Option<Line> {
-    let queue = labels::moved_to(&task.last_error)?;
+    let queue = task.metadata.get(labels::MOVED_TO)?.as_str();
     Some([Span::from("It has moved, and has a new id in"), Span::link(queue, &Link::tasks(queue, ""))].into())
 }
 
