@@ -69,6 +69,9 @@ pub(crate) struct Restore {
     /// Bring back only the tasks of this queue, into a running cluster; pauses the queue
     #[arg(long, conflicts_with = "shard")]
     pub(crate) queue: Option<String>,
+    /// With --queue: take the tasks out of their batches, so that they can run even if a batch has finished
+    #[arg(long, requires = "queue", conflicts_with_all = ["shard", "replace", "save_to", "old_users", "empty", "release"])]
+    pub(crate) without_batch: bool,
     /// Replace only this shard; what it has now is deleted
     #[arg(long)]
     pub(crate) shard: Option<String>,

@@ -243,6 +243,9 @@ pub(crate) struct Import {
     /// Refuse unless the cluster has this life, as a preview shows it
     #[arg(long)]
     pub(crate) life: Option<String>,
+    /// Take the tasks out of their batches, so that they can run even if a batch has finished
+    #[arg(long)]
+    pub(crate) without_batch: bool,
     #[command(flatten)]
     pub(crate) consent: Consent,
 }

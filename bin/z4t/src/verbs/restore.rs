@@ -80,7 +80,15 @@ pub(super) async fn run(z4: &Session, options: Restore) -> Result<(), Failure> {
 
     match (&options.queue, &options.shard) {
         (Some(queue), _) => {
-            super::restore_queue::run(z4, &source.backup, queue, preview, options.consent).await
+            super::restore_queue::run(
+                z4,
+                &source.backup,
+                queue,
+                preview,
+                options.consent,
+                options.without_batch,
+            )
+            .await
         }
         (_, Some(name)) => shard::run(z4, source, &target, name, preview, &options).await,
         _ => cluster::run(z4, source, &target, preview, &options).await,

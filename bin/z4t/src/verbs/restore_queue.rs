@@ -27,6 +27,7 @@ pub(super) async fn run(
     queue: &str,
     mut preview: Preview,
     consent: Consent,
+    without_batch: bool,
 ) -> Result<(), Failure> {
     let place = &backup.place;
     let name = QueueName::new(queue).map_err(|why| Failure::Usage(why.to_string()))?;
@@ -67,6 +68,7 @@ pub(super) async fn run(
 
     // The settings are first, because they decide whether finished tasks are kept.
     let mut importer = Importer::new(z4, None)?;
+    importer.without_batch = without_batch;
     for line in setup {
         importer.add(line).await?;
     }

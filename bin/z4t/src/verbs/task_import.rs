@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read};
 
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use z4_client::Client;
 use z4_proto::v1::{ImportSetupRequest, ImportTasksRequest};
-use z4_types::TaskId;
+use z4_types::{TaskId, labels};
 
 use crate::args::Import;
 use crate::ask::{Preview, some_of};
@@ -34,6 +34,9 @@ pub(super) struct Head {
     queue: String,
     #[serde(default)]
     after: Vec<String>,
+    /// `after` and the dependencies that have finished.
+    #[serde(default)]
+    all_after: Vec<String>,
 }
 
 struct Line {
@@ -46,6 +49,8 @@ struct Line {
 pub(super) struct Importer {
     client: Client,
     into: Option<String>,
+    /// Whether tasks leave their batches.
+    pub(super) without_batch: bool,
     first_queue: Option<String>,
     /// Lines of one queue, and their size.
     batch: (Vec<Line>, usize),
@@ -61,7 +66,10 @@ pub(super) struct Importer {
     progress: Progress,
 }
 
-pub(super) async fn run(z4: &Session, Import { file, into, life, consent }: Import) -> Result<(), Failure> {
+pub(super) async fn run(
+    z4: &Session,
+    Import { file, into, life, without_batch, consent }: Import,
+) -> Result<(), Failure> {
     let mut preview = Preview::asking_only_people(z4).await?;
     let own = z4.client.life().map_or("unknown".to_owned(), |life| life.to_string());
     if let Some(life) = life.filter(|life| *life != own) {
@@ -82,6 +90,7 @@ pub(super) async fn run(z4: &Session, Import { file, into, life, consent }: Impo
     }
 
     let mut importer = Importer::new(z4, into)?;
+    importer.without_batch = without_batch;
     for line in lines(&file)? {
         importer.add(line?).await?;
     }
@@ -131,6 +140,7 @@ impl Importer {
         Ok(Self {
             client: z4.patient_client()?,
             into,
+            without_batch: false,
             first_queue: None,
             batch: (Vec::new(), 0),
             blocked: Vec::new(),
@@ -144,7 +154,15 @@ impl Importer {
         })
     }
 
-    pub(super) async fn add(&mut self, text: String) -> Result<(), Failure> {
+    pub(super) async fn add(&mut self, mut text: String) -> Result<(), Failure> {
+        if self.without_batch
+            && let Ok(mut line) = serde_json::from_str::<Value>(&text)
+            && let Some(Value::Object(metadata)) = line.get_mut("metadata")
+        {
+            metadata.remove(labels::BATCH);
+            text = line.to_string();
+        }
+
         self.lines += 1;
         match serde_json::from_str::<Head>(&text) {
             // Tasks of two queues could get the same id there.
@@ -155,7 +173,9 @@ impl Importer {
                 self.refuse(self.lines, "with --into, all tasks must come from one queue")
             }
             Ok(head) if head.setup.is_some() => self.set_up(head.queue, text).await?,
-            Ok(head) if head.after.is_empty() => self.push(Line { number: self.lines, head, text }).await?,
+            Ok(head) if head.after.is_empty() && head.all_after.is_empty() => {
+                self.push(Line { number: self.lines, head, text }).await?
+            }
             Ok(head) => self.blocked.push(Line { number: self.lines, head, text }),
             Err(_) if text.trim().is_empty() => {}
             Err(_) => self.refuse(self.lines, "this is not a line of `z4t task export`"),
@@ -173,10 +193,12 @@ impl Importer {
                 Some(TaskId::new(id.created_at(), *self.numbers.get(&id.queue())?, id.counter()).to_string())
             };
             if let Ok(mut fields) = serde_json::from_str::<serde_json::Map<_, _>>(&line.text) {
-                fields.insert(
-                    "after".into(),
-                    line.head.after.iter().map(|id| renumber(id).unwrap_or_else(|| id.clone())).collect(),
-                );
+                for (name, ids) in [("after", &line.head.after), ("all_after", &line.head.all_after)] {
+                    if !ids.is_empty() {
+                        let renumbered = ids.iter().map(|id| renumber(id).unwrap_or_else(|| id.clone()));
+                        fields.insert(name.into(), renumbered.collect());
+                    }
+                }
                 line.text = json!(fields).to_string();
             }
             let is_new_queue = renumber(&line.head.id).is_none();
