@@ -109,7 +109,7 @@ impl NewTask {
     }
 
     /// Makes the task wait until all of these tasks have ended. They can be in any queue. One that has ended and is
-    /// not kept counts as done, unless it was cancelled, purged or expired within the last ten minutes. Further calls
+    /// not kept counts as done only if z4 can rule out that it has failed. Further calls
     /// add more tasks, up to 10,000 in all.
     ///
     /// ```

@@ -3,6 +3,7 @@
 //! `z4` is expected beside `z4t`, where the tests of `z4` and `cargo build -p z4` leave it.
 
 mod attempts;
+mod combinations;
 mod commands;
 mod handlers;
 mod hints;

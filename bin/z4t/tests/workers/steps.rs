@@ -13,17 +13,17 @@ use crate::{Cluster, PROCESS, QUEUE, once};
 
 impl Cluster {
     /// Waits for the next task of a queue, and leases it.
-    async fn next(&self, queue: &str) -> Task {
+    pub(crate) async fn next(&self, queue: &str) -> Task {
         let lease = Lease { lease: Some(Duration::from_secs(600)), ..Lease::one(queue) };
         let take = async || self.client.lease(lease.clone()).await.map(|mut tasks| tasks.pop());
         until(&format!("{queue} has a task"), take).await
     }
 
-    async fn settle(&self, task: &Task, verdict: Verdict) {
+    pub(crate) async fn settle(&self, task: &Task, verdict: Verdict) {
         assert_eq!(self.client.settle(&[task.settle(verdict)]).await, Ok(vec![Ok(())]));
     }
 
-    async fn work(&self, queue: &str, verdict: Verdict) -> Task {
+    pub(crate) async fn work(&self, queue: &str, verdict: Verdict) -> Task {
         let task = self.next(queue).await;
         self.settle(&task, verdict).await;
         task

@@ -1,0 +1,134 @@
+//! Checks the guide's table of feature combinations against a server (promise P22).
+
+use z4_client::{Error, KeyPolicy, NewBatch, NewTask, OnFailure, QueuePatch, TaskId, TaskState, Verdict};
+use z4_types::{labels, reason};
+
+use crate::Cluster;
+
+const GUIDE: &str = include_str!("../../../../docs/guide/combining-features.md");
+
+#[tokio::test]
+async fn features_combine_as_the_guide_says() {
+    let z4 = Cluster::start(1).await;
+    let lines = GUIDE.lines().filter(|line| line.starts_with("| "));
+    let table =
+        Vec::from_iter(lines.map(|line| Vec::from_iter(line.trim_matches('|').split('|').map(str::trim))));
+    let (header, rows) = table.split_first().expect("the page has a table");
+    assert!(!rows.is_empty());
+
+    for (number, row) in rows.iter().enumerate() {
+        for column in (1..header.len()).filter(|column| row[*column] != "cannot run") {
+            let queue = format!("cell-{number}-{column}");
+            let actual = try_operation(&z4, &queue, row[0], header[column]).await;
+            assert_eq!(actual, row[column], "{}, and the task {}", row[0], header[column]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_push_that_races_with_the_end_of_its_batch_is_counted_or_refused() {
+    let z4 = Cluster::start(1).await;
+    for round in 0..20 {
+        let queue = format!("race-{round}");
+        let batch = NewBatch::new(queue.as_str()).on_success("callbacks", NewTask::new(""));
+        let batch = z4.client.open_batch(batch).await.expect("opens");
+        z4.client.close_batch(batch).await.expect("closes");
+
+        // Between each ack and the next push, the batch has no open task and may finish.
+        let mut accepted = 0;
+        for _ in 0..50 {
+            if let Err(error) = z4.client.create(&queue, NewTask::new("").batch(batch)).await {
+                assert_eq!(error.reason(), reason::BATCH_FINISHED);
+                break;
+            }
+            accepted += 1;
+            z4.work(&queue, Verdict::Ack).await;
+        }
+        let callback = z4.work("callbacks", Verdict::Ack).await;
+        assert_eq!(callback.metadata["z4.batch.succeeded"], accepted.to_string());
+    }
+}
+
+/// Applies the operation of a table row to a task with the feature of a column, and returns the word for the result.
+async fn try_operation(z4: &Cluster, queue: &str, operation: &str, feature: &str) -> &'static str {
+    let keyed = |policy| NewTask::new("").key("k", policy);
+    let create = async |task| create_with(z4, queue, task, feature).await;
+    match operation {
+        "A plain push with `keep`, `debounce` or `coalesce` has its key" => {
+            let id = create(keyed(KeyPolicy::Fail)).await;
+            let mut words = Vec::new();
+            for policy in [KeyPolicy::Keep, KeyPolicy::Debounce, KeyPolicy::Coalesce] {
+                let pushed =
+                    z4.client.create(queue, keyed(policy)).await.map(|merged| assert_eq!(merged, id));
+                words.push(unless_refused(pushed, reason::KEY_TAKEN, "merged"));
+            }
+            assert!(words.iter().all(|word| *word == words[0]), "{words:?}");
+            words[0]
+        }
+        "Such a push has a new `after`" => {
+            create(keyed(KeyPolicy::Fail)).await;
+            let other = z4.push(NewTask::new("")).await;
+            unless_refused(
+                z4.client.create(queue, keyed(KeyPolicy::Debounce).after([other])).await,
+                reason::KEY_TAKEN,
+                "merged",
+            )
+        }
+        "A plain push with `replace` has its key" => {
+            create(keyed(KeyPolicy::Fail)).await;
+            unless_refused(
+                z4.client.create(queue, keyed(KeyPolicy::Replace)).await,
+                reason::KEY_TAKEN,
+                "replaced",
+            )
+        }
+        "It fails or is released while a newer task waits for its key" => {
+            let id = create(keyed(KeyPolicy::Fail)).await;
+            let running = z4.next(queue).await;
+            z4.client.create(queue, keyed(KeyPolicy::Debounce)).await.expect("waits behind it");
+            z4.settle(&running, Verdict::Release { delay: Default::default() }).await;
+            let is_open = z4.client.get(id).await.is_ok_and(|task| task.state != TaskState::Cancelled);
+            if is_open { "retried" } else { "superseded" }
+        }
+        "It dies, and has a dead-letter queue" => {
+            z4.client.create_queue(queue, QueuePatch::new().dead_letter_queue("dead")).await.expect("is new");
+            let id = create(NewTask::new("")).await;
+            z4.work(queue, Verdict::NackDead { reason: "declined".into() }).await;
+            let redriven = z4.client.redrive(&[(id, None)], None).await.expect("answers").remove(0);
+            if redriven.is_ok() { "stays" } else { "moves" }
+        }
+        "It is sent back or requeued" => {
+            let id = create(NewTask::new("").metadata(labels::DEAD_QUEUE, "origin")).await;
+            unless_refused(
+                z4.client.send_back(&[id]).await.expect("answers").remove(0),
+                reason::TASK_STATE,
+                "moves",
+            )
+        }
+        _ => panic!("the test does not know the row {operation:?}"),
+    }
+}
+
+async fn create_with(z4: &Cluster, queue: &str, task: NewTask, feature: &str) -> TaskId {
+    let (task, dependent) = match feature {
+        "has only a key" => (task.key("k", KeyPolicy::Fail), None),
+        "is in a batch" => {
+            (task.batch(z4.client.open_batch(NewBatch::new(queue)).await.expect("opens")), None)
+        }
+        "is blocked" => (task.after([z4.push(NewTask::new("")).await]), None),
+        "has a dependent" => (task, Some(OnFailure::Cancel)),
+        "has a `wait` dependent" => (task, Some(OnFailure::Wait)),
+        _ => panic!("the test does not know the column {feature:?}"),
+    };
+    let id = z4.client.create(queue, task).await.expect("is created");
+    if let Some(policy) = dependent {
+        z4.push(NewTask::new("").after([id]).on_failure(policy)).await;
+    }
+    id
+}
+
+fn unless_refused<T>(result: Result<T, Error>, reason: &str, word: &'static str) -> &'static str {
+    let Err(error) = result else { return word };
+    assert_eq!(error.reason(), reason, "{error}");
+    "refused"
+}
