@@ -19,6 +19,7 @@ use z4_types::queue_settings::{self, SETTINGS, Setting};
 use z4_types::values::things;
 use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, cut, reason};
 
+use crate::admission::Proposable;
 use crate::call::Call;
 use crate::cluster::Cluster;
 use crate::refusals::accepted;
@@ -66,7 +67,7 @@ impl Call<'_> {
         (kind, text): (&str, String),
         queue: &QueueName,
         repeat: Repeat,
-        command: z4_tasks::command::Command,
+        command: impl Proposable,
         take: fn(Outcome) -> Option<Result<T, Refusal>>,
     ) -> Result<T, Failure> {
         self.audited(kind, text, async { accepted(self.manage(queue, repeat, command, take).await?) }).await

@@ -15,10 +15,9 @@ use z4_tasks::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
 use z4_types::{BucketId, Failure, Kind, QueueName, TaskId};
 
 use crate::call::Call;
-use crate::refusals::{accepted, bad_token, refused, valid};
+use crate::refusals::{accepted, bad_token, refused};
 use crate::service::Service;
 use crate::step::{Proposal, Step, outcome};
-use crate::usage::Amount;
 
 /// How many batches a page has.
 const PAGE: usize = 100;
@@ -106,16 +105,9 @@ impl BatchStatus {
 impl Batches<'_> {
     /// Opens a batch, and returns its id. With a request id, the call is safe to repeat.
     pub async fn open(self, open: OpenBatch) -> Result<TaskId, Failure> {
-        for queue in once(&open.queue).chain(open.follow_ups().map(|follow_up| &follow_up.queue)) {
-            self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
-        }
-        open.follow_ups().try_for_each(|follow_up| self.0.tasks().admit_labels(&follow_up.task))?;
-        valid(open.check())?;
-        self.0.session.count_push(Amount::of(open.follow_ups().map(|follow_up| &follow_up.task)))?;
-
         let bucket = BucketId::of(&open.queue);
         let repeat = Repeat::safe_if(open.request.is_some());
-        let proposal = self.0.prepare(&Command::OpenBatch(Box::new(open)), 0, false)?;
+        let proposal = self.0.prepare(&self.0.session.admit_batch(open)?, 0, false)?;
         accepted(self.0.propose(bucket, repeat, proposal, outcome!(BatchOpened)).await?)
     }
 

@@ -9,17 +9,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-use z4_access::{Resource, Verb};
 use z4_host::Repeat;
-use z4_tasks::command::{Command, Due};
+use z4_tasks::command::Due;
 use z4_tasks::{Cleanup, Offer, Sender, Source, SourceRow, Taken};
 use z4_types::{BucketId, Failure, Kind, Millis, QueueName, reason};
 
+use crate::admission::{Admitted, offers};
 use crate::call::Call;
 use crate::refusals::{defect, refused};
 use crate::session::Session;
 use crate::step::outcome;
-use crate::usage::Amount;
 
 /// How long an offer can take. After that its leader may be frozen, and the next offer goes to whoever leads then.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,11 +31,11 @@ pub trait SourceRows: Send {
     fn clean_up(&mut self, cleanup: Cleanup) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// Returns the oldest rows that are not for `skipped`. It must see every change that was durable when it was
-    /// called. The tasks must have passed `NewTask::check_for_hand_over`.
+    /// called. See [`Session::admit_outbox_row`].
     fn select(
         &mut self,
         skipped: BTreeSet<QueueName>,
-    ) -> impl Future<Output = Result<Vec<SourceRow>, Failure>> + Send;
+    ) -> impl Future<Output = Result<Vec<Admitted<SourceRow>>, Failure>> + Send;
 }
 
 /// When the next round is needed.
@@ -90,7 +89,7 @@ impl HandOver {
 
         let skipped = self.sender.skipped(self.now());
         let is_waiting = !skipped.is_empty() || self.sender.has_parked_rows();
-        let offers = self.sender.selected(rows.select(skipped).await?);
+        let offers = offers(&mut self.sender, rows.select(skipped).await?);
         if offers.is_empty() {
             self.obstacle.take_if(|_| !is_waiting);
             return Ok(if is_waiting { NextRound::Soon } else { NextRound::Idle });
@@ -143,21 +142,22 @@ impl Call<'_> {
     }
 }
 
-async fn send(call: Call<'_>, offer: Offer) -> Result<Taken, Failure> {
+async fn send(call: Call<'_>, offer: Admitted<Offer>) -> Result<Taken, Failure> {
     let call = call.until(call.deadline.sooner(OFFER_TIMEOUT));
     let queue = offer.queue.clone();
-    call.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
-
     let tasks = || offer.rows.iter().map(|(_, task)| task);
-    call.session.count_push(Amount::of(tasks()))?;
     let batches = BTreeSet::from_iter(tasks().filter_map(|task| task.batch()));
+    let due_now = tasks().filter(|task| task.due == Due::Now).count() as u32;
+    let is_from_bucket = matches!(offer.source, Source::Bucket(_));
+
+    let command = call.session.admit_offer(offer)?;
     let admissions =
         Vec::from_iter(batches.into_iter().map(|batch| call.batches().admit_follow_ups(batch, &queue)));
     Result::<(), _>::from_iter(join_all(admissions).await)?;
 
-    let due_now = tasks().filter(|task| task.due == Due::Now).count() as u32;
-    let is_from_bucket = matches!(offer.source, Source::Bucket(_));
-    let mut proposal = call.prepare(&Command::Offer(Box::new(offer)), 0, false)?;
+    // Only the encoded copy has reserved memory for the wait.
+    let mut proposal = call.prepare(&command, 0, false)?;
+    drop(command);
     proposal.due_now = Some((queue.clone(), due_now));
 
     // The row does not say who has written it. Without this, follow-ups could take all queues of a shard.

@@ -34,7 +34,7 @@
 //! # What every call does
 //! It asks [`Session::authorize`] whether its caller may. Then it runs on the host that the client has reached, in
 //! *steps*: one command, or one read (`step.rs`). The host's router takes each step to the leader of its shard, waits
-//! for elections, and follows buckets that move.
+//! for elections, and follows buckets that move. A call that creates tasks must get them past `admission.rs` first.
 //!
 //! # Errors
 //! Every call returns a [`Failure`](z4_types::Failure), whose kind says what to do. After `Unavailable` and
@@ -47,6 +47,7 @@
 //! Sources: ADR-0030, ADR-0031.
 
 mod accounts;
+mod admission;
 mod audit;
 mod batches;
 mod browsers;
@@ -96,6 +97,7 @@ mod users;
 mod webhooks;
 mod workers;
 
+pub use admission::Admitted;
 pub use batches::{BatchState, BatchStatus, Batches};
 pub use bugs::BugSummary;
 pub use call::{Answerer, Call};

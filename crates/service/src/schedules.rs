@@ -12,19 +12,18 @@ mod sets;
 use std::sync::Arc;
 
 use z4_access::{Resource, Verb};
-use z4_host::{Error, Repeat};
+use z4_host::Repeat;
 use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, SetMode, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
 use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, TemplateField, Tenant};
 use z4_types::{BucketId, BucketSet, Failure, Kind, Millis, QueueName, RequestId, reason};
 
+use crate::admission::{Admitted, Proposable};
 use crate::call::Call;
-use crate::ledger::Area;
 use crate::refusals::{accepted, after_change, of_queue, valid};
 use crate::service::Service;
 use crate::step::{Step, outcome};
-use crate::usage::Amount;
 pub use all::SchedulePage;
 pub use sets::{Declared, ScheduleName, of_schedule};
 
@@ -155,9 +154,7 @@ impl Schedules<'_> {
             self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
         }
 
-        let command = |found: Option<&_>, now| {
-            Ok(change.worked_out(found, now)?.map(|set| Command::SetSchedule(Box::new(set))))
-        };
+        let command = |found: Option<&_>, now| self.set_command(&change, found, now);
         let text = format!("set schedule {name} of queue {queue}{}", times_text(&change.patch));
         self.0
             .audited(
@@ -171,7 +168,8 @@ impl Schedules<'_> {
 
     /// Pauses or resumes a schedule. Returns its new etag.
     pub async fn pause(self, pause: SchedulePause) -> Result<u64, Failure> {
-        let command = |found: Option<&_>, now| Ok(pause.worked_out(found, now)?.map(Command::PauseSchedule));
+        let command =
+            |found: Option<&_>, now| accepted(pause.worked_out(found, now)?.map(Command::PauseSchedule));
         let repeat = Repeat::safe_if(pause.etag.is_none());
         let (queue, name) = (&pause.queue, &pause.name);
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
@@ -195,19 +193,14 @@ impl Schedules<'_> {
         request: Option<RequestId>,
     ) -> Result<ScheduleRun, Failure> {
         self.0.authorize(Verb::Configure, Resource::Queue(queue.as_str()))?;
-        self.0
-            .authorize(Verb::Push, Resource::Queue(queue.as_str()))
-            .and(valid(check_schedule_name(&name)))?;
-        self.0.session.count_push(Amount { tasks: 1, bytes: 0 })?;
+        valid(check_schedule_name(&name))?;
 
-        // The command is small, but the task is as large as the template.
         let (_, found) = self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.clone())).await?;
-        self.0
-            .session
-            .count_growth(Area::Queues, found.map_or(0, |found| found.schedule.template.weight()))?;
+        let template = found.map(|found| found.schedule.template).unwrap_or_default();
 
         let text = format!("run schedule {name} of queue {queue}");
-        let command = Command::RunSchedule(RunSchedule { queue: queue.clone(), name, request });
+        let run = RunSchedule { queue: queue.clone(), name, request };
+        let command = self.0.session.admit_schedule_run(run, &template)?;
         self.0
             .manage_audited(("schedule-run", text), queue, Repeat::Unsafe, command, outcome!(ScheduleRun))
             .await
@@ -231,12 +224,22 @@ impl Schedules<'_> {
             .await
     }
 
+    /// Returns the command that applies a change to the schedule `found`.
+    fn set_command(
+        self,
+        change: &ScheduleChange,
+        found: Option<&ScheduleInfo>,
+        now: Millis,
+    ) -> Result<Admitted<Command>, Failure> {
+        self.0.session.admit_schedule(accepted(change.worked_out(found, now)?)?)
+    }
+
     /// Reads a schedule and proposes the `command` for it, until nobody has come in between.
-    async fn change<T>(
+    async fn change<C: Proposable, T>(
         self,
         (queue, name, etag): (&QueueName, &str, Option<u64>),
         repeat: Repeat,
-        command: impl Fn(Option<&ScheduleInfo>, Millis) -> Result<Result<Command, Refusal>, Error>,
+        command: impl Fn(Option<&ScheduleInfo>, Millis) -> Result<C, Failure>,
         take: fn(Outcome) -> Option<Result<T, Refusal>>,
     ) -> Result<T, Failure> {
         let mut attempts = ATTEMPTS;
@@ -244,7 +247,7 @@ impl Schedules<'_> {
             attempts -= 1;
             let (now, found) =
                 self.0.ask(BucketId::of(queue), &FIND, (queue.clone(), name.to_owned())).await?;
-            let command = accepted(command(found.as_ref(), now)?)?;
+            let command = command(found.as_ref(), now)?;
             if found.is_none() {
                 self.check_share(queue).await?;
             }

@@ -22,12 +22,13 @@ use z4_host::{
 use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
-use z4_tasks::{Tenant, decode, encode};
+use z4_tasks::{Tenant, decode};
 use z4_types::{
     BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId,
     with_wire_version,
 };
 
+use crate::admission::{Admitted, EncodedCommand, Proposable};
 use crate::call::Call;
 use crate::ledger::Area;
 use crate::refusals::defect;
@@ -63,7 +64,7 @@ pub(crate) struct Here<'a> {
 /// An encoded command for a task shard.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    pub(crate) encoded: Bytes,
+    pub(crate) encoded: Admitted<Bytes>,
     /// See [`TaskProposal`].
     pub(crate) grows: bool,
     pub(crate) due_now: Option<(QueueName, u32)>,
@@ -259,10 +260,17 @@ impl Call<'_> {
     }
 
     /// Encodes a command, and reserves its memory and `extra` bytes. One that `frees` data may use the reserve.
-    pub(crate) fn prepare(self, command: &Command, extra: usize, frees: bool) -> Result<Proposal, Failure> {
-        let mut proposal = Proposal::own(command);
-        if proposal.grows {
-            self.session.count_growth(Area::Queues, proposal.encoded.len())?;
+    pub(crate) fn prepare(
+        self,
+        command: &dyn Proposable,
+        extra: usize,
+        frees: bool,
+    ) -> Result<Proposal, Failure> {
+        let encoded = command.encode();
+        let growth = encoded.growth;
+        let mut proposal = Proposal::new(encoded);
+        if let Some(bytes) = growth {
+            self.session.count_growth(Area::Queues, bytes)?;
             proposal.tenant.clone_from(&self.session.account()?.tenant);
         }
         proposal.weight = Some((proposal.encoded.len() + extra, frees));
@@ -274,7 +282,7 @@ impl Call<'_> {
         self,
         queue: &QueueName,
         repeat: Repeat,
-        command: Command,
+        command: impl Proposable,
         take: fn(Outcome) -> Option<T>,
     ) -> Result<T, Failure> {
         self.propose(BucketId::of(queue), repeat, self.prepare(&command, 0, true)?, take).await
@@ -292,9 +300,13 @@ pub(crate) use outcome;
 impl Proposal {
     /// Returns the proposal for a command of z4 itself.
     pub(crate) fn own(command: &Command) -> Self {
+        Self::new(command.encode())
+    }
+
+    fn new(command: EncodedCommand) -> Self {
         Self {
-            encoded: encode(command),
-            grows: command.grows(),
+            encoded: command.bytes,
+            grows: command.growth.is_some(),
             due_now: None,
             weight: None,
             tenant: None,
@@ -339,7 +351,7 @@ impl<'a> Here<'a> {
         self.local().write(
             self.shard,
             Write::Propose(TaskProposal {
-                encoded,
+                encoded: encoded.into_bytes(),
                 grows,
                 due_now,
                 tenant,

@@ -27,17 +27,19 @@ use z4_tasks::outcome::{Refusal, Settled, Updated};
 use z4_tasks::{AttemptInfo, Cause, TaskInfo};
 use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
 
+use crate::admission::Admitted;
 use crate::call::Call;
 use crate::refusals::{in_part, of_task, valid};
 use crate::service::Service;
+use crate::session::Session;
 use crate::step::{Step, outcome};
-use crate::usage::Amount;
 pub use list::{Listing, TaskPage, Timing};
 pub use removal::{Removal, RemovalPlan};
 pub use search::SearchPage;
 pub use selection::{Action, Change, Matched, Selection, Spread};
 pub use sorted::{SortedPage, TaskOrder};
-use split::{ITEM_OVERHEAD, each};
+pub(crate) use split::ITEM_OVERHEAD;
+use split::each;
 pub use stale::Staleness;
 pub use steps::{Summaries, TaskSummary};
 pub use wait::Waited;
@@ -152,7 +154,7 @@ impl Tasks<'_> {
 
     /// Ends or extends leases, as their consumers ask. They can belong to any shards. After `OutcomeUnknown` it is safe
     /// to repeat the call: for those that were settled, the answer is then `LeaseLost` or `NotFound`.
-    pub async fn settle(self, mut settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
+    pub async fn settle(self, settlements: Vec<Settlement>) -> Result<Each<Settled>, Failure> {
         self.0.authorize_tasks(&[Verb::Consume], settlements.iter().map(|settlement| settlement.id)).await?;
         let mut result_bytes = 0;
         for settlement in &settlements {
@@ -162,39 +164,24 @@ impl Tasks<'_> {
             }
         }
         self.0.session.count_results(result_bytes)?;
-        let refusals = self.admit_follow_ups(&mut settlements)?;
-        self.prepare_reports(&mut settlements);
 
-        let mut answers = each(
-            self.0,
-            settlements,
-            |settlement| settlement.id.bucket(),
-            Command::Settle,
-            outcome!(Settled),
-        )
-        .await?;
+        let mut admitted = Vec::with_capacity(settlements.len());
+        let mut refusals = Vec::new();
+        for (at, settlement) in settlements.into_iter().enumerate() {
+            let (settlement, refusal) = self.0.session.admit_settlement(settlement)?;
+            admitted.push(settlement);
+            refusals.extend(refusal.map(|refusal| (at, refusal)));
+        }
+
+        let mut answers =
+            each(self.0, admitted, |settlement| settlement.id.bucket(), Admitted::settle, outcome!(Settled))
+                .await?;
         for (at, refusal) in refusals {
             if answers[at].is_ok() {
                 answers[at] = Err(refusal);
             }
         }
         Ok(answers)
-    }
-
-    /// Adds the causes of failures, and drops what cannot be stored. A settlement is never refused for its report.
-    fn prepare_reports(self, settlements: &mut [Settlement]) {
-        for Settlement { verdict, report, .. } in settlements {
-            if let Verdict::Nack { reason, .. } | Verdict::NackDead { reason } = verdict {
-                let output = report.output.get_or_insert_default();
-                output.cause = Some(Cause::of(reason, &output.stack_trace));
-            }
-
-            let Some(output) = &mut report.output else { continue };
-            if self.0.session.count_results(output.stack_trace.len() + output.log.len()).is_err() {
-                output.stack_trace.clear();
-                output.log = "[not stored, because the quota is used up]".to_owned();
-            }
-        }
     }
 
     /// Cancels tasks, whatever their state. If an etag is given, the task must have it.
@@ -236,20 +223,14 @@ impl Tasks<'_> {
 
     /// Changes tasks that are waiting. After `OutcomeUnknown`, compare their etags to find out which were changed.
     pub async fn update(self, updates: Vec<UpdateTask>) -> Result<Each<Updated>, Failure> {
-        if updates.iter().any(|update| crate::queues::names_a_receiver(update.metadata.as_deref())) {
-            self.may(Verb::ReadPayloads, Vec::from_iter(updates.iter().map(|update| &update.target.which)))
-                .await?;
-        }
-        self.begin_change(("tasks-updated", "update"), updates.iter().map(|update| &update.target).collect())
-            .await?;
+        let updates = self.0.admit_updates(updates).await?;
+        let targets = Vec::from_iter(updates.iter().map(|update| &update.target));
+        self.0.audit_named("tasks-updated", "update", &targets).await;
+
         // An update contains a payload, so each is a command of its own. They still share a log entry.
-        let prepare = |update: UpdateTask| {
-            valid(update.check())?;
-            if let Some(payload) = &update.payload {
-                self.0.session.count_push(Amount { tasks: 0, bytes: payload.len() as u64 })?;
-            }
+        let prepare = |update: Admitted<UpdateTask>| {
             let bucket = update.target.which.bucket();
-            Ok((bucket, self.0.prepare(&Command::UpdateTask(Box::new(update)), ITEM_OVERHEAD, false)?))
+            Ok((bucket, self.0.prepare(&Admitted::update(update), ITEM_OVERHEAD, false)?))
         };
         let prepared: Vec<_> = updates.into_iter().map(prepare).collect::<Result<_, Failure>>()?;
         let propose =
@@ -276,7 +257,11 @@ impl Tasks<'_> {
         Ok(())
     }
 
-    async fn may(self, verb: Verb, tasks: impl IntoIterator<Item = &Which>) -> Result<(), Failure> {
+    pub(crate) async fn may(
+        self,
+        verb: Verb,
+        tasks: impl IntoIterator<Item = &Which>,
+    ) -> Result<(), Failure> {
         let mut ids = Vec::new();
         for task in tasks {
             match task {
@@ -305,5 +290,21 @@ impl Tasks<'_> {
             .into_iter()
             .filter(|task| !self.0.shows_payloads(&task.queue))
             .for_each(|task| task.payload.clear());
+    }
+}
+
+impl Session {
+    /// Adds the cause of a failure, and drops what cannot be stored. A settlement is never refused for its report.
+    pub(crate) fn prepare_report(&self, Settlement { verdict, report, .. }: &mut Settlement) {
+        if let Verdict::Nack { reason, .. } | Verdict::NackDead { reason } = verdict {
+            let output = report.output.get_or_insert_default();
+            output.cause = Some(Cause::of(reason, &output.stack_trace));
+        }
+
+        let Some(output) = &mut report.output else { return };
+        if self.count_results(output.stack_trace.len() + output.log.len()).is_err() {
+            output.stack_trace.clear();
+            output.log = "[not stored, because the quota is used up]".to_owned();
+        }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, Type};
 use z4_proto::convert::{queue_name, request_id};
-use z4_service::{Resource, Session, SourceRows, Verb};
+use z4_service::{Admitted, Session, SourceRows};
 use z4_tasks::{Cleanup, RowId, Source, SourceRow};
 use z4_types::{Duration, Failure, Kind, QueueName, cut, labels, reason};
 
@@ -132,17 +132,12 @@ impl Table {
     }
 
     /// Returns the task of a row. If the row is bad, the error is `Invalid` or `Denied`.
-    fn convert(&self, id: RowId, row: &Row) -> Result<SourceRow, Failure> {
+    fn convert(&self, id: RowId, row: &Row) -> Result<Admitted<SourceRow>, Failure> {
         let queue = queue_name(get(row, "queue")?, "queue")?;
-        self.session.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
-
-        let invalid = |field: &str, what: &str| Failure::invalid(field, reason::FIELD_INVALID, what);
         let mut task = z4_api::task_from_json(get(row, "options")?, &queue, "options")?;
         if !task.payload.is_empty() {
-            return Err(invalid("options.payload", "is not an option; use the column `payload`"));
-        }
-        if task.batch().is_some() {
-            return Err(invalid("options.metadata", "a row cannot join a batch; push the task directly"));
+            let what = "is not an option; use the column `payload`";
+            return Err(Failure::invalid("options.payload", reason::FIELD_INVALID, what));
         }
 
         let uuid: &str = get(row, "id")?;
@@ -151,10 +146,7 @@ impl Table {
         // The receipt does not help if an asynchronous standby brings deleted rows back.
         task.request = task.request.or(request_id(uuid, &queue, "id")?);
 
-        // The check comes first, because it would refuse a TTL that is used up.
-        task.check_for_hand_over().map_err(|why| invalid(why.field, &why.problem))?;
-        task.count_wait(age(row)?);
-        Ok(SourceRow { id, queue, task })
+        self.session.admit_outbox_row(SourceRow { id, queue, task }, age(row)?)
     }
 }
 
@@ -190,7 +182,7 @@ impl SourceRows for Table {
             .map(drop)
     }
 
-    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<SourceRow>, Failure> {
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
         let sql = format!(
             "oldest AS (
                 SELECT seq, id::text, queue, payload, options::text, {AGE} AS age

@@ -11,6 +11,7 @@ use z4_tasks::{Cleanup, RowId, Source, SourceRow};
 use z4_types::{Failure, QueueName};
 
 use super::jobs::{Job, RETRY};
+use crate::admission::{Admitted, outgoing_rows};
 use crate::hand_over::{HandOver, NextRound, SourceRows};
 use crate::step::{Proposal, outcome};
 
@@ -62,10 +63,9 @@ impl SourceRows for Outgoing {
         session.call().propose(*bucket, Repeat::Safe, forget, outcome!(Changed)).await.map(drop)
     }
 
-    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<SourceRow>, Failure> {
+    async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
         let Self { job: Job { bucket, .. }, last } = *self;
-        let rows =
-            self.job.read(move |rows, now| z4_tasks::outgoing(rows, bucket, &skipped, last, now)).await?;
+        let rows = self.job.read(move |rows, now| outgoing_rows(rows, bucket, &skipped, last, now)).await?;
         self.last = rows.last().map(|row| row.id);
         Ok(rows)
     }

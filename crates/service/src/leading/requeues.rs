@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
-use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::Command;
 use z4_tasks::{ListFilter, Requeue, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
 use z4_types::{Failure, Kind, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::RETRY;
+use crate::admission::{Admitted, Proposable, TaskMove};
 use crate::refusals::accepted;
 use crate::session::Session;
 use crate::step::outcome;
@@ -66,15 +66,15 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         for task in page.tasks.into_iter().filter(|task| requeue.includes(task.id)) {
             listed.insert((task.id, task.deliveries));
             match target(session, &requeue.order, &task) {
-                Ok(to) => tasks.push((task.id, to)),
+                Ok(admitted) => tasks.push(admitted),
                 Err(why) => state = RequeueState::Failed(format!("task {} has stayed: {why}", task.id)),
             }
         }
         drop(turn);
 
-        for to in BTreeSet::from_iter(tasks.iter().map(|(_, to)| to.clone())) {
+        for to in BTreeSet::from_iter(tasks.iter().map(|task| task.to.clone())) {
             if is_deleted(session, &to, &mut configured).await? {
-                tasks.retain(|(_, target)| *target != to);
+                tasks.retain(|task| task.to != to);
                 state = RequeueState::Failed(format!("tasks have stayed, because queue {to} was deleted"));
             }
         }
@@ -83,7 +83,7 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
             rate.map_or(Duration::ZERO, |rate| Duration::from_micros(tasks.len() as u64 * 1_000_000 / rate));
         if !tasks.is_empty() {
             let expected = moved + tasks.len() as u64;
-            moved = take_step(session, queue, RequeueStep::Send { id, tasks }).await?.moved;
+            moved = take_step(session, queue, Admitted::requeue(queue.clone(), id, tasks)).await?.moved;
 
             // The shard skips tasks with dependents, but also those that a consumer has just taken.
             if moved < expected && state == RequeueState::Done {
@@ -98,7 +98,8 @@ async fn send_all(session: &Session, turns: &Semaphore, queue: &QueueName, id: u
         }
 
         if token.is_empty() {
-            return take_step(session, queue, RequeueStep::End { id, state }).await.map(drop);
+            let end = Command::Requeue(queue.clone(), RequeueStep::End { id, state });
+            return take_step(session, queue, end).await.map(drop);
         }
         sleep_until(began + pause).await;
     }
@@ -122,7 +123,7 @@ async fn is_deleted(
 }
 
 /// Returns where a task goes, or why it must stay.
-fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<QueueName, String> {
+fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<Admitted<TaskMove>, String> {
     // The shard would skip such a task without telling anybody.
     if task.key.is_some() || labels::get(&task.metadata, labels::BATCH).is_some() {
         return Err("it would lose its key or its batch".into());
@@ -131,20 +132,13 @@ fn target(session: &Session, order: &RequeueOrder, task: &TaskInfo) -> Result<Qu
     let origin = || labels::origin(&task.metadata);
     let to =
         order.to.clone().or_else(origin).ok_or("it has not come from another queue; name a destination")?;
-
-    let may_push = |user: &String| {
-        session
-            .service()
-            .session_of(user)
-            .is_ok_and(|user| user.allows(Verb::Push, Resource::Queue(to.as_str())))
-    };
-    match &order.user {
-        Some(user) if !may_push(user) => Err(format!("user {user} may not push to queue {to}")),
-        _ => Ok(to),
-    }
+    session.admit_requeued_task(order, task.id, to)
 }
 
-async fn take_step(session: &Session, queue: &QueueName, step: RequeueStep) -> Result<Box<Requeue>, Failure> {
-    let command = Command::Requeue(queue.clone(), step);
+async fn take_step(
+    session: &Session,
+    queue: &QueueName,
+    command: impl Proposable,
+) -> Result<Box<Requeue>, Failure> {
     accepted(session.call().manage(queue, Repeat::Safe, command, outcome!(Requeued)).await?)
 }

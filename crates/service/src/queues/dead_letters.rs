@@ -3,7 +3,7 @@
 //! # Caveats
 //! - Two calls at the same time, or a deleted policy, can still make a loop. `dead_letters.rs` in `z4-tasks` ends it.
 
-use z4_access::{Resource, Verb};
+use z4_access::Resource;
 use z4_tasks::{DEAD_LETTER_MOVES_MAX, Policies, Settings};
 use z4_types::{BucketId, Failure, QueueName, reason};
 
@@ -26,9 +26,7 @@ impl Queues<'_> {
         from: Resource<'_>,
         to: &QueueName,
     ) -> Result<(), Failure> {
-        // Otherwise one could read a queue by letting its tasks die into one's own.
-        self.0.authorize(Verb::ReadPayloads, from)?;
-        self.0.authorize(Verb::Push, Resource::Queue(to.as_str()))?;
+        self.0.session.authorize_move(from, to)?;
 
         let invalid = |what: String| Err(Failure::invalid("dead_letter_queue", reason::FIELD_INVALID, what));
         if to.as_str().ends_with('*') {

@@ -3,10 +3,11 @@
 use z4_access::{Resource, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::Command;
-use z4_tasks::{Requeue, RequeueOrder, RequeueState, RequeueStep};
-use z4_types::{Failure, QueueName, reason};
+use z4_tasks::{Requeue, RequeueState, RequeueStep};
+use z4_types::{Failure, QueueName};
 
 use super::Queues;
+use crate::admission::Proposable;
 use crate::step::outcome;
 
 impl Queues<'_> {
@@ -17,30 +18,8 @@ impl Queues<'_> {
         to: Option<QueueName>,
         per_second: Option<u32>,
     ) -> Result<Requeue, Failure> {
-        // Whoever sends a task to a queue of their own can read it there. A consumer could do that anyway.
-        let source = Resource::Queue(queue.as_str());
-        if !self.0.session.allows(Verb::Consume, source) {
-            self.0.authorize(Verb::ReadPayloads, source)?;
-        }
-        if let Some(to) = &to {
-            self.0.authorize(Verb::Push, Resource::Queue(to.as_str()))?;
-        }
-        if to.as_ref() == Some(queue) {
-            return Err(Failure::invalid(
-                "destination",
-                reason::FIELD_INVALID,
-                "is the source; name another queue",
-            ));
-        }
-
         let target = to.as_ref().map_or("where they came from".to_owned(), |to| format!("queue {to}"));
-        let is_checked = to.is_some() || self.0.session.allows(Verb::Push, Resource::Queues("*"));
-        let user = (!is_checked).then(|| self.0.session.name().to_owned());
-        let start = RequeueStep::Start(RequeueOrder {
-            to,
-            per_second: per_second.map(|rate| rate.max(1).into()),
-            user,
-        });
+        let start = self.0.session.admit_requeue(queue, to, per_second.map(|rate| rate.max(1).into()))?;
         self.requeue(
             ("requeue-started", format!("move the tasks of queue {queue} to {target}")),
             queue,
@@ -51,7 +30,7 @@ impl Queues<'_> {
 
     /// Stops a requeue. The tasks that have begun to move still arrive.
     pub async fn cancel_requeue(self, queue: &QueueName, id: u64) -> Result<Requeue, Failure> {
-        let cancel = RequeueStep::End { id, state: RequeueState::Cancelled };
+        let cancel = Command::Requeue(queue.clone(), RequeueStep::End { id, state: RequeueState::Cancelled });
         self.requeue(("requeue-cancelled", format!("stop moving the tasks of queue {queue}")), queue, cancel)
             .await
     }
@@ -60,10 +39,9 @@ impl Queues<'_> {
         self,
         note: (&str, String),
         queue: &QueueName,
-        step: RequeueStep,
+        command: impl Proposable,
     ) -> Result<Requeue, Failure> {
         self.0.authorize(Verb::Change, Resource::Queue(queue.as_str()))?;
-        let command = Command::Requeue(queue.clone(), step);
         Ok(*self.0.manage_audited(note, queue, Repeat::Unsafe, command, outcome!(Requeued)).await?)
     }
 }

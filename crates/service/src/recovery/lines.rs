@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Fault, Pauses, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
 use z4_tasks::TaskLine;
-use z4_tasks::command::{Command, Import};
+use z4_tasks::command::Import;
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
 
 use super::Recovery;
+use crate::admission::Admitted;
 use crate::leading::link;
 use crate::refusals::{in_part, refused};
 use crate::step::Step;
-use crate::usage::Amount;
 
 /// The lines of one call may have so many bytes, which is enough for the largest task.
 const IMPORT_BYTES_MAX: usize = 4 << 20;
@@ -142,35 +142,21 @@ impl Recovery<'_> {
         let mut tasks = Vec::new();
         let checked: Vec<_> = lines.iter().map(|line| read(line).map(|task| tasks.push(task))).collect();
 
-        // Whoever waits for a task learns how it ends, and so needs a right to it. Only tasks of other buckets need
-        // links.
+        // Only dependencies in other buckets need links.
         let mut after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
         if after.len() > BATCH_LINKS_MAX {
             return Err(too_large());
         }
-        if !after.is_empty() {
-            call.tasks().may_wait_for(&after).await?;
-        }
         after.retain(|id| id.bucket() != bucket);
 
-        // A cancelled task that comes back counts in its batch again, so that must be a batch of the caller.
-        for (task, _) in &mut tasks {
-            if let Some(batch) = task.batch()
-                && call.authorize_tasks(&[Verb::Push, Verb::Consume], std::iter::once(batch)).await.is_err()
-            {
-                task.metadata.retain(|(name, _)| name != z4_types::labels::BATCH);
-            }
-        }
-
-        tasks.iter().try_for_each(|(task, _)| call.tasks().admit_labels(task))?;
-        call.session.count_push(Amount::of(tasks.iter().map(|(task, _)| task)))?;
         let mut made = Vec::new().into_iter();
         if !tasks.is_empty() {
+            let mut import = call.admit_import(queue.clone(), tasks).await?;
             let text = || format!("import tasks into queue {queue}");
-            call.audit_series("tasks-imported", queue.as_str(), tasks.len() as u64, text).await;
+            call.audit_series("tasks-imported", queue.as_str(), import.tasks.len() as u64, text).await;
 
-            let standings = link(call, bucket, &after).await?;
-            made = self.import_in_portions(Import { queue, standings, tasks }, &after).await?.into_iter();
+            import.set_standings(link(call, bucket, &after).await?);
+            made = self.import_in_portions(import, &after).await?.into_iter();
         }
 
         // The shard has seen only the good lines. Its results go back to their places among the bad ones.
@@ -188,7 +174,7 @@ impl Recovery<'_> {
     /// on with its next lines instead, their missing dependencies would count as done.
     async fn import_in_portions(
         self,
-        mut rest: Import,
+        mut rest: Admitted<Import>,
         after: &BTreeSet<TaskId>,
     ) -> Result<Vec<Result<Made, Refusal>>, Failure> {
         let mut results = Vec::with_capacity(rest.tasks.len());
@@ -201,20 +187,21 @@ impl Recovery<'_> {
                 Err(failure) if failure.kind == Kind::Overloaded => {
                     self.0.pause(&mut pauses, failure).await.map_err(in_part)?;
                     // The portion may have failed because a predecessor has ended since it was linked.
-                    rest.standings = link(self.0, BucketId::of(&rest.queue), after).await.map_err(in_part)?;
+                    let standings = link(self.0, BucketId::of(&rest.queue), after).await.map_err(in_part)?;
+                    rest.set_standings(standings);
                     continue;
                 }
                 Err(failure) => return Err(in_part(failure)),
             };
-            rest.tasks.drain(..portion.len());
+            rest.skip(portion.len());
             results.extend(portion);
         }
         Ok(results)
     }
 
     /// Imports as many tasks as one work budget allows, and at least one. Returns their results.
-    async fn import_portion(self, import: &Import) -> Result<Vec<Result<Made, Refusal>>, Failure> {
-        let proposal = self.0.prepare(&Command::Import(Box::new(import.clone())), 0, false)?;
+    async fn import_portion(self, import: &Admitted<Import>) -> Result<Vec<Result<Made, Refusal>>, Failure> {
+        let proposal = self.0.prepare(&Admitted::import(import.clone()), 0, false)?;
         let outcome = self.0.propose(BucketId::of(&import.queue), Repeat::Safe, proposal, Some).await?;
         let is_done = |result: &Result<_, _>| *result != Err(Refusal::OverBudget);
         match outcome {

@@ -158,7 +158,7 @@ impl Schedules<'_> {
         let ScheduleChange { queue, name, patch, .. } = change;
         let command = |found: Option<&_>, now| {
             check_owner(set, found)?;
-            Ok(change.worked_out(found, now)?.map(|command| Command::SetSchedule(Box::new(command))))
+            self.set_command(change, found, now)
         };
         let setting = self.change((queue, name, None), Repeat::Unsafe, command, outcome!(ScheduleSet));
 
@@ -168,7 +168,7 @@ impl Schedules<'_> {
 
     async fn delete_member(self, set: &str, (queue, name): &ScheduleName) -> Result<(), Failure> {
         let command = |found: Option<&ScheduleInfo>, _| {
-            Ok(match found.filter(|found| found.schedule.set() == Some(set)) {
+            accepted(match found.filter(|found| found.schedule.set() == Some(set)) {
                 Some(found) => Ok(Command::DeleteSchedule {
                     queue: queue.clone(),
                     name: name.clone(),

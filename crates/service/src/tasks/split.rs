@@ -13,22 +13,22 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use z4_host::{Destination, Pauses, Repeat};
-use z4_tasks::command::Command;
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_types::{BucketId, Failure, Kind, ShardId};
 
+use crate::admission::Proposable;
 use crate::call::Call;
 use crate::refusals::{has_moved, in_part, refused};
 
 /// The memory that is counted for each task, ack or nack of a request besides its bytes.
-pub(super) const ITEM_OVERHEAD: usize = 96;
+pub(crate) const ITEM_OVERHEAD: usize = 96;
 
 /// Proposes a `command` for the items of each shard, and returns the answers in the order of the items.
-pub(super) async fn each<I: Clone, T>(
+pub(super) async fn each<I: Clone, C: Proposable, T>(
     call: Call<'_>,
     items: Vec<I>,
     bucket_of: fn(&I) -> BucketId,
-    command: fn(Vec<I>) -> Command,
+    command: fn(Vec<I>) -> C,
     take: fn(Outcome) -> Option<super::Each<T>>,
 ) -> Result<Vec<Result<T, Refusal>>, Failure> {
     // All items begin as "moved", so the first round is like the later ones: it sends those that no shard has taken.

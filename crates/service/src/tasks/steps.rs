@@ -1,4 +1,4 @@
-//! Calls for work of several steps: follow-ups, the results of predecessors, and sending dead letters back.
+//! Calls for work of several steps: the results of predecessors, and sending dead letters back.
 
 use std::collections::BTreeMap;
 use std::iter::once;
@@ -7,26 +7,21 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_tasks::command::{Command, FollowUp, NewTask, Settlement, Target, Verdict, Which};
+use z4_tasks::command::{Target, Which};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Read, TaskInfo};
-use z4_types::{
-    BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels, reason,
-};
+use z4_types::{BucketId, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels, reason};
 
 use super::split::each;
 use super::{GET, Tasks};
-use crate::ledger::ROW_OVERHEAD;
+use crate::admission::{Admitted, TaskMove};
 use crate::refusals::{bad_token, refused};
 use crate::step::{Step, outcome};
-use crate::usage::Amount;
 
 /// How many tasks are read at a time. With the largest results, that is below 4 MiB.
 const PAGE: usize = 50;
 /// How many tasks one call can send back.
 const SENT_BACK_MAX: usize = 1_000;
-/// How long a task waits whose follow-ups were beyond a quota. Each new try runs its handler again.
-const OVER_QUOTA_DELAY: Duration = Duration::from_secs(60);
 
 /// How a task stands, without its payload.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,20 +94,19 @@ impl Tasks<'_> {
         let mut moves = Vec::new();
         for page in ids.chunks(PAGE) {
             for (id, task) in self.summaries(page).await? {
-                answers
-                    .push(self.origin(id, task).inspect(|to| moves.push((Target::id(id, None), to.clone()))));
+                let admitted = self.move_to_origin(id, task);
+                answers.push(admitted.clone().map(|task| task.to.clone()));
+                moves.extend(admitted.ok());
             }
         }
         if moves.is_empty() {
             return Ok(answers);
         }
 
-        self.0
-            .audit_named("tasks-sent-back", "send back", &Vec::from_iter(moves.iter().map(|(task, _)| task)))
-            .await;
+        let targets = Vec::from_iter(moves.iter().map(|task| Target::id(task.id, None)));
+        self.0.audit_named("tasks-sent-back", "send back", &Vec::from_iter(&targets)).await;
         let sent =
-            each(self.0, moves, |(task, _)| task.which.bucket(), Command::SendBack, outcome!(Cancelled))
-                .await?;
+            each(self.0, moves, |task| task.id.bucket(), Admitted::send_back, outcome!(Cancelled)).await?;
         for (answer, sent) in answers.iter_mut().filter(|answer| answer.is_ok()).zip(sent) {
             if let Err(why) = sent {
                 *answer = Err(refused(&why));
@@ -121,62 +115,14 @@ impl Tasks<'_> {
         Ok(answers)
     }
 
-    /// Turns the acks whose follow-ups cannot be accepted into nacks or releases. Returns their positions and refusals.
-    pub(super) fn admit_follow_ups(
-        self,
-        settlements: &mut [Settlement],
-    ) -> Result<Vec<(usize, Refusal)>, Failure> {
-        let mut refusals = Vec::new();
-        for (at, Settlement { verdict, .. }) in settlements.iter_mut().enumerate() {
-            let Verdict::AckThen { follow_ups, .. } = verdict else { continue };
-            let Err(failure) = self.may_follow_up(follow_ups) else { continue };
-
-            // Another host or another moment will do, and the handler need not run again for that.
-            if !matches!(failure.kind, Kind::Denied | Kind::Conflict | Kind::Overloaded) {
-                return Err(failure);
-            }
-            let reason = format!("the follow-ups were refused: {}", failure.message);
-            refusals.push((at, Refusal::FollowUpsRefused(reason.clone())));
-
-            // A quota that is used up is not the task's fault, so it must not die of that.
-            *verdict = match failure.kind {
-                Kind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
-                _ => Verdict::Nack { delay: None, slow_group: None, reason },
-            };
-        }
-        Ok(refusals)
-    }
-
-    fn may_follow_up(self, follow_ups: &[FollowUp]) -> Result<(), Failure> {
-        for FollowUp { queue, task } in follow_ups {
-            self.admit_labels(task)?;
-            self.0.authorize(Verb::Push, Resource::Queue(queue.as_str()))?;
-        }
-
-        let tasks = || follow_ups.iter().map(|follow_up| &follow_up.task);
-        self.0.session.count_follow_ups(Amount::of(tasks()))?;
-        self.0.session.count_results(tasks().map(|task| task.weight() + ROW_OVERHEAD).sum())
-    }
-
-    /// Checks those labels of a new task that have a meaning for z4.
-    pub(crate) fn admit_labels(self, task: &NewTask) -> Result<(), Failure> {
-        // A task with the labels of a dead letter may be sent "back" by an operator. So it counts as a push there.
-        let origin = labels::get(&task.metadata, labels::DEAD_QUEUE);
-        origin.map_or(Ok(()), |queue| self.0.authorize(Verb::Push, Resource::Queue(queue)))
-    }
-
     /// Returns where a dead letter goes back to, if the caller may send it there.
-    fn origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<QueueName, Failure> {
+    fn move_to_origin(self, id: TaskId, task: Option<TaskSummary>) -> Result<Admitted<TaskMove>, Failure> {
         let task = task.ok_or_else(|| refused(&Refusal::NotFound(id)))?;
         let origin = task.origin.ok_or_else(|| {
             let what = format!("task {id} is not a dead letter; if it is dead, redrive it instead");
             Failure::new(Kind::Conflict, reason::TASK_STATE, what)
         })?;
-
-        // Whoever sends a task to a queue of their own can read it there.
-        self.0.authorize(Verb::ReadPayloads, Resource::Queue(task.queue.as_str()))?;
-        self.0.authorize(Verb::Push, Resource::Queue(origin.as_str()))?;
-        Ok(origin)
+        self.0.session.admit_send_back(id, &task.queue, origin)
     }
 
     async fn summaries(self, ids: &[TaskId]) -> Result<Summaries, Failure> {

@@ -1,0 +1,197 @@
+//! Admission: the checks that every new task passes, whatever creates it.
+//!
+//! A task must be valid, its creator must be allowed to push to its queue and to use its reserved labels, and it must
+//! fit the creator's quotas. [`Session::admit`] applies these rules. `admission/commands.rs` calls it for each kind of
+//! command, and adds what is special about that kind.
+//!
+//! A task is admitted when z4 accepts responsibility for it, which can be long before it appears in its queue. A
+//! refusal at that later point would have nobody to go to.
+//!
+//! | created by | admitted when | quota |
+//! |---|---|---|
+//! | a push through any door, an import, an undo | the call arrives | the caller's |
+//! | an ack with follow-ups | the ack arrives | the worker's, with an overdraft |
+//! | a batch (first tasks and callbacks) | the batch is opened | the caller's |
+//! | a schedule | its template is set, and on a manual run | the caller's; `storage.rs` stops timed runs |
+//! | an outbox row | the row is selected | the outbox user's, when the row is offered |
+//! | a send-back, a requeue, a dead-letter queue | the move is requested or configured | none: the task exists already |
+//!
+//! # Invariants
+//! - A proposal holds [`Admitted`] bytes, and only this module can construct or modify an `Admitted` value.
+//! - A bare [`Command`] is encoded only if [`admitted_rows`] exempts it. That `match` is exhaustive, so each new
+//!   command needs a decision.
+//!
+//! # Not here
+//! - The limits themselves: `NewTask::check`. Whatever depends on a queue's state, such as its backlog or its keys: the
+//!   state machine.
+//!
+//! Sources: ADR-0073.
+
+mod commands;
+mod push;
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use z4_access::{Resource, Verb};
+use z4_tasks::command::{Command, NewTask};
+use z4_tasks::{RequeueStep, encode};
+use z4_types::{Failure, QueueName, labels};
+
+use crate::ledger::ROW_OVERHEAD;
+use crate::refusals::valid;
+use crate::session::Session;
+use crate::usage::Amount;
+pub(crate) use commands::{TaskMove, offers, outgoing_rows};
+
+/// A value whose tasks have passed admission. It is read-only, so it cannot change after its checks.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Admitted<T>(T);
+
+/// A command that can be proposed: an admitted one, or a bare one that needs no admission.
+pub(crate) trait Proposable: Send + Sync {
+    /// Encodes the command for the log.
+    fn encode(&self) -> EncodedCommand;
+}
+
+/// The bytes of a command, and what storing it costs.
+pub(crate) struct EncodedCommand {
+    pub(crate) bytes: Admitted<Bytes>,
+    /// How many bytes count against the caller's storage quota. `None` if the command adds no lasting data.
+    pub(crate) growth: Option<usize>,
+}
+
+/// How new tasks count against the quotas for pushes and stored tasks.
+#[derive(Clone, Copy)]
+enum QuotaRule {
+    /// They must fit.
+    Strict,
+    /// They may exceed the quotas for a while, because refusing follow-ups runs their handler again.
+    Overdraft,
+    /// They are counted later, when they are created.
+    Deferred,
+}
+
+impl<T> Deref for Admitted<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
+impl Proposable for Admitted<Command> {
+    fn encode(&self) -> EncodedCommand {
+        EncodedCommand::of(&self.0)
+    }
+}
+
+impl Proposable for Command {
+    fn encode(&self) -> EncodedCommand {
+        assert!(admitted_rows(self).is_none(), "a command that can create tasks must be admitted first");
+        EncodedCommand::of(self)
+    }
+}
+
+impl EncodedCommand {
+    fn of(command: &Command) -> Self {
+        let bytes = encode(command);
+        let growth = command.grows().then(|| stored_size(&bytes, admitted_rows(command).unwrap_or(0)));
+        Self { bytes: Admitted(bytes), growth }
+    }
+}
+
+impl Session {
+    /// Checks new tasks, and counts them against the caller's quotas only if all of them pass.
+    fn admit<'t>(
+        &self,
+        quota: QuotaRule,
+        tasks: impl Iterator<Item = (&'t QueueName, &'t NewTask)> + Clone,
+    ) -> Result<(), Failure> {
+        // Most calls have many tasks for a single queue.
+        let mut authorized = None;
+        for (queue, task) in tasks.clone() {
+            if authorized.replace(queue) != Some(queue) {
+                self.authorize_push(queue)?;
+            }
+            valid(task.check())?;
+
+            // An operator may send a dead letter back to the queue in its label, so the label counts as a push there.
+            if let Some(origin) = labels::origin(&task.metadata) {
+                self.authorize_push(&origin)?;
+            }
+        }
+
+        let tasks = tasks.map(|(_, task)| task);
+        match quota {
+            QuotaRule::Strict => self.count_push(Amount::of(tasks)),
+            QuotaRule::Overdraft => {
+                self.count_follow_ups(Amount::of(tasks.clone()))?;
+                self.count_results(tasks.map(|task| task.weight() + ROW_OVERHEAD).sum())
+            }
+            QuotaRule::Deferred => Ok(()),
+        }
+    }
+
+    /// Checks that the caller may move existing tasks from a queue, or from all that match a pattern, to `to`.
+    pub(crate) fn authorize_move(&self, from: Resource<'_>, to: &QueueName) -> Result<(), Failure> {
+        // Whoever moves a task to a queue of their own can read it there.
+        self.authorize(Verb::ReadPayloads, from)?;
+        self.authorize_push(to)
+    }
+
+    fn authorize_push(&self, queue: &QueueName) -> Result<(), Failure> {
+        self.authorize(Verb::Push, Resource::Queue(queue.as_str()))
+    }
+}
+
+/// Estimates the disk space for a command that creates `rows` tasks.
+fn stored_size(encoded: &[u8], rows: usize) -> usize {
+    encoded.len() + ROW_OVERHEAD * rows
+}
+
+/// Returns how many task rows to charge for a command that needs admission, or `None` if the command is exempt.
+///
+/// Exemption depends only on the kind of command, so the first test of a call that skips admission fails.
+fn admitted_rows(command: &Command) -> Option<usize> {
+    match command {
+        Command::Create { tasks, .. }
+        | Command::CreateLinked { tasks, .. }
+        | Command::CreateIf(_, _, tasks) => Some(tasks.len()),
+        Command::Import(import) => Some(import.tasks.len()),
+        Command::Offer(offer) => Some(offer.rows.len()),
+        Command::OpenBatch(open) => Some(open.follow_ups().count()),
+        Command::RunSchedule(_) | Command::Fire(_) => Some(1),
+
+        // These change or move tasks, or create them later.
+        Command::Settle(_)
+        | Command::UpdateTask(_)
+        | Command::SetSchedule(_)
+        | Command::SendBack(_)
+        | Command::Requeue(_, RequeueStep::Start(_) | RequeueStep::Send { .. }) => Some(0),
+
+        Command::Advance { .. }
+        | Command::Batch(..)
+        | Command::Cancel(_)
+        | Command::CancelIf(_)
+        | Command::DeleteQueue { .. }
+        | Command::DeleteSchedule { .. }
+        | Command::ForgetOutgoing(..)
+        | Command::FreeKey { .. }
+        | Command::Lease { .. }
+        | Command::Link(_)
+        | Command::Move(_)
+        | Command::Pause(_)
+        | Command::PauseSchedule(_)
+        | Command::Purge(_)
+        | Command::PurgeIf(_)
+        | Command::Redrive(_)
+        | Command::Requeue(_, RequeueStep::End { .. })
+        | Command::RunNow(_)
+        | Command::SetGroup(_)
+        | Command::SetPolicies(_)
+        | Command::SetQueue(_) => None,
+    }
+}

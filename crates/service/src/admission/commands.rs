@@ -1,0 +1,282 @@
+//! Admits the commands other than pushes that create, change or move tasks.
+
+use std::collections::BTreeSet;
+use std::iter::once;
+
+use z4_access::{Resource, Verb};
+use z4_tasks::command::{
+    Command, FollowUp, Import, NewTask, Past, RunSchedule, SetSchedule, Settlement, Target, UpdateTask,
+    Verdict,
+};
+use z4_tasks::outcome::Refusal;
+use z4_tasks::{Offer, OpenBatch, Read, RequeueOrder, RequeueStep, RowId, Sender, SourceRow, Standings};
+use z4_types::{BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, labels, reason};
+
+use super::{Admitted, QuotaRule};
+use crate::call::Call;
+use crate::ledger::Area;
+use crate::queues::names_a_receiver;
+use crate::refusals::valid;
+use crate::session::Session;
+use crate::usage::Amount;
+
+/// How long a task waits if its follow-ups exceeded a quota. Each new attempt runs its handler again.
+const OVER_QUOTA_DELAY: Duration = Duration::from_secs(60);
+
+/// An existing task, and the queue that it moves to.
+#[derive(Clone)]
+pub(crate) struct TaskMove {
+    pub(crate) id: TaskId,
+    pub(crate) to: QueueName,
+}
+
+impl Session {
+    /// Admits an outbox row that was inserted `waited` ago.
+    ///
+    /// # Errors
+    /// `Invalid` or `Denied` if the row is bad. Any other error is not the row's fault.
+    pub fn admit_outbox_row(
+        &self,
+        mut row: SourceRow,
+        waited: Duration,
+    ) -> Result<Admitted<SourceRow>, Failure> {
+        self.admit(QuotaRule::Deferred, once((&row.queue, &row.task)))?;
+        valid(row.task.check_for_hand_over())?;
+        if row.task.batch().is_some() {
+            let what = "a row cannot join a batch; push the task directly";
+            return Err(Failure::invalid("options.metadata", reason::FIELD_INVALID, what));
+        }
+
+        // This comes last, because validation would refuse a TTL that is used up.
+        row.task.count_wait(waited);
+        Ok(Admitted(row))
+    }
+
+    /// Counts admitted rows against the quotas. A row can be selected many times before it is offered.
+    pub(crate) fn admit_offer(&self, Admitted(offer): Admitted<Offer>) -> Result<Admitted<Command>, Failure> {
+        self.authorize_push(&offer.queue)?;
+        self.count_push(Amount::of(offer.rows.iter().map(|(_, task)| task)))?;
+        Ok(Admitted(Command::Offer(Box::new(offer))))
+    }
+
+    /// Admits a batch's first tasks and its callbacks.
+    pub(crate) fn admit_batch(&self, open: OpenBatch) -> Result<Admitted<Command>, Failure> {
+        self.authorize_push(&open.queue)?;
+        valid(open.check())?;
+        self.admit(QuotaRule::Strict, open.follow_ups().map(queue_and_task))?;
+        Ok(Admitted(Command::OpenBatch(Box::new(open))))
+    }
+
+    /// Admits a settlement. An ack with unacceptable follow-ups becomes a nack or a release, and comes with a refusal.
+    pub(crate) fn admit_settlement(
+        &self,
+        mut settlement: Settlement,
+    ) -> Result<(Admitted<Settlement>, Option<Refusal>), Failure> {
+        let refusal = self.admit_follow_ups(&mut settlement.verdict)?;
+        self.prepare_report(&mut settlement);
+        Ok((Admitted(settlement), refusal))
+    }
+
+    /// Admits a schedule's template, on behalf of all the tasks that it will create.
+    pub(crate) fn admit_schedule(&self, set: SetSchedule) -> Result<Admitted<Command>, Failure> {
+        self.admit(QuotaRule::Deferred, once((&set.queue, &set.schedule.template)))?;
+        Ok(Admitted(Command::SetSchedule(Box::new(set))))
+    }
+
+    /// Admits a manual run of a schedule with this template.
+    pub(crate) fn admit_schedule_run(
+        &self,
+        run: RunSchedule,
+        template: &NewTask,
+    ) -> Result<Admitted<Command>, Failure> {
+        self.admit(QuotaRule::Strict, once((&run.queue, template)))?;
+
+        // The command is small, but the task is as large as the template.
+        self.count_growth(Area::Queues, template.weight())?;
+        Ok(Admitted(Command::RunSchedule(run)))
+    }
+
+    /// Admits the move of a dead letter from the queue `from` back to its origin.
+    pub(crate) fn admit_send_back(
+        &self,
+        id: TaskId,
+        from: &QueueName,
+        origin: QueueName,
+    ) -> Result<Admitted<TaskMove>, Failure> {
+        self.authorize_move(Resource::Queue(from.as_str()), &origin)?;
+        Ok(Admitted(TaskMove { id, to: origin }))
+    }
+
+    /// Admits a requeue. Without `to`, each task has its own destination: see [`Session::admit_requeued_task`].
+    pub(crate) fn admit_requeue(
+        &self,
+        queue: &QueueName,
+        to: Option<QueueName>,
+        per_second: Option<u64>,
+    ) -> Result<Admitted<Command>, Failure> {
+        // Whoever moves a task to a queue of their own can read it there. A consumer could do that anyway.
+        let source = Resource::Queue(queue.as_str());
+        if !self.allows(Verb::Consume, source) {
+            self.authorize(Verb::ReadPayloads, source)?;
+        }
+        if let Some(to) = &to {
+            self.authorize_push(to)?;
+        }
+        if to.as_ref() == Some(queue) {
+            return Err(Failure::invalid(
+                "destination",
+                reason::FIELD_INVALID,
+                "is the source; name another queue",
+            ));
+        }
+
+        let is_checked = to.is_some() || self.allows(Verb::Push, Resource::Queues("*"));
+        let user = (!is_checked).then(|| self.name().to_owned());
+        Ok(Admitted(Command::Requeue(
+            queue.clone(),
+            RequeueStep::Start(RequeueOrder { to, per_second, user }),
+        )))
+    }
+
+    /// Admits one move of a requeue, with the current rights of the user who started it. The error says why it stays.
+    pub(crate) fn admit_requeued_task(
+        &self,
+        order: &RequeueOrder,
+        id: TaskId,
+        to: QueueName,
+    ) -> Result<Admitted<TaskMove>, String> {
+        if let Some(user) = &order.user {
+            let session = self.service().session_of(user);
+            if !session.is_ok_and(|session| session.allows(Verb::Push, Resource::Queue(to.as_str()))) {
+                return Err(format!("user {user} may not push to queue {to}"));
+            }
+        }
+        Ok(Admitted(TaskMove { id, to }))
+    }
+
+    fn admit_follow_ups(&self, verdict: &mut Verdict) -> Result<Option<Refusal>, Failure> {
+        // The state machine checks that a follow-up joins no batch but that of its own task.
+        let Verdict::AckThen { follow_ups, .. } = &*verdict else { return Ok(None) };
+        let Err(failure) = self.admit(QuotaRule::Overdraft, follow_ups.iter().map(queue_and_task)) else {
+            return Ok(None);
+        };
+
+        let reason = format!("the follow-ups were refused: {}", failure.message);
+        *verdict = match failure.kind {
+            // An exhausted quota is not the task's fault, so it must not count as a failure.
+            Kind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
+            Kind::Denied | Kind::Conflict => {
+                Verdict::Nack { delay: None, slow_group: None, reason: reason.clone() }
+            }
+            // Another host or another moment will do, and the handler need not run again for that.
+            _ => return Err(failure),
+        };
+        Ok(Some(Refusal::FollowUpsRefused(reason)))
+    }
+}
+
+impl Call<'_> {
+    /// Admits exported tasks.
+    pub(crate) async fn admit_import(
+        self,
+        queue: QueueName,
+        mut tasks: Vec<(NewTask, Past)>,
+    ) -> Result<Admitted<Import>, Failure> {
+        let after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
+        self.authorize_dependencies(&after).await?;
+
+        // A cancelled task that comes back counts in its batch again, so that must be one of the caller's batches.
+        for (task, _) in &mut tasks {
+            let Some(batch) = task.batch() else { continue };
+            match self.authorize_tasks(&[Verb::Push, Verb::Consume], once(batch)).await {
+                Err(failure) if failure.kind == Kind::Denied => {
+                    task.metadata.retain(|(name, _)| name != labels::BATCH)
+                }
+                authorized => authorized?,
+            }
+        }
+
+        self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;
+        Ok(Admitted(Import { queue, standings: Standings::new(), tasks }))
+    }
+
+    /// Admits new payloads and labels for existing tasks. The state machine ignores changes to a task's batch and
+    /// origin (`labels::updated`), so those labels need no permission here.
+    pub(crate) async fn admit_updates(
+        self,
+        updates: Vec<UpdateTask>,
+    ) -> Result<Vec<Admitted<UpdateTask>>, Failure> {
+        let targets = Vec::from_iter(updates.iter().map(|update| &update.target.which));
+        if updates.iter().any(|update| names_a_receiver(update.metadata.as_deref())) {
+            self.tasks().may(Verb::ReadPayloads, targets.clone()).await?;
+        }
+        self.tasks().may(Verb::Change, targets).await?;
+        updates.iter().try_for_each(|update| valid(update.check()))?;
+
+        for payload in updates.iter().filter_map(|update| update.payload.as_ref()) {
+            self.session.count_push(Amount { tasks: 0, bytes: payload.len() as u64 })?;
+        }
+        Ok(updates.into_iter().map(Admitted).collect())
+    }
+}
+
+/// A command that consists of admitted parts is admitted too.
+impl Admitted<Command> {
+    pub(crate) fn settle(settlements: Vec<Admitted<Settlement>>) -> Self {
+        Self(Command::Settle(unwrapped(settlements)))
+    }
+
+    pub(crate) fn update(update: Admitted<UpdateTask>) -> Self {
+        Self(Command::UpdateTask(Box::new(update.0)))
+    }
+
+    pub(crate) fn import(import: Admitted<Import>) -> Self {
+        Self(Command::Import(Box::new(import.0)))
+    }
+
+    pub(crate) fn send_back(moves: Vec<Admitted<TaskMove>>) -> Self {
+        Self(Command::SendBack(
+            moves.into_iter().map(|Admitted(TaskMove { id, to })| (Target::id(id, None), to)).collect(),
+        ))
+    }
+
+    pub(crate) fn requeue(queue: QueueName, id: u64, moves: Vec<Admitted<TaskMove>>) -> Self {
+        let tasks = moves.into_iter().map(|Admitted(task)| (task.id, task.to)).collect();
+        Self(Command::Requeue(queue, RequeueStep::Send { id, tasks }))
+    }
+}
+
+impl Admitted<Import> {
+    pub(crate) fn set_standings(&mut self, standings: Standings) {
+        self.0.standings = standings;
+    }
+
+    /// Removes the first `count` tasks.
+    pub(crate) fn skip(&mut self, count: usize) {
+        self.0.tasks.drain(..count);
+    }
+}
+
+/// Reads a bucket's outgoing rows, which were admitted before they were written. See [`z4_tasks::outgoing`].
+pub(crate) fn outgoing_rows(
+    store: &dyn Read,
+    bucket: BucketId,
+    skipped: &BTreeSet<QueueName>,
+    last: Option<RowId>,
+    now: Millis,
+) -> Result<Vec<Admitted<SourceRow>>, Fault> {
+    Ok(z4_tasks::outgoing(store, bucket, skipped, last, now)?.into_iter().map(Admitted).collect())
+}
+
+/// Groups admitted rows into offers. See [`Sender::selected`].
+pub(crate) fn offers(sender: &mut Sender, rows: Vec<Admitted<SourceRow>>) -> Vec<Admitted<Offer>> {
+    sender.selected(unwrapped(rows)).into_iter().map(Admitted).collect()
+}
+
+fn unwrapped<T>(parts: Vec<Admitted<T>>) -> Vec<T> {
+    parts.into_iter().map(|part| part.0).collect()
+}
+
+fn queue_and_task(follow_up: &FollowUp) -> (&QueueName, &NewTask) {
+    (&follow_up.queue, &follow_up.task)
+}
