@@ -101,6 +101,7 @@ impl NewTask {
             );
         }
         self.check_metadata()?;
+        self.check_dead_letter_labels()?;
         if let Some(group) = &self.group {
             check_group("group", group)?;
         }
@@ -171,6 +172,23 @@ impl NewTask {
                     ),
                 );
             }
+        }
+        Ok(())
+    }
+
+    fn check_dead_letter_labels(&self) -> Result<(), Invalid> {
+        // A task that claims an earlier move gets no origin when it dies. Its copy would then pass for a direct push to
+        // the dead-letter queue, and could redirect that queue's webhook.
+        let claims_move = labels::get(&self.metadata, labels::DEAD_MOVES).is_some();
+        let claims_origin = labels::get(&self.metadata, labels::DEAD_QUEUE).is_some();
+        if (claims_move || claims_origin) && labels::origin(&self.metadata).is_none() {
+            let what = "has dead-letter labels, but z4.dead.queue does not name a queue; remove the z4.dead.* labels";
+            return invalid("metadata", what.into());
+        }
+
+        // A send-back turns this label into the task's key.
+        if labels::get(&self.metadata, labels::DEAD_KEY).is_some_and(|key| check_key("key", key).is_err()) {
+            return invalid("metadata", "has a label z4.dead.key that is not a valid key; remove it".into());
         }
         Ok(())
     }
