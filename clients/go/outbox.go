@@ -40,6 +40,9 @@ func (q *Queue[T]) PushTx(ctx context.Context, tx Tx, data T, options ...PushOpt
 	if task.batch() != "" {
 		return "", invalid("a task in the outbox cannot join a batch; push it directly")
 	}
+	if err := checkRow(q.name, task.fields); err != nil {
+		return "", err
+	}
 
 	payload := task.fields["payload"].([]byte)
 	if payload == nil {

@@ -73,6 +73,7 @@ def test_the_errors_of_push_say_what_to_give(options: Dict[str, Any], message: s
         (lambda: NOWHERE.open_batch("q", tasks=["x"]), "tasks[0] cannot be 'x'; give a z4.FollowUp"),
         (lambda: z4.outbox.push(None, "q", "x", batch=ID), "cannot join a batch"),
         (lambda: z4.outbox.push(None, "q", bytes(2 << 20)), "the limit is 1 MiB"),
+        (lambda: z4.outbox.push(None, "q", "x", priority=999), "priority must be from 0 to 255"),
         (lambda: z4.outbox.push("postgres://", "q", "x"), "connection cannot be of type str"),
         (NOWHERE.get, "either by its id or by its queue and key"),
         (lambda: NOWHERE.update(ID), "say what to change"),

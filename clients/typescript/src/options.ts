@@ -1,5 +1,5 @@
 // The options of a new task, and their JSON. A server refuses fields that it does not know, so we send only what the
-// user has set. The server also checks the values, so that its limits are written down only once.
+// user has set. The server also checks the values. Only outbox rows are checked in advance, in limits.ts.
 
 import { text } from "./codec.ts";
 import { type Duration, toSeconds } from "./duration.ts";
@@ -83,8 +83,8 @@ export interface NewTask<T> extends TaskOptions {
 type Labels = Record<string, string>;
 
 // The server's limits for metadata.
-const LABELS_MAX = 64;
-const LABEL_BYTES_MAX = 16 << 10;
+export const LABELS_MAX = 64;
+export const LABEL_BYTES_MAX = 16 << 10;
 
 const asItIs = (_: string, value: unknown) => value;
 

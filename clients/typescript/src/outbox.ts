@@ -2,6 +2,7 @@
 
 import { invalid } from "./failures.ts";
 import { BATCH_LABEL } from "./labels.ts";
+import { checkRow } from "./limits.ts";
 import type { PreparedTask } from "./steps.ts";
 
 // All values go as text, because libraries differ in how they send bytes and JSON.
@@ -24,6 +25,7 @@ export async function insert(transaction: Transaction, { queue, task }: Prepared
   if (BATCH_LABEL in Object(options.metadata)) {
     throw invalid("a task in the outbox cannot join a batch; push it directly", "batch");
   }
+  checkRow(queue, options);
 
   const id = crypto.randomUUID();
   await transaction.query(INSERT, [id, queue, payload as string, JSON.stringify(options)]);

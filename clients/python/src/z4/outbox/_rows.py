@@ -12,12 +12,8 @@ from typing import Any, Dict
 from google.protobuf.json_format import MessageToDict
 
 from z4 import _check as check
-from z4.errors import FixRequest
-from z4.labels import BATCH
+from z4.outbox._limits import check_row
 from z4.v1 import tasks_pb2 as pb
-
-PAYLOAD_BYTES_MAX = 1 << 20
-"""The server's limit. It could refuse the task only after the commit."""
 
 # The options go as text, because a library that sees jsonb may encode them a second time.
 _INSERT = (
@@ -70,12 +66,7 @@ def django_transaction(alias: Any) -> Any:
 
 
 def _row(id: str, queue: str, task: pb.NewTask) -> Dict[str, Any]:
-    if BATCH in task.metadata:
-        raise check.refuse("a task in the outbox cannot join a batch; push it directly")
-    if len(task.payload) > PAYLOAD_BYTES_MAX:
-        said = f"the payload has {len(task.payload)} bytes, and the limit is 1 MiB; push a reference to it"
-        raise FixRequest(said, "PAYLOAD_TOO_LARGE", field="payload")
-
+    check_row(queue, task)
     options = MessageToDict(task)
     options.pop("payload", None)
     return {"id": id, "queue": queue, "payload": task.payload, "options": json.dumps(options)}
