@@ -115,9 +115,9 @@ class Postgres:
 class Outbox:
     """A new database with the tables of an outbox."""
 
-    def __init__(self, postgres: Postgres) -> None:
+    def __init__(self, postgres: Postgres, name: str = "") -> None:
         self.postgres = postgres
-        self.name = f"shop{random.randrange(sys.maxsize)}"
+        self.name = name or f"shop{random.randrange(sys.maxsize)}"
         postgres.sql(f"CREATE DATABASE {self.name}")
         schema = subprocess.check_output([Z4.with_name("z4t"), "outbox", "schema"], text=True)
         self.sql(f"SET client_min_messages = warning; {schema} {schema}")

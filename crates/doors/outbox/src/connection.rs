@@ -90,7 +90,9 @@ pub(crate) fn failure(error: tokio_postgres::Error) -> Failure {
     let Some(refusal) = error.as_db_error() else { return unavailable(causes(&error)) };
     let advice = match *refusal.code() {
         SqlState::UNDEFINED_TABLE | SqlState::UNDEFINED_COLUMN => "; run what `z4t outbox schema` prints",
-        SqlState::INSUFFICIENT_PRIVILEGE => "; grant SELECT, UPDATE and DELETE on both tables",
+        SqlState::INSUFFICIENT_PRIVILEGE => {
+            "; grant SELECT, UPDATE and DELETE on both tables, and EXECUTE on pg_control_system()"
+        }
         SqlState::READ_ONLY_SQL_TRANSACTION => "; z4 needs the primary",
         _ => "",
     };

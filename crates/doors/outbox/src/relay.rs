@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use z4_service::{Caller, HandOver, NextRound, Service, Session};
+use z4_tasks::Cleanup;
 use z4_types::{Failure, Kind};
 
 use crate::connection::unavailable;
@@ -86,6 +87,10 @@ impl Relay {
         // A host that can connect but always fails afterwards must not keep the turn.
         let mut doubts_until = Instant::now() + INTERVAL;
         loop {
+            table.upgrade_owner().await?;
+            // A table whose rows are hidden looks empty, and would never need a cleanup.
+            table.verify(&Cleanup::default()).await?;
+
             let is_fit = Instant::now() >= doubts_until && self.is_well_placed();
             if table.take_turn(host, is_fit).await? {
                 self.health.saw(Some(table.backlog().await?));

@@ -4,6 +4,8 @@
 //! - Each statement checks that it runs on a primary, in the outbox that we have opened, and that we still own it.
 //!   Behind a pool, the database can change while our connection stays.
 //! - Each cleanup writes something. Otherwise a repeated delete would not wait for the synchronous standby.
+//! - A cleanup counts only after a second transaction has seen its effect. Policies, triggers and rules can make a
+//!   statement succeed without doing anything, and a row that outlives its receipt would become a second task.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,7 @@ use tokio_postgres::types::{FromSql, Type};
 use z4_proto::convert::{queue_name, request_id};
 use z4_service::{Admitted, Session, SourceRows};
 use z4_tasks::{Cleanup, RowId, Source, SourceRow};
-use z4_types::{Duration, Failure, Kind, QueueName, cut, labels, reason};
+use z4_types::{ClusterVersion, Duration, Failure, Kind, QueueName, cut, labels, reason};
 
 use crate::connection::{Connection, Parameter, failure, unavailable};
 use crate::health::{BAD_ROWS_MAX, Backlog};
@@ -25,8 +27,20 @@ const BYTES_MAX: i64 = 8 << 20;
 const ERROR_BYTES_MAX: usize = 500;
 /// A host that has not renewed its turn for so long loses it.
 const TURN: &str = "interval '3 seconds'";
-/// What the column `owner` must be, if `$1` is our life. A dump and its restore change the oid.
-const OWNER: &str = "concat_ws('/', $1, current_database(), 'z4_outbox'::regclass::oid)";
+/// What the column `owner` must be, if `$1` is our life. Oids alone do not identify a table, because every new server
+/// hands out the same ones. A physical standby shares the system identifier of its primary.
+const OWNER: &str = "concat_ws('/', $1, current_database(), 'z4_outbox'::regclass::oid,
+    (SELECT oid FROM pg_database WHERE datname = current_database()), (pg_control_system()).system_identifier)";
+/// The only form that z4 0.2.0 accepts. It is replaced once the cluster has version 3.
+const LEGACY_OWNER: &str = "concat_ws('/', $1, current_database(), 'z4_outbox'::regclass::oid)";
+/// Whether row-level security may hide rows from us. No query can reveal a hidden row, so we inspect the SELECT
+/// policies for our role: one permissive policy and all restrictive ones must be `USING (true)`. Role 0 is `PUBLIC`.
+const MAY_HIDE_ROWS: &str = "row_security_active('z4_outbox'::regclass) AND (
+    SELECT bool_or(polpermissive AND rule = 'true') AND bool_and(polpermissive OR rule = 'true')
+    FROM pg_policy, pg_get_expr(polqual, polrelid) AS rule
+    WHERE polrelid = 'z4_outbox'::regclass AND polcmd IN ('r', '*')
+        AND EXISTS (SELECT FROM unnest(polroles) AS role WHERE role = 0 OR pg_has_role(role, 'USAGE'))
+) IS NOT TRUE";
 /// The age of a row in seconds. Subtracting the times themselves would fail for `infinity`.
 const AGE: &str = "date_part('epoch', clock_timestamp()) - date_part('epoch', created_at)";
 
@@ -37,6 +51,8 @@ pub(crate) struct Table {
     life: String,
     /// The random id of the outbox.
     id: String,
+    /// The form of the owner that we have written.
+    owner_form: &'static str,
     /// Whether the last select has reached one of its limits.
     pub(crate) has_more: bool,
     /// How long it has taken.
@@ -51,30 +67,25 @@ impl Table {
         session: Session,
         life: String,
     ) -> Result<Self, Failure> {
-        let sql = format!(
-            "UPDATE z4_outbox_identity SET owner = coalesce(owner, {OWNER})
-             RETURNING id::text, quote_literal(owner) AS owner, quote_literal({OWNER}) AS we"
-        );
-        let row = connection.run(&sql, &[(&life, Type::TEXT)]).await?.pop();
-        let row = row
-            .ok_or_else(|| unavailable("z4_outbox_identity is empty; run what `z4t outbox schema` prints"))?;
-
-        let owner: &str = get(&row, "owner")?;
-        let we: &str = get(&row, "we")?;
-        if owner != we {
-            return Err(unavailable(format_args!(
-                "the table belongs to another cluster, or is a copy (its owner is {owner}). If this cluster should \
-                 empty it from now on, run `UPDATE z4_outbox_identity SET owner = {we}`"
-            )));
-        }
-        Ok(Self {
+        let mut table = Self {
             connection,
             session,
             life,
-            id: get(&row, "id")?,
+            id: String::new(),
+            owner_form: LEGACY_OWNER,
             has_more: false,
             select_took: std::time::Duration::ZERO,
-        })
+        };
+        table.id = table.claim().await?;
+        Ok(table)
+    }
+
+    /// Rewrites the owner if the cluster has finished an upgrade since we opened the table.
+    pub(crate) async fn upgrade_owner(&mut self) -> Result<(), Failure> {
+        if self.owner_form != self.current_owner_form() {
+            self.claim().await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn source(&self) -> Result<Source, Failure> {
@@ -115,13 +126,94 @@ impl Table {
         })
     }
 
+    /// Checks that we can see every row, and that `cleanup` has taken effect.
+    pub(crate) async fn verify(&self, cleanup: &Cleanup) -> Result<(), Failure> {
+        let sql = format!(
+            "unchanged AS (
+                SELECT seq FROM unnest($3, $4::uuid[], $5) AS given (seq, id, error)
+                WHERE id = (SELECT id FROM z4_outbox WHERE seq = given.seq AND (given.error IS NULL OR error IS NULL))
+            )
+            SELECT (SELECT min(seq) FROM unchanged) AS unchanged, {MAY_HIDE_ROWS} AS may_hide_rows,
+                quote_ident(current_user) AS role
+            FROM ours"
+        );
+        let row = &self.run_for_rows(&sql, cleanup).await?[0];
+
+        if get(row, "may_hide_rows")? {
+            let role: &str = get(row, "role")?;
+            return Err(unavailable(format_args!(
+                "row-level security may hide rows from z4; run `CREATE POLICY z4_relay ON z4_outbox TO {role} USING \
+                 (true)`, and exempt that role from restrictive policies"
+            )));
+        }
+        match get::<Option<i64>>(row, "unchanged")? {
+            None => Ok(()),
+            Some(seq) => Err(unavailable(format_args!(
+                "deleting or marking the row with seq {seq} had no effect; check the row-level security policies, \
+                 triggers and rules of z4_outbox"
+            ))),
+        }
+    }
+
+    /// Writes us as the owner, unless the outbox has another one. Returns the id of the outbox.
+    async fn claim(&mut self) -> Result<String, Failure> {
+        // We accept both forms, because another host may have seen the upgrade finish before us.
+        let we = self.current_owner_form();
+        let sql = format!(
+            "UPDATE z4_outbox_identity SET owner = coalesce(nullif(owner, {LEGACY_OWNER}), {we})
+            RETURNING id::text, quote_nullable(owner) AS owner, quote_literal({we}) AS we,
+                owner IN ({we}, {OWNER}) IS TRUE AS is_ours"
+        );
+        let row = self.connection.run(&sql, &[(&self.life, Type::TEXT)]).await?.pop().ok_or_else(|| {
+            unavailable(
+                "z4_outbox_identity has no row that z4 can update; run what `z4t outbox schema` prints, and check the \
+                 table's row-level security policies, triggers and rules",
+            )
+        })?;
+
+        if !get::<bool>(&row, "is_ours")? {
+            let owner: &str = get(&row, "owner")?;
+            let we: &str = get(&row, "we")?;
+            return Err(unavailable(format_args!(
+                "the table belongs to another cluster, or is a copy (its owner is {owner}). If this cluster should \
+                 empty it from now on, delete any rows that have already become tasks, and run \
+                 `UPDATE z4_outbox_identity SET owner = {we}`"
+            )));
+        }
+        self.owner_form = we;
+        get(&row, "id")
+    }
+
+    fn current_owner_form(&self) -> &'static str {
+        let version = self.session.service().handle().registry().version_in_use();
+        if version >= ClusterVersion::THIRD { OWNER } else { LEGACY_OWNER }
+    }
+
+    /// Like [`Table::run`], with three arrays as parameters: the `seq`, `id` and `error` of the rows in `cleanup`.
+    async fn run_for_rows(&self, rest: &str, cleanup: &Cleanup) -> Result<Vec<Row>, Failure> {
+        let taken = cleanup.taken.iter().map(|row| (row, None));
+        let refused = cleanup.refused.iter().map(|(row, error)| (row, Some(error)));
+        let (numbers, ids, errors): (Vec<_>, Vec<_>, Vec<_>) = taken
+            .chain(refused)
+            .map(|(row, error)| {
+                let error = error.map(|text| cut(text, ERROR_BYTES_MAX).replace(char::is_control, " "));
+                (row.number.cast_signed(), format!("{:032x}", row.tag), error)
+            })
+            .collect();
+
+        self.run(rest, &[(&numbers, Type::INT8_ARRAY), (&ids, Type::TEXT_ARRAY), (&errors, Type::TEXT_ARRAY)])
+            .await
+    }
+
     /// Runs a statement that continues `WITH ours AS (…),`, and whose parameters begin at `$3`. It must return rows
     /// if, and only if, `ours` has one.
     async fn run(&self, rest: &str, more: &[Parameter<'_>]) -> Result<Vec<Row>, Failure> {
         let sql = format!(
             "WITH ours AS (
-                SELECT * FROM z4_outbox_identity WHERE owner = {OWNER} AND id = $2::uuid AND NOT pg_is_in_recovery()
-            ), {rest}"
+                SELECT * FROM z4_outbox_identity
+                WHERE owner IN ({OWNER}, {}) AND id = $2::uuid AND NOT pg_is_in_recovery()
+            ), {rest}",
+            self.owner_form
         );
         let own: &[Parameter<'_>] = &[(&self.life, Type::TEXT), (&self.id, Type::TEXT)];
         let rows = self.connection.run(&sql, &[own, more].concat()).await?;
@@ -152,16 +244,6 @@ impl Table {
 
 impl SourceRows for Table {
     async fn clean_up(&mut self, cleanup: Cleanup) -> Result<(), Failure> {
-        let taken = cleanup.taken.iter().map(|row| (row, None));
-        let refused = cleanup.refused.iter().map(|(row, error)| (row, Some(error)));
-        let (numbers, ids, errors): (Vec<_>, Vec<_>, Vec<_>) = taken
-            .chain(refused)
-            .map(|(row, error)| {
-                let error = error.map(|text| cut(text, ERROR_BYTES_MAX).replace(char::is_control, " "));
-                (row.number.cast_signed(), format!("{:032x}", row.tag), error)
-            })
-            .collect();
-
         // The id is compared too, because a sequence can go back after a restore. A join would be shorter, but wrong
         // statistics could make it read the whole backlog.
         let sql = "written AS (
@@ -177,9 +259,8 @@ impl SourceRows for Table {
                 WHERE seq = ANY(ARRAY(SELECT seq FROM found WHERE error IS NOT NULL))
             )
             TABLE written";
-        self.run(sql, &[(&numbers, Type::INT8_ARRAY), (&ids, Type::TEXT_ARRAY), (&errors, Type::TEXT_ARRAY)])
-            .await
-            .map(drop)
+        self.run_for_rows(sql, &cleanup).await?;
+        self.verify(&cleanup).await
     }
 
     async fn select(&mut self, skipped: BTreeSet<QueueName>) -> Result<Vec<Admitted<SourceRow>>, Failure> {
