@@ -125,7 +125,7 @@ func (h *hosts) connect(ctx context.Context, address string) (*link, *Error) {
 
 	link.Close()
 	if err.Kind == ErrCheckFirst {
-		return nil, unreachable(address, strings.TrimPrefix(err.Message, address+" "))
+		return nil, unreachable(address, err.Message)
 	}
 	return nil, err
 }

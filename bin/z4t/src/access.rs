@@ -55,6 +55,11 @@ impl QuotaFlags {
 
 /// Returns the limits of a quota in words. Empty if it has none.
 pub(crate) fn quota_text(quota: Quota) -> String {
+    quota_limits(quota).join(", ")
+}
+
+/// Returns each limit of a quota in words.
+pub(crate) fn quota_limits(quota: Quota) -> Vec<String> {
     let Quota { pushes_per_second, tasks, bytes, connections } = quota;
     let all = [
         (pushes_per_second, format!("{} pushes/s", count(pushes_per_second))),
@@ -62,7 +67,7 @@ pub(crate) fn quota_text(quota: Quota) -> String {
         (bytes, size_text(bytes)),
         (connections, things(connections, "connection")),
     ];
-    all.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text).collect::<Vec<_>>().join(", ")
+    all.into_iter().filter(|(limit, _)| *limit > 0).map(|(_, text)| text).collect()
 }
 
 /// Returns a quota as JSON. A limit that is not set is null.

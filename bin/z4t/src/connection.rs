@@ -40,6 +40,9 @@ pub(crate) struct Connection {
     /// What has named the cluster, such as `Z4_URL` or `context prod`. Empty if nothing has.
     #[serde(skip)]
     pub(crate) named_by: String,
+    /// Whether a context has named it.
+    #[serde(skip)]
+    pub(crate) is_from_context: bool,
 }
 
 impl Connection {
@@ -127,13 +130,23 @@ impl Connection {
             ));
         }
         let [token_file, ca_file, secret_file, cert_file, key_file] = files.map(Clone::clone);
-        Ok(Self { url, token_file, ca_file, secret_file, cert_file, key_file, named_by: named_by.to_owned() })
+        Ok(Self {
+            url,
+            token_file,
+            ca_file,
+            secret_file,
+            cert_file,
+            key_file,
+            named_by: named_by.to_owned(),
+            is_from_context: false,
+        })
     }
 
     /// Takes from `lower` what this level does not say.
     fn over(mut self, lower: Self) -> Self {
         if self.url.addresses.is_empty() {
             (self.url.addresses, self.named_by) = (lower.url.addresses, lower.named_by);
+            self.is_from_context = lower.is_from_context;
         }
         if self.login().is_empty() {
             self.url.token = lower.url.token;

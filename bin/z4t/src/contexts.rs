@@ -66,7 +66,7 @@ impl Contexts {
                 "there is no context {name}; `z4t context list` shows the contexts"
             )));
         };
-        Ok(Connection { named_by: format!("context {name}"), ..found.clone() })
+        Ok(Connection { named_by: format!("context {name}"), is_from_context: true, ..found.clone() })
     }
 
     /// Replaces the file.

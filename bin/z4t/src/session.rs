@@ -71,7 +71,7 @@ impl Session {
     /// line.
     pub(crate) fn tell_of_context(&self, failure: &Failure) {
         let (Failure::Api(error), named_by) = (failure, &self.connection.named_by) else { return };
-        if error.reason() == reason::UNREACHABLE && named_by.starts_with("context ") {
+        if error.reason() == reason::UNREACHABLE && self.connection.is_from_context {
             output::talk_of("note", Mark::Warn, format_args!("the addresses come from {named_by}"));
         } else if error.reason() == reason::TLS_REQUIRED
             && let Ok(Some(current)) = Contexts::read().and_then(|all| all.connection(None))

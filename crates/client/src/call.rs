@@ -276,7 +276,7 @@ pub(crate) fn named(error: Error, address: &str) -> Error {
     }
     if error.reason() == reason::UNREACHABLE {
         let what = format!("cannot reach {address}: {said}; is the server running there?");
-        return Error::new(Kind::Unavailable, reason::UNREACHABLE, what);
+        return error.reworded(what);
     }
     if error.reason() != reason::OUTCOME_UNKNOWN || !OF_CONNECTION.iter().any(|words| said.starts_with(words))
     {

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, Kind, TaskId};
+use z4_types::{Failure, FailureDetail, Kind, TaskId};
 
 use crate::call::SPAN_MAX;
 use crate::tls::TLS_FAILED;
-
-const CONNECT_TIMED_OUT: &str = "connecting has timed out";
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,6 +25,11 @@ impl Error {
             Some(wait) => self.0.with_retry_after(wait),
             None => self.0,
         })
+    }
+
+    /// Returns the same error with another message.
+    pub(crate) fn reworded(self, message: String) -> Self {
+        Self(Failure { message, ..self.0 })
     }
 
     /// Returns the error of a create request. If the task may have been created, it names the request id, with
@@ -118,7 +121,7 @@ impl Error {
 
     /// Returns whether the host has neither accepted nor refused a connection in time.
     pub(crate) fn is_slow_to_connect(&self) -> bool {
-        self.reason() == reason::UNREACHABLE && self.message().contains(CONNECT_TIMED_OUT)
+        self.0.detail == Some(FailureDetail::ConnectTimeout)
     }
 
     /// Returns whether the host has lost its leader, or its way there.
@@ -137,7 +140,8 @@ impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         let causes = || std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
         if causes().any(is_connect_timeout) {
-            return Self::new(Kind::Unavailable, reason::UNREACHABLE, CONNECT_TIMED_OUT);
+            let failure = Failure::new(Kind::Unavailable, reason::UNREACHABLE, "connecting has timed out");
+            return Self(failure.with_detail(FailureDetail::ConnectTimeout));
         }
 
         match causes().find_map(|cause| cause.downcast_ref()) {

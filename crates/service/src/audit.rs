@@ -17,7 +17,7 @@ use z4_tasks::command::{Target, Which};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_types::queue_settings::{self, SETTINGS, Setting};
 use z4_types::values::things;
-use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, cut, reason};
+use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, TaskChangeText, cut, reason};
 
 use crate::admission::Proposable;
 use crate::call::Call;
@@ -91,17 +91,23 @@ impl Call<'_> {
         let count = tasks.len() as u64;
         let name = |task: &Target| match &task.which {
             Which::Id(id) => id.to_string(),
-            Which::Key { queue, key } => format!("{key:?} of queue {queue}"),
+            Which::Key { queue, key } => TaskChangeText::key(queue.as_str(), key),
         };
         let is_small_cancel = kind == "tasks-cancelled" && tasks.len() <= NAMED_MAX;
         if is_small_cancel && self.session.usage().series.lock().take_own_entry(Instant::now()) {
             let names = Vec::from_iter(tasks.iter().map(|task| name(task))).join(", ");
-            let text = format!("{verb} {} by id or key: {names}", things(count, "task"));
+            let text = format!("{verb} {}{}: {names}", things(count, "task"), TaskChangeText::NAMED);
             return self.write_note_or_log(kind, text).await;
         }
 
-        let text =
-            || format!("{verb} {} by id or key, beginning with {}", things(count, "task"), name(first));
+        let text = || {
+            format!(
+                "{verb} {}{}, beginning with {}",
+                things(count, "task"),
+                TaskChangeText::NAMED,
+                name(first)
+            )
+        };
         // A dead letter goes into a queue that the caller has not named.
         let least = if count == 1 && kind != "tasks-sent-back" { SINGLE_CHANGES_MIN } else { 1 };
         self.add_to_series((kind, ""), count, least, text).await;

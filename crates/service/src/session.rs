@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use z4_access::{Names, Realm, Resource, Verb};
 use z4_host::{Claim, Handle, Held, PoolKind};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{Failure, FailureDetail, Kind, Millis, reason};
 
 use crate::accounts::Account;
 use crate::credential::Credential;
@@ -225,6 +225,7 @@ impl Session {
         accounts.find(&self.login.credential).map(Cow::Owned).ok_or_else(|| {
             let what = format!("user {} was removed, or the token was revoked", self.name());
             Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
+                .with_detail(FailureDetail::LoginRevoked)
         })
     }
 

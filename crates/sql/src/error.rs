@@ -21,12 +21,14 @@ pub struct Error {
     pub state: &'static str,
     /// What went wrong, and what to do.
     pub message: String,
+    /// Whether the host was busy. MySQL has one number for that and for a statement that needs too much.
+    pub is_overloaded: bool,
 }
 
 impl Error {
     /// Creates an error.
     pub fn new(code: u16, state: &'static str, message: impl Into<String>) -> Self {
-        Self { code, state, message: message.into() }
+        Self { code, state, message: message.into(), is_overloaded: false }
     }
 
     /// Creates the error of a statement that was killed.

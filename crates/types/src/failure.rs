@@ -26,6 +26,17 @@ pub struct Failure {
     pub leader: Option<Box<Leader>>,
     /// The task that is the reason for the error, such as the one that already has the key.
     pub task: Option<Box<TaskId>>,
+    /// A finer distinction than the reason. It is never sent, so it exists only in the process that created the failure.
+    pub detail: Option<FailureDetail>,
+}
+
+/// Distinguishes failures that share a released reason, so that no code has to look at their messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureDetail {
+    /// With `LOGIN_FAILED`: the login was valid when the call began.
+    LoginRevoked,
+    /// With `UNREACHABLE`: the host neither accepted nor refused the connection in time.
+    ConnectTimeout,
 }
 
 /// The leader of the shard that a call was about.
@@ -42,7 +53,7 @@ impl Failure {
     #[must_use]
     pub fn new(kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         let (reason, message) = (reason.into(), message.into());
-        Self { kind, reason, message, retry_after: None, field: None, leader: None, task: None }
+        Self { kind, reason, message, retry_after: None, field: None, leader: None, task: None, detail: None }
     }
 
     /// Creates a failure of kind `Invalid` for `field`, whose name is put before the message.
@@ -55,6 +66,13 @@ impl Failure {
     #[must_use]
     pub fn with_retry_after(mut self, delay: Duration) -> Self {
         self.retry_after = Some(delay);
+        self
+    }
+
+    /// Sets the detail.
+    #[must_use]
+    pub fn with_detail(mut self, detail: FailureDetail) -> Self {
+        self.detail = Some(detail);
         self
     }
 

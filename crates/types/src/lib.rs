@@ -39,7 +39,7 @@ mod version;
 
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
-pub use failure::{Failure, Leader};
+pub use failure::{Failure, FailureDetail, Leader};
 pub use fault::{CaughtFault, Fault, panic_message};
 pub use id::{ClusterId, HostId, Life, ParseIdError, RequestId, ShardId, TaskId, Token};
 pub use kind::Kind;
@@ -51,7 +51,7 @@ pub use reader::{Malformed, Reader, put_len, put_long_bytes, put_long_text, put_
 pub use renewal::Renewal;
 pub use shard_kind::{InvalidShardKind, ShardKind};
 pub use since::{Since, with_wire_version};
-pub use stored_texts::{FailedChange, RESCUE_ADVICE, needs_rescue};
+pub use stored_texts::{FailedChange, RESCUE_ADVICE, TaskChangeText, host_state_text, needs_rescue};
 pub use task_state::{TaskState, TaskStates};
 pub use task_type::{TYPE_LABEL, set_task_type, take_task_type, task_type};
 pub use text::{cut, cut_middle, edit_distance, hex, unhex, uuid};

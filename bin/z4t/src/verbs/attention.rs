@@ -112,10 +112,8 @@ pub(super) fn next_command(queue: &str, concern: &Concern) -> String {
         Attention::Expiring => on_queue("task list").option("state", "expired"),
         Attention::Full => on_queue("queue get"),
         Attention::BatchOpen => on_queue("batch list"),
-        // The cause is in the other queue, which only the text names.
-        Attention::OutgoingStuck => {
-            let target = concern.text.split_once("into queue ").map_or(queue, |(_, target)| target);
-            Command::z4t("queue get").value(target)
+        Attention::OutgoingStuck if !concern.target_queue.is_empty() => {
+            Command::z4t("queue get").value(&concern.target_queue)
         }
         _ => on_queue("queue explain"),
     };

@@ -136,12 +136,17 @@ fn verbs_of<'a>(role: &'a Role, grant: &Grant) -> &'a [String] {
 
 /// Returns what a role allows, in words.
 pub(super) fn allowed(role: &Role) -> String {
+    grant_texts(role).join("; ")
+}
+
+/// Returns each grant of a role in words.
+pub(super) fn grant_texts(role: &Role) -> Vec<String> {
     let grants: Vec<_> = role
         .grants
         .iter()
         .map(|grant| format!("{} on {}", grant.verbs.join(", "), target_text(grant)))
         .collect();
-    if grants.is_empty() { "nothing".to_owned() } else { grants.join("; ") }
+    if grants.is_empty() { vec!["nothing".to_owned()] } else { grants }
 }
 
 async fn list(z4: &Session) -> Result<(), Failure> {

@@ -138,7 +138,7 @@ async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Resul
     // An impaired host may have warned about itself, with another delay in each answer.
     let mut has_impaired = false;
     for host in &info.members {
-        let start = format!("host {} is impaired: ", host.id);
+        let start = z4_types::host_state_text(&host.id, "impaired") + ": ";
         let own = warnings.extract_if(.., |warning| warning.starts_with(&start)).last();
         if let Some(warning) = own.or_else(|| impairment(&shards, &host.id).map(|cause| start + cause)) {
             warnings.insert(0, warning);

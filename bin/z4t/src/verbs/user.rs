@@ -13,7 +13,9 @@ use serde_json::json;
 use z4_client::{AccessChanged, Error, Kind, NewUser, Quota, Url, User};
 
 use super::user_certificate;
-use crate::access::{quota_json, quota_text, report, role_text, user_json, warn_of_unconfirmed};
+use crate::access::{
+    quota_json, quota_limits, quota_text, report, role_text, user_json, warn_of_unconfirmed,
+};
 use crate::args::{QuotaFlags, UserCreate, UserVerb};
 use crate::ask::{Consent, Preview, some_of};
 use crate::failure::Failure;
@@ -253,10 +255,9 @@ async fn list(z4: &Session) -> Result<(), Failure> {
         let when = |at| millis(at).map(|at| clock.when(at)).unwrap_or_default();
         let tokens = user.tokens.iter().map(|token| format!("{} ({})", token.id, when(token.created_at)));
         let tokens: Vec<String> = tokens.chain(user.has_password.then(|| "a password".to_owned())).collect();
-        let quota = quota_text(user.quota.unwrap_or_default());
-        let limits: Vec<&str> = quota.split(", ").collect();
+        let limits = quota_limits(user.quota.unwrap_or_default());
         // Each role, token and limit has a line of its own, so that none is cut off.
-        for line in 0..user.roles.len().max(tokens.len()).max(limits.len()) {
+        for line in 0..user.roles.len().max(tokens.len()).max(limits.len()).max(1) {
             let name = Text::from((line == 0).then_some(user.name.as_str()));
             let token = user.tokens.get(line);
             table.row([
@@ -265,7 +266,7 @@ async fn list(z4: &Session) -> Result<(), Failure> {
                 tokens.get(line).cloned().into(),
                 token.map(|token| when(token.last_used_at)).into(),
                 token.map(|token| when(token.expires_at)).into(),
-                limits.get(line).copied().into(),
+                limits.get(line).cloned().into(),
             ]);
         }
     }

@@ -5,7 +5,7 @@ use z4_access::Verb;
 use z4_client::target::Kind;
 use z4_client::{Target, WhoAmI};
 
-use super::role::allowed;
+use super::role::grant_texts;
 use crate::access::{quota_text, role_json, role_text, user_json};
 use crate::failure::Failure;
 use crate::output::{self, Text};
@@ -31,13 +31,8 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
         pairs.push(("role", role_text(own).into()));
         // Its own targets would mislead here, because the scope limits them.
         let role = me.roles.iter().find(|role| role.name == own.role).filter(|_| own.scope.is_empty());
-        let grants = role.map(allowed).unwrap_or_default();
-        pairs.extend(
-            grants
-                .split("; ")
-                .filter(|grant| !grant.is_empty())
-                .map(|grant| ("", format!("  {grant}").into())),
-        );
+        let grants = role.map(grant_texts).unwrap_or_default();
+        pairs.extend(grants.iter().map(|grant| ("", format!("  {grant}").into())));
     }
     pairs.push(("quota", quota_text(user.quota.unwrap_or_default()).into()));
     pairs.push(("cluster", me.addresses.join(",").into()));

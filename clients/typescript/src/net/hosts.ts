@@ -142,7 +142,7 @@ export class Hosts<L extends Link = Link> {
     if (!error || !blamesHost(error)) return link;
 
     link.close();
-    throw error instanceof CheckFirst ? unreachable(address, error.message.replace(`${address} `, "")) : error;
+    throw error instanceof CheckFirst ? unreachable(address, error.message) : error;
   }
 
   async #look(link: L, signal: AbortSignal): Promise<undefined> {

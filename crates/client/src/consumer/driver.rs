@@ -248,7 +248,12 @@ where
 
         let now = self.books.millis(Instant::now());
         if let Some(lease) = self.books.pool.finished(lease, outcome.is_ok(), now) {
-            self.settle(lease, outcome::verdict(lease.id, outcome), details);
+            let has_succeeded = outcome.is_ok();
+            let verdict = outcome::verdict(lease.id, outcome);
+            if has_succeeded && let Verdict::Nack { reason, .. } = &verdict {
+                self.lane(lease.lane).warn_of_refused_ack(reason);
+            }
+            self.settle(lease, verdict, details);
         }
     }
 

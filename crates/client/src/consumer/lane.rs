@@ -25,7 +25,6 @@ use z4_worker::{Care, Delivery, LaneId, Lease, Stop};
 use super::leases::Leases;
 use super::link::{Link, answers, silence};
 use super::outbox::{Answer, Outbox};
-use super::outcome::refusal_of_follow_ups;
 use super::process::Books;
 use super::{Connection, ConsumerBuilder, Counts};
 use crate::backoff::Backoff;
@@ -369,18 +368,13 @@ impl Lane {
     /// Handles the server's answer to a frame. `failure` returns the error of the settlement at a position.
     fn answered(&mut self, seq: u64, mut failure: impl FnMut(usize) -> Option<Error>, books: &mut Books) {
         let mut again = false;
-        let mut refusal = None;
         let failure = |index| {
             let error = failure(index)?;
             again |= error.is_retryable();
-            if error.reason() == reason::FOLLOW_UPS_REFUSED {
-                refusal = Some(error.to_string());
-            }
             Some(error)
         };
 
         for Answer { settlement, over } in self.outbox.answered(seq, failure, &mut books.counts) {
-            refusal = refusal.or_else(|| refusal_of_follow_ups(&settlement.verdict).map(str::to_owned));
             let lease = Lease { id: settlement.id, lane: self.id, token: settlement.token };
             match (settlement.verdict, over) {
                 (verdict, _) if !verdict.extends() => books.pool.settled(lease),
@@ -390,9 +384,8 @@ impl Lane {
             }
         }
 
-        // The handler has succeeded, so nothing else in the worker's log would show this failure.
-        if let Some(error) = refusal {
-            self.warn_rarely(&format!("an ack does not count: {error}"));
+        if let Some(why) = self.outbox.follow_up_refusal.take() {
+            self.warn_of_refused_ack(&why);
         }
         if again {
             self.paused_until = Instant::now() + self.backoff.next(None);
@@ -407,6 +400,11 @@ impl Lane {
             self.warn_at = Instant::now() + WARN_EVERY;
             (self.warn)(text);
         }
+    }
+
+    /// The handler has succeeded, so nothing else in the worker's log would show this failure.
+    pub(super) fn warn_of_refused_ack(&mut self, why: &str) {
+        self.warn_rarely(&format!("an ack does not count: {why}"));
     }
 
     /// Handles the failure of a whole frame of settlements. The settlements are sent again if that can help.

@@ -98,6 +98,8 @@ struct Frame {
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
+    /// Why follow-ups were last refused, until the lane has warned of it.
+    pub(super) follow_up_refusal: Option<String>,
     waiting: VecDeque<Word>,
     /// How many settlements in `waiting` end a lease. They were not sent yet, so the server still counts these
     /// tasks as held by us.
@@ -220,10 +222,16 @@ impl Outbox {
                     continue;
                 }
                 tracing::warn!(%id, %token, %error, "settlement refused");
+                if error.reason() == reason::FOLLOW_UPS_REFUSED {
+                    self.follow_up_refusal = Some(error.to_string());
+                }
                 if is_over(error) {
                     over =
                         Some(if error.kind() == Kind::NotFound { Stop::Cancelled } else { Stop::LeaseLost });
                 } else if let Some(simpler) = fallback(verdict, error) {
+                    if let (Verdict::AckThen { .. }, Verdict::Nack { reason, .. }) = (&*verdict, &simpler) {
+                        self.follow_up_refusal = Some(reason.clone());
+                    }
                     *verdict = simpler;
                     again.push(word);
                     continue;

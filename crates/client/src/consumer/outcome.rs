@@ -16,8 +16,6 @@ use z4_types::limits::{BATCH_BYTES_MAX, FOLLOW_UP_BYTES_MAX, RESULT_BYTES_MAX, S
 use super::stack_trace::StackTrace;
 use crate::{FollowUp, NewTask, Verdict};
 
-const FOLLOW_UPS_REFUSED: &str = "the follow-ups were refused: ";
-
 /// The longest delay of a retry. Much longer ones would end after the last date that the API can name.
 const DELAY_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 
@@ -262,15 +260,7 @@ pub(super) fn verdict(id: TaskId, outcome: Outcome) -> Verdict {
 
 /// Returns the verdict for an attempt whose follow-ups cannot be created.
 pub(super) fn follow_ups_refused(why: impl fmt::Display) -> Verdict {
-    Verdict::Nack { delay: None, slow_group: None, reason: format!("{FOLLOW_UPS_REFUSED}{why}") }
-}
-
-/// Returns why the follow-ups were refused, if the verdict comes from [`follow_ups_refused`].
-pub(super) fn refusal_of_follow_ups(verdict: &Verdict) -> Option<&str> {
-    match verdict {
-        Verdict::Nack { reason, .. } if reason.starts_with(FOLLOW_UPS_REFUSED) => Some(reason),
-        _ => None,
-    }
+    Verdict::Nack { delay: None, slow_group: None, reason: format!("the follow-ups were refused: {why}") }
 }
 
 fn ack(Success { result, follow_ups }: Success) -> Verdict {

@@ -8,7 +8,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use z4_kv::Error;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, Kind};
+use z4_types::{Failure, FailureDetail, Kind};
 
 /// Reasons that mark failures with a gRPC code that no [`Kind`] stands for.
 const OUT_OF_RANGE: &str = "OUT_OF_RANGE";
@@ -111,7 +111,7 @@ fn of_access(failure: &Failure) -> Option<(Code, &'static str)> {
     const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
     Some(match &*failure.reason {
         reason::UNAUTHENTICATED => (Code::InvalidArgument, "etcdserver: user name is empty"),
-        reason::LOGIN_FAILED if failure.message.ends_with("the token was revoked") => {
+        reason::LOGIN_FAILED if failure.detail == Some(FailureDetail::LoginRevoked) => {
             (Code::Unavailable, INVALID_TOKEN)
         }
         reason::LOGIN_FAILED => (Code::Unauthenticated, INVALID_TOKEN),

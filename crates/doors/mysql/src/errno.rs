@@ -15,9 +15,6 @@ const INTERNAL: u16 = 1105;
 const DENIED: u16 = 1142;
 const TRY_AGAIN: u16 = 1205;
 
-/// MySQL has one number for a statement that needs too much, and for a host that is busy. This ending marks the second.
-const BUSY: &str = "; try again later";
-
 /// Converts the failure of a read.
 pub(crate) fn of_failure(failure: Failure) -> Error {
     let (code, state) = match failure.kind {
@@ -41,7 +38,7 @@ pub(crate) fn to_failure(error: Error) -> Failure {
     let kind = match error.code {
         TRY_AGAIN | SHUTDOWN => Kind::Unavailable,
         TOO_MANY => Kind::Overloaded,
-        LIMIT if error.message.ends_with(BUSY) => Kind::Overloaded,
+        LIMIT if error.is_overloaded => Kind::Overloaded,
         NO_LOGIN => Kind::Unauthenticated,
         DENIED => Kind::Denied,
         INTERNAL => Kind::Internal,
@@ -82,7 +79,8 @@ pub(crate) fn limit(what: impl Into<String>) -> Error {
 }
 
 pub(crate) fn busy(what: &str) -> Error {
-    limit(format!("{}{BUSY}", what.trim_end_matches(BUSY)))
+    const ADVICE: &str = "; try again later";
+    Error { is_overloaded: true, ..limit(format!("{}{ADVICE}", what.trim_end_matches(ADVICE))) }
 }
 
 pub(crate) fn internal(what: impl std::fmt::Display) -> Error {

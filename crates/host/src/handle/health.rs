@@ -99,7 +99,7 @@ impl Handle {
         let own = &self.identity().host;
         let impaired = self.impaired_hosts();
         if let Some(impairment) = impaired.get(own) {
-            return vec![format!("host {own} is impaired: {impairment}")];
+            return vec![format!("{}: {impairment}", z4_types::host_state_text(&own.0, "impaired"))];
         }
 
         let silent = self.silent_hosts();

@@ -16,7 +16,9 @@ use z4_tasks::ListFilter;
 use z4_tasks::command::{Command, Target};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
-use z4_types::{BucketId, Failure, Kind, Millis, QueueName, TaskId, TaskState, TaskStates, hex, reason};
+use z4_types::{
+    BucketId, Failure, Kind, Millis, QueueName, TaskChangeText, TaskId, TaskState, TaskStates, hex, reason,
+};
 
 use super::list::{self, LIST, Listing, Timing};
 use super::selection::{BATCH, REST_MAX};
@@ -184,10 +186,10 @@ impl Tasks<'_> {
                 let names = Vec::from_iter(states.iter().map(TaskState::name)).join(", ");
                 ("queue-purged", format!("purge {count} of queue {queue} that are {names}"))
             }
-            None => (
-                "tasks-cancelled",
-                format!("cancel {count} of queue {queue} where {}", filters::for_audit(&removal.filter)),
-            ),
+            None => {
+                let which = TaskChangeText::filter(Some(queue.as_str()), filters::for_audit(&removal.filter));
+                ("tasks-cancelled", format!("cancel {count} {which}"))
+            }
         };
         let removed = self.0.audited(kind, text, self.remove_batches(removal, tasks)).await;
         self.0.service().forget_answers(queue);

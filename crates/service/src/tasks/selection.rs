@@ -21,7 +21,10 @@ use z4_access::{Resource, Verb};
 use z4_tasks::command::{Due, Target, UpdateTask};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
-use z4_types::{BucketId, Duration, Failure, Millis, Priority, QueueName, TaskState, TaskStates, hex, unhex};
+use z4_types::{
+    BucketId, Duration, Failure, Millis, Priority, QueueName, TaskChangeText, TaskState, TaskStates, hex,
+    unhex,
+};
 
 use super::blocked::BlockedGroups;
 use super::list::{LIST, Listing, Timing};
@@ -151,12 +154,12 @@ impl Tasks<'_> {
             Action::Run => ("tasks-run", "run"),
             Action::Redrive(_) => ("tasks-redriven", "redrive"),
         };
-        let which =
-            if filter.is_empty() { String::new() } else { format!(" where {}", filters::for_audit(filter)) };
-        let text = format!(
-            "{verb} {} tasks of queue {queue}{which}",
-            if page_token.is_empty() { "all" } else { "more" }
-        );
+        let which = if filter.is_empty() {
+            format!("of queue {queue}")
+        } else {
+            TaskChangeText::filter(Some(queue.as_str()), filters::for_audit(filter))
+        };
+        let text = format!("{verb} {} tasks {which}", if page_token.is_empty() { "all" } else { "more" });
         let queue = queue.clone();
         let matched = self.0.audited(kind, text, self.change_batches(selection, action)).await;
         self.0.service().forget_answers(&queue);

@@ -83,6 +83,7 @@ fn concern(queue: &SurveyedQueue, attention: Attention, now: Millis) -> v1::Conc
     let error = failing.and_then(|failing| failing.error.as_ref());
     let stuck = troubles(Attention::Stuck).and_then(|troubles| troubles.stuck);
     let skip = troubles(Attention::ScheduleSkips).and_then(|troubles| troubles.skip.as_ref());
+    let outgoing = troubles(Attention::OutgoingStuck).and_then(|troubles| troubles.outgoing.as_ref());
     v1::Concern {
         attention: pb_attention(attention),
         text: queue.sentence(attention, now).unwrap_or_default(),
@@ -92,6 +93,7 @@ fn concern(queue: &SurveyedQueue, attention: Attention, now: Millis) -> v1::Conc
         task_id: stuck.map(|(task, _)| id_text(task)).unwrap_or_default(),
         schedule: skip.map(|skip| skip.schedule.clone()).unwrap_or_default(),
         is_urgent: attention.is_urgent(),
+        target_queue: outgoing.map(|(_, to)| to.to_string()).unwrap_or_default(),
     }
 }
 

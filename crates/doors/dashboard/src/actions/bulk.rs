@@ -41,13 +41,11 @@ impl Bulk {
     /// Returns the verb, its past, and what will happen.
     pub(super) fn words(self) -> [&'static str; 3] {
         match self {
-            Self::Retry => [
-                "Retry",
-                "Retried",
-                "The dead tasks that match get all their attempts again, and are due now.",
-            ],
-            Self::Run => ["Run", "Made due", "The tasks that match and are not due yet become due now."],
-            Self::Cancel => ["Cancel", "Cancelled", "The tasks that match are never delivered again."],
+            Self::Retry => {
+                ["Retry", "Retried", "The selected dead tasks get all their attempts again, and are due now."]
+            }
+            Self::Run => ["Run", "Made due", "The selected tasks that are not due yet become due now."],
+            Self::Cancel => ["Cancel", "Cancelled", "The selected tasks are never delivered again."],
             Self::Purge => ["Purge", "Purged", "The tasks are deleted and are not kept."],
         }
     }
@@ -181,7 +179,8 @@ impl Bulk {
                 Self::Run => ("tasks-run", "run"),
                 Self::Cancel | Self::Purge => ("tasks-cancelled", "cancel"),
             };
-            let text = format!("{verb} {} of all queues where {filter}", things(matched, "task"));
+            let which = z4_types::TaskChangeText::filter(None, filter);
+            let text = format!("{verb} {} {which}", things(matched, "task"));
             let change = self.change(visit, None, ids, etags);
             visit.session.call().audited(kind, text, change).await?.1.len() as u64
         };

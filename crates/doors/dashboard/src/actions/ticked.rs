@@ -35,7 +35,7 @@ pub(super) async fn question(visit: &Visit, action: Bulk) -> Result<Question, Fa
     let form =
         form(visit.link.clone(), &button, Vec::new(), Some(stack(about)), &same).or("Back", &back(visit));
     let form = if action.removes() { form.dangerous() } else { form };
-    let body = stack([paragraph(what.replace("that match", "that are ticked")), form.into()]);
+    let body = stack([paragraph(what), form.into()]);
     Ok(Question { title: format!("{button}?"), section: "tasks", body })
 }
 

@@ -54,10 +54,7 @@ pub(super) fn link(queue: &str, concern: &Concern) -> Link {
         Attention::ScheduleSkips if !concern.schedule.is_empty() => Link::schedule(queue, &concern.schedule),
         Attention::Full => Link::to("settings").with("name", queue),
         Attention::BatchOpen => Link::batches(queue),
-        // The cause is in the other queue, which only the text names.
-        Attention::OutgoingStuck => {
-            Link::queue(concern.text.split_once("into queue ").map_or(queue, |(_, target)| target))
-        }
+        Attention::OutgoingStuck if !concern.target_queue.is_empty() => Link::queue(&concern.target_queue),
         _ => Link::queue(queue),
     }
 }

@@ -2,7 +2,7 @@
 
 use z4_proto::v1::{self, ClusterChange, ClusterChanges, Task};
 use z4_service::{Resource, Verb};
-use z4_types::{Duration, FailedChange, Failure, Millis};
+use z4_types::{Duration, FailedChange, Failure, Millis, TaskChangeText};
 
 use crate::clock::millis;
 use crate::frame::Page;
@@ -89,19 +89,17 @@ pub(super) async fn who_cancelled(visit: &Visit, task: &Task) -> Line {
     let recent = changes.iter().filter(|change| millis(change.time) >= Some(ended - CANCEL_TAKES));
     let cancels =
         Vec::from_iter(recent.filter(|it| it.kind == "tasks-cancelled" && !has_failed(it, &changes)));
-    let with = |texts: &[String]| {
-        let has_text =
-            |change: &&&ClusterChange| texts.iter().any(|text| format!("{} ", change.text).contains(text));
+    let nearest = |is_match: &dyn Fn(TaskChangeText<'_>) -> bool| {
         cancels
             .iter()
-            .filter(has_text)
+            .filter(|change| is_match(TaskChangeText(&change.text)))
             .min_by_key(|change| millis(change.time).map(|at| at.0.abs_diff(ended.0)))
     };
     let trail = Link::to("audit").with("text", "cancel");
 
-    let by_key = |end| format!("{:?} of queue {}{end}", task.key, task.queue);
-    let by_filter = [format!("of queue {} where", task.queue), "of all queues where".to_owned()];
-    let (words, change) = match (with(&[task.id.clone(), by_key(' '), by_key(',')]), with(&by_filter)) {
+    let by_name = nearest(&|text| text.names_task(&task.id, &task.queue, &task.key));
+    let by_filter = nearest(&|text| text.filters_queue(&task.queue));
+    let (words, change) = match (by_name, by_filter) {
         (Some(change), _) => ("Cancelled by", change),
         (None, Some(change)) => ("Probably cancelled by", change),
         (None, None) => {
@@ -111,12 +109,11 @@ pub(super) async fn who_cancelled(visit: &Visit, task: &Task) -> Line {
             return [text.into(), Span::link("See the cancels up to then.", &then)].into();
         }
     };
-    let what = change.text.split_once(" by id or key").map_or(&*change.text, |(what, _)| what);
     [
         words.into(),
         who(change),
         Span::from("·").faint(),
-        Span::link(what, &trail.with("page", change.sequence)),
+        Span::link(TaskChangeText(&change.text).summary(), &trail.with("page", change.sequence)),
     ]
     .into()
 }

@@ -77,7 +77,7 @@ impl State {
                 "learner" => Some((tone, format!("Host {id} is a learner: it has no vote yet."))),
                 _ => {
                     // The hosts' own warning also says when its replicas are replaced.
-                    let start = format!("host {id} is {word}");
+                    let start = z4_types::host_state_text(id, word);
                     let warning = warnings.iter().copied().find(|warning| warning.starts_with(&start));
                     warnings.retain(|warning| !warning.starts_with(&start));
                     let cause = impairment(&self.shards, id).unwrap_or("it is down or cut off");
