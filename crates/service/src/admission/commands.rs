@@ -5,15 +5,18 @@ use std::iter::once;
 
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{
-    Command, FollowUp, Import, NewTask, Past, RunSchedule, SetSchedule, Settlement, Target, UpdateTask,
-    Verdict,
+    Command, FollowUp, Import, NewTask, OnFailure, Past, RunSchedule, SetSchedule, Settlement, Target,
+    UpdateTask, Verdict,
 };
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Offer, OpenBatch, Read, RequeueOrder, RequeueStep, RowId, Sender, SourceRow, Standings};
-use z4_types::{BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, labels, reason};
+use z4_types::{
+    BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, labels, reason,
+};
 
 use super::{Admitted, QuotaRule};
 use crate::call::Call;
+use crate::ids::QUEUE_OF;
 use crate::ledger::Area;
 use crate::queues::names_a_receiver;
 use crate::refusals::valid;
@@ -182,22 +185,61 @@ impl Call<'_> {
         queue: QueueName,
         mut tasks: Vec<(NewTask, Past)>,
     ) -> Result<Admitted<Import>, Failure> {
+        self.drop_unusable_sources(&mut tasks).await?;
         let after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
         self.authorize_dependencies(&after).await?;
-
-        // A cancelled task that comes back counts in its batch again, so that must be one of the caller's batches.
-        for (task, _) in &mut tasks {
-            let Some(batch) = task.batch() else { continue };
-            match self.authorize_tasks(&[Verb::Push, Verb::Consume], once(batch)).await {
-                Err(failure) if failure.kind == Kind::Denied => {
-                    task.metadata.retain(|(name, _)| name != labels::BATCH)
-                }
-                authorized => authorized?,
-            }
+        for (task, past) in &mut tasks {
+            self.admit_imported_batch(&queue, task, past).await?;
         }
 
         self.session.admit(QuotaRule::Strict, tasks.iter().map(|(task, _)| (&queue, task)))?;
         Ok(Admitted(Import { queue, standings: Standings::new(), tasks }))
+    }
+
+    /// Leaves out the finished dependencies that the caller may not use, or that older hosts could not decode. They
+    /// block nothing, and their queues may be gone, so they must not fail the import.
+    async fn drop_unusable_sources(self, tasks: &mut [(NewTask, Past)]) -> Result<(), Failure> {
+        for (task, past) in tasks.iter_mut().filter(|(_, past)| !past.done_dependencies.is_empty()) {
+            let is_authorized = match self.authorize_dependencies(&past.done_dependencies).await {
+                Err(failure) if failure.kind == Kind::Denied => false,
+                authorized => authorized.map(|()| true)?,
+            };
+            if is_authorized && self.handle().registry().has_version(ClusterVersion::THIRD) {
+                continue;
+            }
+
+            let done = std::mem::take(&mut past.done_dependencies);
+            task.after.retain(|id| !done.contains(id));
+            if task.after.is_empty() {
+                task.on_failure = OnFailure::default();
+            }
+        }
+        Ok(())
+    }
+
+    /// A cancelled task that comes back counts in its batch again, so that must be one of the caller's batches.
+    async fn admit_imported_batch(
+        self,
+        queue: &QueueName,
+        task: &mut NewTask,
+        past: &Past,
+    ) -> Result<(), Failure> {
+        let Some(batch) = task.batch() else { return Ok(()) };
+        let mut denied = match self.authorize_tasks(&[Verb::Push, Verb::Consume], once(batch)).await {
+            Err(failure) if failure.kind == Kind::Denied => failure,
+            authorized => return authorized,
+        };
+
+        // An undo must keep the batch (P22). A task from elsewhere never had one here, so it can do without.
+        let origin = self.aside().ask(past.id.bucket(), &QUEUE_OF, past.id).await?;
+        let is_undo = origin.is_some_and(|(name, next)| name == *queue && past.id.counter() < next);
+        if is_undo && !past.state.is_finished() {
+            denied.message +=
+                ". That is the batch of an imported task; use --without-batch to take the tasks out of it";
+            return Err(denied);
+        }
+        task.metadata.retain(|(name, _)| name != labels::BATCH);
+        Ok(())
     }
 
     /// Admits new payloads and labels for existing tasks. The state machine ignores changes to a task's batch and

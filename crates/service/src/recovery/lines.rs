@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Fault, Pauses, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
 use z4_tasks::TaskLine;
-use z4_tasks::command::Import;
+use z4_tasks::command::{Import, NewTask, Past};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
 use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
@@ -142,12 +142,9 @@ impl Recovery<'_> {
         let mut tasks = Vec::new();
         let checked: Vec<_> = lines.iter().map(|line| read(line).map(|task| tasks.push(task))).collect();
 
-        // Only dependencies in other buckets need links.
-        let mut after: BTreeSet<_> = tasks.iter().flat_map(|(task, _)| task.awaited()).collect();
-        if after.len() > BATCH_LINKS_MAX {
+        if dependencies(&tasks).len() > BATCH_LINKS_MAX {
             return Err(too_large());
         }
-        after.retain(|id| id.bucket() != bucket);
 
         let mut made = Vec::new().into_iter();
         if !tasks.is_empty() {
@@ -155,6 +152,9 @@ impl Recovery<'_> {
             let text = || format!("import tasks into queue {queue}");
             call.audit_series("tasks-imported", queue.as_str(), import.tasks.len() as u64, text).await;
 
+            // Only dependencies in other buckets need links.
+            let mut after = dependencies(&import.tasks);
+            after.retain(|id| id.bucket() != bucket);
             import.set_standings(link(call, bucket, &after).await?);
             made = self.import_in_portions(import, &after).await?.into_iter();
         }
@@ -211,4 +211,8 @@ impl Recovery<'_> {
             _ => Err(Error::Overloaded(RETRY_AFTER).into()),
         }
     }
+}
+
+fn dependencies(tasks: &[(NewTask, Past)]) -> BTreeSet<TaskId> {
+    tasks.iter().flat_map(|(task, _)| task.awaited()).collect()
 }
