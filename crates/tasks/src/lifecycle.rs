@@ -16,7 +16,7 @@
 //! | `wait_again`, `hold_up` | (2, 3) | (2) | (2) | (2) | (2) | from the command |
 //! | `die`, `kill` | kept (3) | told of a failure (4) | dead | may fire | told | dead |
 //! | `restore_dead` | (1) | (1) | (1) | may fire | (1) | (1) |
-//! | `revive` | still held | (4) | open again | (5) | told at its death | redriven |
+//! | `revive` | held (6) | (4) | open again | (5) | told at its death | redriven |
 //! | `end`: done | window starts | told of a success | succeeded | may fire | told | acked |
 //! | `end`: otherwise | window starts | told of a failure | cancelled | may fire | told | cancelled, expired |
 //! | `purge_one` | free at once | told of a failure | cancelled | may fire | told | cancelled |
@@ -26,10 +26,12 @@
 //! 3. If a newer task waits for the key, `workflow/unique_keys.rs` decides first which of the two continues.
 //! 4. Dependents with `OnFailure::Wait` ignore deaths and redrives. All others are told only once.
 //! 5. A schedule looks at its last task again before it fires.
+//! 6. A task that gave up its key at its death must get it back first, or the redrive is refused.
 //!
 //! # Invariants
 //! - Replicas compare the order of their writes, so the order of the steps in each function is a released format.
 //! # Not here
+//! - Whether one task may stand in for another: `workflow/relationships.rs`.
 //! - The index rows of each state: `lifecycle/index.rs`.
 //! - What remains of a finished task: `lifecycle/retention.rs`, `lifecycle/recent.rs` and `lifecycle/tombstones.rs`.
 //! - Rebuilding a lost state: `salvage/tasks.rs`.
