@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use z4_env::{Clock, Disk, RealClock, RealDisk};
 use z4_multiraft::{LogMode, Reserve, Settings};
@@ -84,6 +85,8 @@ pub struct Sizes {
     pub section_bytes: u64,
     /// How fast the scrub reads the disk to find damage, bytes per second. 0 turns it off.
     pub scrub_rate: u64,
+    /// How often deleted data is removed from all files.
+    pub vacuum_interval: Duration,
     /// The memory for requests that are not answered yet, bytes.
     pub inbox_bytes: usize,
     /// The memory for tasks that are being delivered to consumers, bytes.
@@ -118,6 +121,7 @@ impl Default for Sizes {
             cache_bytes: 48 << 20,
             section_bytes: 16 << 20,
             scrub_rate: 8 << 20,
+            vacuum_interval: Duration::from_secs(12 * 3_600),
             inbox_bytes: 48 << 20,
             outbox_bytes: 48 << 20,
             driver: Settings::default(),
@@ -136,6 +140,13 @@ impl Sizes {
         self.inbox_bytes = self.buffer(usual.inbox_bytes);
         self.outbox_bytes = self.buffer(usual.outbox_bytes);
         self
+    }
+
+    /// Sets how often a vacuum begins. A vacuum waits for a checkpoint, so those become at least as frequent.
+    pub fn set_vacuum_interval(&mut self, interval: Duration) {
+        self.vacuum_interval = interval;
+        let interval_ns = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX);
+        self.driver.checkpoint_age_ns = self.driver.checkpoint_age_ns.min(interval_ns);
     }
 
     /// Returns `amount` for each GiB of memory.

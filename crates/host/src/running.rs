@@ -351,6 +351,7 @@ fn runner_config(config: &Config, net: Box<dyn Net>) -> RunnerConfig {
         log_segments_max: config.sizes.log_segments_max,
         segment_bytes: config.sizes.segment_bytes,
         scrub_bytes_per_second: config.sizes.scrub_rate,
+        vacuum_interval: config.sizes.vacuum_interval,
         disks: Box::new(move || Ok(Disks { log: disk.space(&log_dir)?, base: disk.space(&base_dir)? })),
         reserve: config.sizes.reserve,
         net: Arc::new(net.into()),

@@ -42,6 +42,7 @@ mod salvaged_rows;
 mod scrub;
 mod snapshot;
 mod threads;
+mod vacuum;
 mod worker;
 
 pub use clock::WallClock;

@@ -54,6 +54,8 @@ pub struct Metrics {
     pub scrubbed_bytes: AtomicU64,
     /// The wall time at which the scrub last ended a pass, or 0.
     pub scrubbed_at_ms: AtomicU64,
+    /// The wall time at which the last complete vacuum began, or 0.
+    pub vacuumed_at_ms: AtomicU64,
     /// Duration of the fdatasync calls of the log.
     pub fsync: Histogram,
     /// How long it takes to apply the committed entries, for each pass of the driver.

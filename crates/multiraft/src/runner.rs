@@ -40,6 +40,7 @@ use crate::replica::ReplicaStatus;
 use crate::scrub::Hurry;
 use crate::snapshot::{SnapshotDone, SnapshotWork};
 use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, LogThread, Shared, Turn};
+use crate::vacuum::VacuumScheduler;
 use crate::worker::{MachineDone, MachineJob, Pool};
 use watchdog::{Progress, Watchdog};
 
@@ -72,6 +73,8 @@ pub struct RunnerConfig {
     pub segment_bytes: u64,
     /// How fast the scrub reads. 0 turns it off.
     pub scrub_bytes_per_second: u64,
+    /// How often deleted data is removed from all files.
+    pub vacuum_interval: Duration,
     /// Returns the free space of the disks. Called up to fifty times a second.
     pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
     /// How much disk space is reserved for work that frees space.
@@ -148,8 +151,13 @@ impl<M: StateMachine + 'static> Runner<M> {
 
         // Background work on the disk gets its own threads, which report to the driver's inbox.
         let (spares, spares_thread) = threads::start_spares(wal.spare_maker(), shared.clone())?;
+        let vacuum = VacuumScheduler::new(
+            wal.reader(),
+            nanoseconds(config.vacuum_interval),
+            shared.clock.unmoved_ns(),
+        );
         let (checkpoints, checkpoint_turn, checkpoints_thread) =
-            threads::start_checkpoints(driver.store().clone(), shared.clone())?;
+            threads::start_checkpoints(driver.store().clone(), vacuum, shared.clone())?;
         let (snapshots, snapshot_turn, snapshots_thread) =
             threads::start_snapshots(driver.store().clone(), shared.clone())?;
         let (scrub, scrub_thread) = crate::scrub::start(

@@ -23,6 +23,7 @@ use crate::machine::StateMachine;
 use crate::metrics::Metrics;
 use crate::runner::DriverMessage;
 use crate::snapshot::SnapshotWork;
+use crate::vacuum::VacuumScheduler;
 
 /// The pause before a batch that found the disk full is tried again.
 pub(crate) const FULL_RETRY: Duration = Duration::from_millis(100);
@@ -267,6 +268,7 @@ fn next_job(queue: &Receiver<LogWork>, held: &mut Option<LogWork>) -> Option<Log
 
 pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     store: Store,
+    mut vacuum: VacuumScheduler,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<CheckpointJob>, Turn, JoinHandle<()>)> {
     let (jobs, queue) = channel();
@@ -283,6 +285,7 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
             match job {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => {
+                    vacuum.poll(&store, shared);
                     if !store.maintain()? {
                         pause = MAINTAIN_EVERY;
                     }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::{Mutex, MutexGuard};
 use z4_env::Disk;
 use z4_types::ShardId;
 
@@ -68,6 +69,7 @@ struct Inner {
     dir: PathBuf,
     base: Base,
     next_id: AtomicU64,
+    staging: Mutex<()>,
 }
 
 impl Store {
@@ -77,7 +79,12 @@ impl Store {
     /// `Corrupt`, `Unsupported` (newer format), or an error of the disk.
     pub fn open(disk: Arc<dyn Disk>, config: Config) -> Result<Self, Error> {
         let base = Base::open(disk, &config)?;
-        Ok(Self(Arc::new(Inner { dir: config.dir, base, next_id: AtomicU64::new(1) })))
+        Ok(Self(Arc::new(Inner {
+            dir: config.dir,
+            base,
+            next_id: AtomicU64::new(1),
+            staging: Mutex::new(()),
+        })))
     }
 
     /// Compresses new runs and snapshots whenever `may` returns true, which it must not while a host could still run
@@ -148,6 +155,18 @@ impl Store {
     #[doc(alias("compaction", "compact"))]
     pub fn maintain(&self) -> Result<bool, Error> {
         self.base().maintain()
+    }
+
+    /// Begins to remove from the files all rows that checkpoints have deleted or overwritten so far.
+    /// [`Store::maintain`] does the work. Like [`Store::is_vacuuming`], this waits for a running commit.
+    pub fn begin_vacuum(&self) {
+        self.base().begin_vacuum();
+    }
+
+    /// Returns whether a file of the base may still hold a row that was deleted before [`Store::begin_vacuum`].
+    #[must_use]
+    pub fn is_vacuuming(&self) -> bool {
+        self.base().is_vacuuming()
     }
 
     /// Durably removes the metadata and all rows of a shard. If the shard has an open [`ShardStore`], drop it before
@@ -222,6 +241,11 @@ impl Store {
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         self.base().disk()
+    }
+
+    /// Keeps a vacuum from removing a staging file while that is being opened.
+    pub(crate) fn lock_staging(&self) -> MutexGuard<'_, ()> {
+        self.0.staging.lock()
     }
 
     pub(crate) fn dir(&self) -> &Path {

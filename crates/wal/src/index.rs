@@ -49,6 +49,8 @@ pub(crate) struct ShardIndex {
     /// Entries up to this index can be removed from the log, because their effects are durable in `z4-store`.
     /// Invariant: never decreases.
     pub(crate) released: Index,
+    /// The last entry when the latest vacuum began.
+    pub(crate) vacuum_through: Index,
 }
 
 impl ShardIndex {
@@ -115,9 +117,18 @@ pub(crate) struct Log {
     pub(crate) damaged: u64,
     /// The newest segment whose recycling has begun, or 0.
     pub(crate) recycling: u64,
+    /// The newest segment that a vacuum has retired, or 0.
+    pub(crate) retired: u64,
+    /// Whether a vacuum has begun, and has not retired any segments yet.
+    pub(crate) vacuum_awaits_release: bool,
 }
 
 impl Log {
+    /// Returns the newest segment that must be neither written nor recycled, or 0. The same holds for older ones.
+    pub(crate) fn last_unusable(&self) -> u64 {
+        self.damaged.max(self.retired)
+    }
+
     /// Adds a record that starts at `offset` of log file number `sequence`.
     pub(crate) fn add_record(&mut self, view: &View<'_>, sequence: u64, offset: u64) {
         if let Some(segment) = self.segments.get_mut(&sequence) {

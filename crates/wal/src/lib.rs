@@ -52,6 +52,7 @@ mod recover;
 mod recycle;
 mod salvage;
 mod spare;
+mod vacuum;
 mod wal;
 
 #[cfg(test)]

@@ -97,8 +97,10 @@ impl Wal {
             let removed = self.disk.remove(&path);
             self.or_poison("remove", path, removed)?;
         }
+        self.advance_vacuum()?;
         self.recycle_copying_after(1)?;
-        if !self.to_copy.is_empty() {
+        let is_retired = self.read().retired == self.active.sequence;
+        if is_retired || !self.to_copy.is_empty() {
             self.seal()?;
             self.recycle()?;
         }
@@ -140,8 +142,8 @@ impl Wal {
         // again.
         let spare = (segment.bytes >= self.config.segment_bytes
             && self.spares.has_room()
-            && sequence > self.read().damaged)
-            .then(|| self.spares.new_name());
+            && sequence > self.read().last_unusable())
+        .then(|| self.spares.new_name());
         let done = match spare {
             Some(name) => self.disk.rename(&path, &self.spares.path(name)),
             None => self.disk.remove(&path),
@@ -175,8 +177,8 @@ impl Wal {
     fn pick_records_to_copy(&mut self, after_segments: u64) -> Result<(), Error> {
         self.to_copy.clear();
 
-        // Segments before this one should go. A damaged one is among them, however young it is.
-        let behind = self.active.sequence.saturating_sub(after_segments).max(self.read().damaged + 1);
+        // Segments before this one should go. A damaged or retired one is among them, however young it is.
+        let behind = self.active.sequence.saturating_sub(after_segments).max(self.read().last_unusable() + 1);
         let tail_max = COPY_TAIL_BYTES_MAX.min(self.config.segment_bytes / 4);
         let oldest = self.oldest_pin();
         let is_mostly_garbage = oldest < behind && self.is_mostly_garbage(oldest);

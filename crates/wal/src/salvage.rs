@@ -273,7 +273,7 @@ fn aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, Error> {
     Ok(sequences)
 }
 
-fn remove_aside(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
+pub(crate) fn remove_aside(disk: &dyn Disk, dir: &Path) -> std::io::Result<()> {
     disk.list(dir)?
         .iter()
         .filter(|name| parse_name(name, ASIDE).is_some())

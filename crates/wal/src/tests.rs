@@ -6,6 +6,7 @@ mod limits;
 mod model;
 mod readback;
 mod salvage;
+mod vacuum;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -251,7 +251,7 @@ impl Wal {
     /// Panics if the last batch was not synced.
     pub fn seal(&mut self) -> Result<(), Error> {
         if !self.sealed
-            || self.read().damaged == self.active.sequence
+            || self.read().last_unusable() == self.active.sequence
             || !self.to_forget.is_empty()
             || !self.to_copy.is_empty()
         {
@@ -422,7 +422,7 @@ impl Wal {
         let used = end > SEGMENT_HEADER as u64;
         let fits = end + length <= self.config.segment_bytes.max(allocated);
         let better = allocated < self.config.segment_bytes && self.spares.ready() > 0;
-        if (fits || !used) && !better && self.read().damaged < self.active.sequence {
+        if (fits || !used) && !better && self.read().last_unusable() < self.active.sequence {
             return Ok(());
         }
         let (dir, next) = (&self.config.dir, self.active.sequence + 1);

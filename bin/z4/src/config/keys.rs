@@ -494,6 +494,13 @@ pub(crate) const KEYS: &[Key] = &[
         ..required(Kind::Bytes { least: 0 })
     },
     Key {
+        name: "vacuum_seconds",
+        default: || Some(model().sizes.vacuum_interval.as_secs().to_string()),
+        help: "How often deleted data, such as erased tasks, is removed from all files",
+        value_name: "SECONDS",
+        ..required(Kind::Count { least: 1, most: 1_000_000_000 })
+    },
+    Key {
         name: "cache_bytes",
         help: "Memory for caching data from the disk. Millions of unique keys take up to twice as much in addition. By default it follows Z4_MEMORY",
         value_name: "BYTES",

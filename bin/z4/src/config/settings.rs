@@ -126,6 +126,7 @@ impl Settings {
         host.sizes.driver.checkpoint_bytes = read.size("checkpoint_bytes")?;
         host.sizes.driver.stall_bytes = read.size("stall_bytes")?;
         host.sizes.scrub_rate = read.number("scrub_rate")?;
+        host.sizes.set_vacuum_interval(std::time::Duration::from_secs(read.number("vacuum_seconds")?));
         let (schedule, keep, key_file) = (
             read.text("backup_schedule")?.to_string(),
             read.size("backup_keep")?,

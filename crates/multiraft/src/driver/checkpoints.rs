@@ -63,6 +63,17 @@ impl<M: StateMachine> Driver<M> {
         self.peers.retention.give_up();
     }
 
+    /// Releases the entries that were kept for replicas which have caught up since, or for all replicas if
+    /// `is_overdue`. An idle host has no next checkpoint to do that.
+    pub(crate) fn release_kept_log(&mut self, is_overdue: bool) {
+        if is_overdue {
+            self.peers.retention.forget_followers();
+        }
+        for (shard, through) in self.peers.retention.compact(&mut self.replicas) {
+            self.peers.release(shard, through);
+        }
+    }
+
     /// If checkpoints leave entries in the log because replicas will need them after their snapshots, returns how many
     /// bytes of these snapshots were sent.
     #[must_use]

@@ -46,6 +46,11 @@ impl Retention {
         (!self.behind.is_empty()).then(|| self.behind.values().sum())
     }
 
+    /// Stops keeping entries for the replicas that are behind. A damaged replica still keeps its own.
+    pub(super) fn forget_followers(&mut self) {
+        self.behind.clear();
+    }
+
     /// Lets the next checkpoint drop the entries of all shards.
     pub(super) fn give_up(&mut self) {
         self.behind.clear();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use z4_types::Fault;
 
-use super::{Log, Shell};
+use super::{Log, Shell, nanoseconds};
 use crate::disk_space::{Fullness, Holding};
 use crate::machine::StateMachine;
 use crate::threads::{self, LogJob};
@@ -47,7 +47,8 @@ impl<M: StateMachine> Shell<'_, M> {
         let now = self.shared.clock.monotonic_ns();
         let every =
             if self.room.fullness() == Fullness::Ample && !self.shared.metrics.is_log_damaged.load(Relaxed) {
-                SHRINK_NS
+                // This also does the log's part of a vacuum.
+                nanoseconds(self.config.vacuum_interval).clamp(SHRINK_FULL_NS, SHRINK_NS)
             } else {
                 SHRINK_FULL_NS
             };

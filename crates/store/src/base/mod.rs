@@ -51,6 +51,7 @@ mod salvage;
 mod section;
 #[cfg(test)]
 mod tests;
+mod vacuum;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,6 +77,7 @@ use plan::{Job, Merge, Planner};
 pub use salvage::Salvage;
 use section::Section;
 pub(crate) use section::{Lookup, Stored};
+use vacuum::VacuumPhase;
 use write::{Cutter, Writer, without_first_start};
 
 /// Name of the base's directory in the data directory.
@@ -102,6 +104,7 @@ struct Writing {
     removed: Vec<Arc<RunFile>>,
     /// Set if there was nothing to merge or move since the last commit, while the disk had plenty of room.
     is_tidy: bool,
+    vacuum: VacuumPhase,
 }
 
 struct Published {
@@ -267,7 +270,18 @@ impl Base {
 
     /// Does the most urgent merges or moves in one commit. Returns false if there is nothing to do.
     pub(crate) fn maintain(&self) -> Result<bool, Error> {
-        self.maintain_with(&mut *self.writing()?)
+        let mut writing = self.writing()?;
+        if self.maintain_with(&mut writing)? {
+            return Ok(true);
+        }
+        if !writing.vacuum.is_running() {
+            return Ok(false);
+        }
+
+        // A vacuum comes last, so that the space of its old runs is given back as it goes.
+        let manifest = self.manifest();
+        let job = writing.vacuum.next_job(self.planner()?, &manifest);
+        job.map_or(Ok(false), |job| self.run_job(&mut writing, &manifest, &job))
     }
 
     fn maintain_with(&self, writing: &mut Writing) -> Result<bool, Error> {
@@ -277,14 +291,19 @@ impl Base {
             return Ok(false);
         }
 
+        let Some(job) = planner.next(&manifest) else {
+            writing.is_tidy = !planner.is_tight();
+            return Ok(false);
+        };
+        self.run_job(writing, &manifest, &job)
+    }
+
+    /// Carries out a job in one commit. Returns false if the disk had no room for it.
+    fn run_job(&self, writing: &mut Writing, manifest: &Manifest, job: &Job) -> Result<bool, Error> {
         let mut writer = Writer::new(&self.directory);
-        let changes = match planner.next(&manifest) {
-            Some(Job::Merge(merges)) => merge(&mut writer, &manifest, &merges),
-            Some(Job::Move(files)) => relocate(&mut writer, &manifest, &files),
-            None => {
-                writing.is_tidy = !planner.is_tight();
-                return Ok(false);
-            }
+        let changes = match job {
+            Job::Merge(merges) => merge(&mut writer, manifest, merges, &writing.vacuum),
+            Job::Move(files) => relocate(&mut writer, manifest, files),
         };
 
         match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
@@ -401,7 +420,12 @@ impl Base {
 }
 
 /// Carries out `merges`, which are sorted by shard and section.
-fn merge(writer: &mut Writer<'_>, manifest: &Manifest, merges: &[Merge]) -> Result<Changes, Error> {
+fn merge(
+    writer: &mut Writer<'_>,
+    manifest: &Manifest,
+    merges: &[Merge],
+    vacuum: &VacuumPhase,
+) -> Result<Changes, Error> {
     let mut changes = Changes::new();
     for merges in merges.chunk_by(|one, other| one.shard == other.shard) {
         let old = &manifest.shards[&merges[0].shard];
@@ -416,7 +440,8 @@ fn merge(writer: &mut Writer<'_>, manifest: &Manifest, merges: &[Merge]) -> Resu
                 continue;
             }
             let mut new = writer.merge_all(merged)?;
-            if let Some(first) = new.first_mut() {
+            // The old start may be a deleted key, which must not outlive a vacuum.
+            if let Some(first) = new.first_mut().filter(|_| !vacuum.is_running()) {
                 first.start.clone_from(&merged[0].start);
             }
             sections.append(&mut new);

@@ -66,17 +66,17 @@ pub(super) struct Planner {
 }
 
 /// Something that could be part of a job, and the bytes that it reads and writes.
-struct Candidate<T> {
-    work: T,
-    reads: u64,
-    writes: u64,
+pub(super) struct Candidate<T> {
+    pub(super) work: T,
+    pub(super) reads: u64,
+    pub(super) writes: u64,
 }
 
 /// How many `bytes` a file has, and how many of them are `used` by runs.
-struct FileUse {
-    number: u64,
-    used: u64,
-    bytes: u64,
+pub(super) struct FileUse {
+    pub(super) number: u64,
+    pub(super) used: u64,
+    pub(super) bytes: u64,
 }
 
 impl Planner {
@@ -108,7 +108,7 @@ impl Planner {
     }
 
     /// Takes candidates in their order, until the job is large enough.
-    fn fill<T>(self, candidates: impl Iterator<Item = Candidate<T>>) -> Vec<T> {
+    pub(super) fn fill<T>(self, candidates: impl Iterator<Item = Candidate<T>>) -> Vec<T> {
         // The old runs stay until the commit, and others write to the disk meanwhile. So a job gets half of the room.
         let mut room = self.free_bytes / 2;
         let mut read = 0;
@@ -225,7 +225,7 @@ impl Planner {
 }
 
 /// Returns the files that have no damaged run, so that all their runs can be copied.
-fn intact_files(manifest: &Manifest) -> Vec<FileUse> {
+pub(super) fn intact_files(manifest: &Manifest) -> Vec<FileUse> {
     let mut files = BTreeMap::new();
     for run in manifest.runs() {
         let number = run.file.number;

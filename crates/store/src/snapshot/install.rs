@@ -21,6 +21,7 @@ impl Store {
     /// # Errors
     /// `Internal` if the directory or the file cannot be read, created or removed; `Overloaded` if the disk is full.
     pub fn stage(&self, shard: ShardId, stream: u64) -> Result<Staging, Error> {
+        let _staging = self.lock_staging();
         let (dir, mine) = (self.snapshots(), format!("{:08x}-{stream:016x}{SUFFIX}", shard.0));
         let io = |error: std::io::Error| Error::io(&dir, &error);
         self.disk().create_dir_all(&dir).map_err(io)?;
@@ -34,11 +35,12 @@ impl Store {
     }
 
     /// Removes all snapshots that were being received, and returns how many there were. This is called when the host
-    /// starts: the leaders send the snapshots again.
+    /// starts, and by a vacuum. A transfer that is running goes on with its open file, but cannot be resumed.
     ///
     /// # Errors
     /// `Internal` if they cannot be listed or removed.
     pub fn discard_staging(&self) -> Result<usize, Error> {
+        let _staging = self.lock_staging();
         let dir = self.snapshots();
         let io = |error: std::io::Error| Error::io(&dir, &error);
         let mut names = match self.disk().list(&dir) {

@@ -52,7 +52,11 @@ impl Location {
     }
 
     fn remove(&self) -> Result<(), Error> {
-        self.disk.remove(&self.path).map_err(|error| self.io(&error))
+        match self.disk.remove(&self.path) {
+            // A vacuum has removed it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(|error| self.io(&error)),
+        }
     }
 
     fn refused(&self, stream: &Stream, detail: impl Into<String>) -> Error {

@@ -104,6 +104,12 @@ fn recovery(page: &mut Page, handle: &Handle) {
         Metric::gauge("z4_last_scrub_timestamp_seconds", Min, meaning),
         threads.scrubbed_at_ms.load(Relaxed) / 1_000,
     );
+    let meaning =
+        "Data that this host had deleted before this time has left its files. 0 until the first vacuum.";
+    page.single(
+        Metric::gauge("z4_last_vacuum_timestamp_seconds", Min, meaning),
+        threads.vacuumed_at_ms.load(Relaxed) / 1_000,
+    );
     let meaning = "The time of the state in the last complete backup, or 0.";
     page.single(
         Metric::gauge("z4_last_backup_timestamp_seconds", Max, meaning),
