@@ -537,12 +537,14 @@ impl StateMachine for TaskShard {
                 .is_some_and(|(index, term, _)| (*index, *term) == (entry.index, entry.term));
         if !ours {
             // The entry comes from another leader, or is applied again. Nobody here waits for it.
+            self.forget_erased_errors(&outcomes);
             return Ok(());
         }
         let (.., waiters) = self.inflight.pop_front().expect("looked at above");
         assert_eq!(waiters.len(), outcomes.len(), "one outcome per command");
         self.metrics.applied(self.machine.tallies());
         self.count_ended_attempts();
+        self.forget_erased_errors(&outcomes);
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
             self.answer(store, waiter, outcome)?;
         }
@@ -560,6 +562,8 @@ impl StateMachine for TaskShard {
     /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
     fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
         self.machine = Machine::open(&RowsRef(store))?;
+        // The snapshot may have skipped an erasure.
+        self.metrics.work.forget_errors(|queue| self.machine.stats(queue).is_some());
         Ok(())
     }
 

@@ -131,6 +131,15 @@ impl Work {
         totals
     }
 
+    /// Forgets the examples of errors in all rows that may count tasks of these queues.
+    pub(crate) fn forget_errors(&self, is_affected: impl Fn(&QueueName) -> bool) {
+        for row in self.0.lock().rows.iter_mut().flatten() {
+            if row.key.queue.as_ref().is_none_or(&is_affected) {
+                row.outcomes.forget_errors();
+            }
+        }
+    }
+
     /// Returns the types of a queue that fail too often.
     pub(crate) fn failing(
         &self,

@@ -18,6 +18,7 @@ mod advance;
 mod cancel;
 mod create;
 mod delete_queue;
+mod erase;
 mod extend;
 mod fail;
 mod fire;
@@ -204,6 +205,9 @@ impl Machine {
             })?,
             Raw::Purge(purge) => self.one(store, of(&purge.queue), |bucket, store| {
                 bucket.purge(store, &purge).map(Outcome::Purged)
+            })?,
+            Raw::Erase(erase) => self.one(store, of(&erase.queue), |bucket, store| {
+                bucket.erase(store, &erase).map(Outcome::Erased)
             })?,
             Raw::SetGroup(set) => self.one(store, of(&set.queue), |bucket, store| {
                 bucket.set_group(store, &set).map(Outcome::GroupSet)

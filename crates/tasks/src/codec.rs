@@ -134,6 +134,7 @@ pub fn changes_tasks(encoded: &[u8]) -> bool {
     let kinds = [
         raw::PURGE,
         raw::PURGE_IF,
+        raw::ERASE,
         raw::CANCEL,
         raw::CANCEL_IF,
         raw::REDRIVE,
@@ -438,6 +439,10 @@ fn put_command(out: &mut Vec<u8>, command: &Command) {
             out.push(raw::CREATE_IF);
             condition.put(out);
             put_create(out, queue, None, tasks);
+        }
+        Command::Erase(erase) => {
+            out.push(raw::ERASE);
+            erase.put(out);
         }
         Command::Requeue(queue, step) => {
             out.push(raw::REQUEUE);

@@ -8,10 +8,12 @@
 //! - The encoding: `codec.rs`, and `docs/FORMATS.md`, "Log entry".
 
 mod check;
+mod erase;
 mod growth;
 mod purge;
 mod schedule;
 
+pub use erase::{EraseTasks, ErasureProgress, ErasureTarget};
 pub(crate) use purge::{IN_GROUPS, KEYS, LEASED, WALK};
 pub use purge::{Purge, PurgeCursor};
 pub use schedule::{Fire, Firing, PauseSchedule, RunSchedule, SetSchedule, check_schedule_name};
@@ -416,4 +418,6 @@ pub enum Command {
     CreateIf(QueueName, Condition, Vec<NewTask>),
     /// Begins, continues or ends a requeue of this queue's tasks.
     Requeue(QueueName, RequeueStep),
+    /// Deletes tasks in any state, with everything that quotes them. Needs cluster version 3.
+    Erase(EraseTasks),
 }

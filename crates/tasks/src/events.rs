@@ -31,6 +31,7 @@
 //! - There are no events for extending a lease, and for deleting a finished task that was kept.
 
 pub(crate) mod event;
+mod redaction;
 mod streams;
 
 pub(crate) use streams::{Stream, Streams};

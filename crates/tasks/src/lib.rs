@@ -151,12 +151,13 @@ pub use queue::paused::Paused;
 pub use reads::{
     AHEAD_MAX, Body, Care, ComingDue, Details, EventFilter, EventPage, Events, FailureCount, FailureDetails,
     Failures, Follower, GROUPS_COUNTED_MAX, GroupCursor, GroupInfo, GroupPage, HeldGroups, Hold, Lease,
-    LeaseInfo, ListFilter, Page, PageToken, Periods, Position, QueueInfo, QueueReading, ResumeToken, Scan,
-    ScanPage, ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo, TaskLine, Why, bodies_coming_due,
-    buckets_with_followers, by_key, coming_due, events, explain, explain_queue, export, export_by_id,
-    failures, followers, footprint, get, holder_of, hydrate, is_exported_row, is_open, leases, leases_in,
-    list, list_newest, open_with_key, queue, queue_numbers, queues, queues_from, queues_in, recent_bytes,
-    result, schedule, schedule_count, schedule_history, schedules, schedules_in, schedules_of_set,
+    LeaseInfo, ListFilter, Page, PageToken, PendingPage, PendingTask, Periods, Position, QueueInfo,
+    QueueReading, ResumeToken, Scan, ScanPage, ScanPosition, ScannedTask, Setup, SetupLine, Start, TaskInfo,
+    TaskLine, Why, bodies_coming_due, buckets_with_followers, by_key, coming_due, events, explain,
+    explain_queue, export, export_by_id, failures, followers, footprint, get, holder_of, hydrate,
+    is_exported_row, is_open, leases, leases_in, list, list_newest, open_with_key, pending_tasks, queue,
+    queue_numbers, queues, queues_from, queues_in, recent_bytes, result, schedule, schedule_count,
+    schedule_history, schedules, schedules_in, schedules_of_set,
 };
 pub use salvage::{Surroundings, lost_tasks, salvage};
 pub use schedule::{

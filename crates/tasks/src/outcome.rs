@@ -79,6 +79,8 @@ pub enum Outcome {
     Rejected,
     /// Answer to any command about a single bucket that has used up its work budget for this entry. Nothing was done.
     OverBudget,
+    /// Answer to `Erase`.
+    Erased(Result<crate::command::ErasureProgress, Refusal>),
 }
 
 /// The answer to one new task of a `Create` command: the task that now exists.

@@ -13,6 +13,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
     (3, "Outcome::Rejected"),
     (3, "Refusal::Quarantined"),
     (3, "Outcome::OverBudget"),
+    (3, "Outcome::Erased"),
     (3, "Refusal::OverBudget"),
     (3, "Refusal::TaskNotMovable"),
     (3, "Refusal::RowQuarantined"),

@@ -163,6 +163,15 @@ impl TaskShard {
         self.running.ended(&self.metrics.work, machine.ended_attempts(), queue_of, machine.time().wall);
     }
 
+    /// Drops this host's examples of errors for the queues in which tasks were erased. A former leader has some too.
+    pub(super) fn forget_erased_errors(&self, outcomes: &[Outcome]) {
+        for outcome in outcomes {
+            if let Outcome::Erased(Ok(progress)) = outcome {
+                self.metrics.work.forget_errors(|queue| *queue == progress.queue);
+            }
+        }
+    }
+
     /// Gives back the tasks whose bodies are damaged, with a delay, so that they do not hold up the others.
     fn put_off_unreadable(&mut self, store: &ShardStore, picks: &mut Vec<Pick>) {
         if picks.is_empty() || !store.is_damaged() {

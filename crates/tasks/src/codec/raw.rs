@@ -9,8 +9,8 @@ use super::fields::{owned_queue, queue_name, read_flag};
 use super::{Stored, link, queue, schedule, update};
 use crate::Cause;
 use crate::command::{
-    Command, Condition, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report, RunSchedule,
-    SetGroup, SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
+    Command, Condition, EraseTasks, Fire, FollowUp, NewTask, Output, Pause, PauseSchedule, Purge, Report,
+    RunSchedule, SetGroup, SetQueue, SetSchedule, Settlement, Target, UpdateTask, Verdict,
 };
 use crate::lifecycle::lease_owner::Owner;
 use crate::settings::Policies;
@@ -53,6 +53,7 @@ pub(super) const OPEN_BATCH: u8 = 34;
 pub(super) const BATCH: u8 = 35;
 pub(super) const CREATE_IF: u8 = 36;
 pub(super) const REQUEUE: u8 = 37;
+pub(super) const ERASE: u8 = 38;
 
 pub(super) const ACK: u8 = 1;
 pub(super) const NACK: u8 = 2;
@@ -97,6 +98,7 @@ pub(crate) enum Raw<'a> {
     Purge(Box<Purge>),
     CancelIf(List<'a>),
     PurgeIf(List<'a>),
+    Erase(EraseTasks),
     Redrive(List<'a>),
     Update(Box<UpdateTask>),
     RunNow(List<'a>),
@@ -436,6 +438,7 @@ impl<'a> Raw<'a> {
             SEND_BACK => Stored::read_all(reader).map(Self::SendBack),
             OPEN_BATCH => OpenBatch::read_all(reader).map(|open| Self::OpenBatch(Box::new(open))),
             BATCH => Stored::read_all(reader).map(|(id, step)| Self::Batch(id, step)),
+            ERASE => Stored::read_all(reader).map(Self::Erase),
             REQUEUE => Stored::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
             CREATE_IF => match (Some(Condition::read(&mut reader)?), reader.u8("command kind")?) {
                 (condition, CREATE) => Ok(Self::Create(RawCreate { condition, ..RawCreate::read(reader)? })),
@@ -457,6 +460,7 @@ impl<'a> Raw<'a> {
             Self::Create(create @ RawCreate { queue, condition: Some(condition), .. }) => {
                 Command::CreateIf(owned_queue(queue), condition, create.tasks()?)
             }
+            Self::Erase(erase) => Command::Erase(erase),
             Self::Requeue(queue, step) => Command::Requeue(queue, step),
             Self::Create(create @ RawCreate { queue, request, .. }) => {
                 Command::Create { queue: owned_queue(queue), request, tasks: create.tasks()? }

@@ -10,6 +10,7 @@ use z4_types::{
 
 use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
 use super::{Item, put_item};
+use crate::command::{EraseTasks, ErasureTarget};
 use crate::task::{Condition, FollowUp, NewTask};
 use crate::workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
 use crate::workflow::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
@@ -123,6 +124,7 @@ structs! {
     Batch { id, description, queues, is_closed, is_cancelled, has_ended, sweeps, finished }
     BatchCounts { open, succeeded, dead, cancelled }
     Condition { etag, request_window }
+    EraseTasks { queue, targets, next_event }
     RequeueOrder { to, per_second, user }
     Requeue { id, order, before, total, moved, state }
 }
@@ -148,6 +150,12 @@ enums! {
         8 Sweep { bucket, number, cancels },
         9 DropPart(bucket),
         10 Seal { bucket, revision },
+    }
+    ErasureTarget {
+        1 Task(id),
+        2 Outgoing(row),
+        3 SuccessCallback(batch),
+        4 EndCallback(batch),
     }
     RequeueState {
         1 Running,

@@ -203,6 +203,7 @@ impl Machine {
                 ("hand-over cleanup", number.and_then(|number| self.queue_name(number)))
             }
             Raw::SendBack(tasks) => ("send-back", tasks.first().and_then(|(target, _)| of_target(target))),
+            Raw::Erase(erase) => ("erase", Some(erase.queue.as_str())),
             Raw::Requeue(queue, _) => ("requeue", Some(queue.as_str())),
             Raw::OpenBatch(open) => ("batch creation", Some(open.queue.as_str())),
             Raw::Batch(id, _) => ("batch update", of_task(*id)),

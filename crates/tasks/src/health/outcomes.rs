@@ -118,6 +118,13 @@ impl Outcomes {
         self.add(kind, task, now);
     }
 
+    /// Forgets the examples of errors, which may quote an erased task. The counts of failures stay.
+    pub fn forget_errors(&mut self) {
+        if let Some(failures) = &mut self.setbacks[Setback::Failed as usize] {
+            failures.errors = CommonErrors::default();
+        }
+    }
+
     /// Returns the commonest of the latest errors.
     #[must_use]
     pub fn commonest_error(&self) -> Option<&CommonError> {

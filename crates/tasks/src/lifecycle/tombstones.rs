@@ -85,6 +85,23 @@ impl Bucket {
         self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None);
     }
 
+    /// Makes sure that a finished task has a tombstone, unless it was done.
+    pub(crate) fn ensure_tombstone(
+        &mut self,
+        store: &mut dyn Store,
+        id: TaskId,
+        phase: TaskState,
+    ) -> Result<(), Fault> {
+        let Some((scope, _)) = FAILED.into_iter().find(|(_, of)| *of == phase) else { return Ok(()) };
+        let stale = match self.recall(store, scope, RequestId(id.0))? {
+            EarlierRequest::Answered(_) => return Ok(()),
+            EarlierRequest::TooOld(at) => Some(at),
+            EarlierRequest::Unknown => None,
+        };
+        self.remember(store, scope, RequestId(id.0), stale, std::iter::empty(), None);
+        Ok(())
+    }
+
     /// Forgets how a task has ended, because it is imported.
     pub(crate) fn delete_tombstone(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
         for (scope, _) in FAILED {

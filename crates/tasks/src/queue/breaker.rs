@@ -103,6 +103,13 @@ impl Bucket {
         self.touch(queue)
     }
 
+    /// Clears the note of an open circuit breaker, which quotes the error of a task.
+    pub(crate) fn clear_breaker_note(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+        let paused = self.queue(number)?.config.as_ref().and_then(|config| config.paused.clone());
+        let Some(paused) = paused.filter(|paused| paused.until.is_some()) else { return Ok(()) };
+        self.configure(store, number, |config| config.paused = Some(Paused { note: String::new(), ..paused }))
+    }
+
     /// Applies changed settings to a circuit breaker that is open now.
     pub(crate) fn tune_breaker(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
         let queue = self.queue(number)?;

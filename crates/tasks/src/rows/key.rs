@@ -13,7 +13,7 @@ mod schedule;
 
 pub(crate) use hand_over::{
     Callback, batch, callback, finished_batch, member, moving, next_target, of_queue, of_task, outgoing,
-    outgoing_id, part, read_outgoing, receipt,
+    outgoing_id, outgoing_source, part, read_outgoing, receipt,
 };
 pub(crate) use link::{NOTICES, link_floor, linked_edge, notice, read_linked_edge};
 pub(crate) use relationships::{

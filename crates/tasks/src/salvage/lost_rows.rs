@@ -37,6 +37,7 @@ impl Machine {
                 bucket(&purge.queue).map_or(Ok(Vec::new()), |bucket| bucket.purged_by(store, purge))?
             }
             Command::Cancel(ids) => ids.clone(),
+            Command::Erase(erase) => erase.targets.iter().filter_map(|target| target.task()).collect(),
             Command::CancelIf(targets) | Command::PurgeIf(targets) | Command::RunNow(targets) => {
                 self.ids_of(store, targets.iter().take(tasks_max))?
             }

@@ -8,13 +8,16 @@ use z4_types::{
 };
 
 use super::cold::Cold;
-use crate::command::{Command, Import, Key, NewTask, OnConflict, Purge, Settlement, Target, Verdict};
+use crate::command::{
+    Command, EraseTasks, ErasureTarget, Import, Key, NewTask, OnConflict, Purge, SetMode, SetQueue,
+    Settlement, Target, Verdict,
+};
 use crate::containment::meter::MeteredStore;
 use crate::outcome::{Outcome, Pick, Refusal};
 use crate::{
     BatchStep, EntryBuilder, LinkAnswer, LinkStep, ListFilter, Machine, MemoryStore, Notice, Offer,
-    OpenBatch, Owner, Policies, Read, RowId, Scan, ScanPosition, Source, Standing, batch_part, export, list,
-    list_newest,
+    OpenBatch, Owner, Patch, Policies, Read, RowId, Scan, ScanPosition, Settings, Source, Standing,
+    batch_part, export, list, list_newest,
 };
 
 const MIB: u64 = 1 << 20;
@@ -415,4 +418,33 @@ fn pages_of_large_tasks_with_a_group_end_early_and_miss_nothing() {
         assert_eq!(listed, ids);
         ids.reverse();
     }
+}
+
+#[test]
+fn an_erasure_reads_a_long_event_stream_in_portions_before_it_deletes() {
+    let mut shard = Replicas::new();
+    let queue = QueueName::new("mail").expect("valid");
+    let patch = Patch { set: Settings { events: Some(20_000), ..Settings::default() }, ..Patch::default() };
+    shard.run(Command::SetQueue(Box::new(SetQueue {
+        queue: queue.clone(),
+        mode: SetMode::Upsert,
+        etag: None,
+        patch,
+    })));
+    shard.push("mail", vec![NewTask::default(); 5_000]);
+    let mut ids = shard.push("mail", vec![NewTask::default(); 5_000]).split_off(4_500);
+    let key = Some(Box::new(Key { name: "secret".into(), ..Key::default() }));
+    ids.extend(shard.push("mail", [NewTask { key, ..NewTask::default() }]));
+
+    let mut erase =
+        EraseTasks { queue, targets: ids.into_iter().map(ErasureTarget::Task).collect(), next_event: 0 };
+    for expected in [0, 500, 1] {
+        let Outcome::Erased(Ok(progress)) = shard.run(Command::Erase(erase.clone())) else {
+            panic!("an erasure")
+        };
+        assert_eq!(progress.erased, expected);
+        erase.targets.drain(..progress.handled as usize);
+        erase.next_event = progress.next_event;
+    }
+    assert!(shard.rows.rows().values().all(|value| !String::from_utf8_lossy(value).contains("secret")));
 }

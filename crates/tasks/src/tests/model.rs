@@ -162,6 +162,7 @@ impl Model {
             }
             Command::FreeKey { .. }
             | Command::PurgeIf(_)
+            | Command::Erase(_)
             | Command::Import(_)
             | Command::Offer(_)
             | Command::CreateIf(..)

@@ -23,6 +23,7 @@ mod bugs;
 mod cluster;
 mod commands;
 mod drain;
+mod erasure;
 mod kinds;
 mod leader;
 mod print;

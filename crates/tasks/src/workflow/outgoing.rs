@@ -192,6 +192,19 @@ impl Bucket {
         Ok(())
     }
 
+    /// Deletes a follow-up that is on its way, and returns whether it was there. Its batch counts it as cancelled.
+    pub(crate) fn cancel_follow_up(&mut self, store: &mut dyn Store, id: RowId) -> Result<bool, Fault> {
+        let Some(Outgoing { content: Content::New(task), .. }) = Outgoing::load(store, &key::outgoing(id))?
+        else {
+            return Ok(false);
+        };
+        self.remove_outgoing(store, id)?;
+        if let Some(batch) = task.batch() {
+            self.count_in_part(store, batch, |counts| counts.cancelled += 1)?;
+        }
+        Ok(true)
+    }
+
     /// Calls off the move of a dead task that is ending.
     pub(crate) fn stop_moving(&mut self, store: &mut dyn Store, task: TaskId) -> Result<(), Fault> {
         if let Some(id) = RowId::load(store, &key::moving(task))? {

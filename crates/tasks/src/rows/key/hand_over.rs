@@ -36,6 +36,11 @@ pub(crate) fn outgoing_id(from: u32, to: &QueueName, number: u64) -> RowId {
     RowId { number, tag: u128::from(from) << 96 | u128::from(xxh3_64(to.as_str().as_bytes())) }
 }
 
+/// Returns the number of the queue that an outgoing row comes from.
+pub(crate) fn outgoing_source(id: RowId) -> u32 {
+    (id.tag >> 96) as u32
+}
+
 /// Returns the key of an outgoing row.
 pub(crate) fn outgoing(id: RowId) -> Vec<u8> {
     [&b"p"[..], &id.tag.to_be_bytes(), &id.number.to_be_bytes()].concat()

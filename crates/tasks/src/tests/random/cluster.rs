@@ -379,6 +379,7 @@ impl<'c> Cluster<'c> {
         if is_newest && !self.has_old_damage {
             consistency.expect("the rows are consistent");
             self.check_promises(&before, commands);
+            self.check_erasure(commands, &outcomes);
         }
 
         // Relationships that the previous version has broken stay broken.

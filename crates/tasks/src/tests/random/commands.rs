@@ -65,6 +65,7 @@ impl Cluster<'_> {
                 Command::SendBack(self.list(Self::dead_letter).into_iter().collect::<Option<_>>()?)
             }
             CommandKind::FreeKey => Command::FreeKey { queue, key: self.name() },
+            CommandKind::Erase => self.erase(queue)?,
             CommandKind::Purge => self.purge(queue),
 
             CommandKind::SetQueue => self.set_queue(queue, queue_etag)?,

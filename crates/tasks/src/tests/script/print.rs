@@ -190,7 +190,9 @@ impl Runner {
                 "requeue {} {:?}: {} of {}",
                 requeue.id, requeue.state, requeue.moved, requeue.total
             )),
+            Outcome::Erased(Ok(progress)) => self.say(format_args!("erased {}", progress.erased)),
             Outcome::Requeued(Err(refusal))
+            | Outcome::Erased(Err(refusal))
             | Outcome::BatchOpened(Err(refusal))
             | Outcome::Changed(Err(refusal)) => self.say(refused(refusal)),
             Outcome::Rejected => unreachable!("scripts have no remedies"),

@@ -9,6 +9,7 @@
 //! quarantine ID                             suspends the work of a task for 30 seconds
 //! linked QUEUE [options of push]    notify  pushes after tasks of other buckets; delivers their notices
 //! look BATCH [rounds=N]                     takes the leader's steps, and prints the counts
+//! erase QUEUE [ID… pending=QUEUE]           also erases the follow-ups and callbacks for that queue
 //! ```
 
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use z4_types::{BucketId, BucketSet, Millis, QueueName, RequestId, TaskId};
 
 use super::Runner;
 use super::line::Line;
-use crate::command::{Command, Condition, FollowUp, Import, Target};
+use crate::command::{Command, Condition, EraseTasks, ErasureTarget, FollowUp, Import, Target};
 use crate::outcome::Outcome;
 use crate::{
     BatchCounts, BatchStep, EntryBuilder, LinkAnswer, LinkStep, OpenBatch, RequeueOrder, RequeueState,
@@ -37,6 +38,15 @@ impl Runner {
             "cancelall" => Command::Batch(self.id(line.about[0]), BatchStep::Cancel),
             "sendback" => {
                 Command::SendBack(vec![(Target::id(self.id(line.about[0]), None), queue(line.values["to"]))])
+            }
+            "erase" => {
+                let page = crate::pending_tasks(&self.store, BucketId::of(&line.queue()), &[], usize::MAX);
+                let mut pending = page.expect("reads").tasks;
+                pending.retain(|task| line.values.get("pending") == Some(&task.follow_up.queue.as_str()));
+
+                let tasks = line.about[1..].iter().map(|word| ErasureTarget::Task(self.id(word)));
+                let targets = tasks.chain(pending.iter().map(|task| task.target)).collect();
+                Command::Erase(EraseTasks { queue: line.queue(), targets, next_event: 0 })
             }
             "pushif" => {
                 let Some(Command::Create { queue, tasks, .. }) = self.push(line) else {

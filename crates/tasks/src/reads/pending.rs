@@ -1,0 +1,99 @@
+//! Reads *pending* tasks: follow-ups and batch callbacks that are stored, but have not been created yet.
+//!
+//! They have no id and are in no index, so a search misses them. An erasure must not.
+
+use z4_machine::ReadExt as _;
+use z4_types::{BucketId, Millis, QueueName};
+
+use crate::codec::Stored as _;
+use crate::command::{ErasureTarget, FollowUp};
+use crate::rows::QueueRecord;
+use crate::rows::key::{self, Callback};
+use crate::workflow::hand_over::{Content, Outgoing};
+use crate::{Fault, Read};
+
+/// A follow-up or a callback whose task does not exist yet.
+#[derive(Debug, Clone)]
+pub struct PendingTask {
+    /// How an erasure names it.
+    pub target: ErasureTarget,
+    /// The queue that stores it.
+    pub source: QueueName,
+    /// When it was stored.
+    pub since: Millis,
+    /// The task, and the queue that will get it.
+    pub follow_up: FollowUp,
+}
+
+/// Some of the pending tasks of a bucket.
+#[derive(Debug, Default)]
+pub struct PendingPage {
+    /// Callbacks come first. So one that is sent between two pages is not missed.
+    pub tasks: Vec<PendingTask>,
+    /// The size of the rows that were read.
+    pub bytes: usize,
+    /// Where the next page begins, unless this is the last one.
+    pub next: Option<Vec<u8>>,
+}
+
+/// Reads about `bytes_max` of the pending tasks of a bucket. `from` is empty for the first page.
+///
+/// # Errors
+/// If storage fails.
+pub fn pending_tasks(
+    store: &dyn Read,
+    bucket: BucketId,
+    from: &[u8],
+    bytes_max: usize,
+) -> Result<PendingPage, Fault> {
+    let mut page = PendingPage::default();
+    let mut rows = Vec::new();
+    for [start, end] in b"kp".map(|letter| key::span(letter, bucket)) {
+        if page.next.is_some() || from >= &end[..] {
+            continue;
+        }
+        store.try_scan(from.max(&start[..]), &end, |key, value| {
+            if page.bytes >= bytes_max {
+                page.next = Some(key.to_vec());
+                return Ok(false);
+            }
+            page.bytes += key.len() + value.len();
+            rows.push((key.to_vec(), value.to_vec()));
+            Ok(true)
+        })?;
+    }
+
+    for (key, value) in rows {
+        page.tasks.extend(read_row(store, &key, &value)?);
+    }
+    Ok(page)
+}
+
+/// Returns `None` for the row of a dead letter, which is still a task of its queue.
+fn read_row(store: &dyn Read, row: &[u8], value: &[u8]) -> Result<Option<PendingTask>, Fault> {
+    let record = store.get(&key::queue(key::read_queue(row)?))?;
+    let record = record.ok_or_else(|| Fault::corrupt("a pending task has no queue"))?;
+    let source = QueueRecord::read(&record)?.name;
+
+    if row.starts_with(b"k") {
+        let batch = key::read_id(row)?;
+        let is_on_success = row == key::callback(batch, Callback::Success);
+        let target = if is_on_success {
+            ErasureTarget::SuccessCallback(batch)
+        } else {
+            ErasureTarget::EndCallback(batch)
+        };
+        return Ok(Some(PendingTask {
+            target,
+            source,
+            since: batch.created_at(),
+            follow_up: FollowUp::from_row(value)?,
+        }));
+    }
+
+    let Outgoing { to, since, content: Content::New(task) } = Outgoing::from_row(value)? else {
+        return Ok(None);
+    };
+    let target = ErasureTarget::Outgoing(key::read_outgoing(row)?);
+    Ok(Some(PendingTask { target, source, since, follow_up: FollowUp { queue: to, task: *task } }))
+}
