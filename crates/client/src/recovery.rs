@@ -43,6 +43,8 @@ calls! {
     export_tasks_by_id(ExportTasksByIdRequest) -> ExportTasksByIdResponse;
     export_setup(ExportSetupRequest) -> ExportSetupResponse;
     import_setup(ImportSetupRequest) -> ImportSetupResponse;
+    plan_erasure(PlanErasureRequest) -> PlanErasureResponse;
+    erase_tasks(EraseTasksRequest) -> EraseTasksResponse;
 }
 
 calls! {

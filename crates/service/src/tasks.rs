@@ -1,6 +1,7 @@
 //! Calls about tasks. Leasing and consuming are in `consumers.rs`.
 
 mod blocked;
+mod erasure;
 mod filters;
 mod followers;
 mod list;
@@ -33,6 +34,7 @@ use crate::refusals::{in_part, of_task, valid};
 use crate::service::Service;
 use crate::session::Session;
 use crate::step::{Step, outcome};
+pub use erasure::{ErasureItem, ErasurePlan, ErasureResult};
 pub use list::{Listing, TaskPage, Timing};
 pub use removal::{Removal, RemovalPlan};
 pub use search::SearchPage;
@@ -97,6 +99,7 @@ pub(crate) fn offer(service: &Service) {
     FIRST_DELIVERIES.offer(service);
     followers::AWAITED.offer(service);
     followers::FOLLOWERS.offer(service);
+    erasure::FIND_PENDING.offer(service);
     removal::EXPORT.offer(service);
     list::LIST.offer(service);
     search::SEARCH.offer(service);

@@ -31,6 +31,7 @@ mod cluster;
 
 mod convert;
 mod door;
+mod erasure;
 mod events;
 mod explain;
 mod http;

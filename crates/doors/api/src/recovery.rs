@@ -32,6 +32,8 @@ z4_port::methods! {
         remove_tasks(RemoveTasksRequest) -> RemoveTasksResponse = crate::removals::remove_tasks;
         export_setup(ExportSetupRequest) -> ExportSetupResponse = crate::removals::export_setup;
         import_setup(ImportSetupRequest) -> ImportSetupResponse = crate::removals::import_setup;
+        plan_erasure(PlanErasureRequest) -> PlanErasureResponse = crate::erasure::plan_erasure;
+        erase_tasks(EraseTasksRequest) -> EraseTasksResponse = crate::erasure::erase_tasks;
     }
 }
 

@@ -86,6 +86,6 @@ fn removal(queue: &str, states: &[i32], filter: String) -> Result<Removal, Failu
     Ok(Removal { queue: queue_name(queue, "queue")?, purged, filter })
 }
 
-fn ids(texts: &[String]) -> Result<Vec<TaskId>, Failure> {
+pub(crate) fn ids(texts: &[String]) -> Result<Vec<TaskId>, Failure> {
     texts.iter().map(|text| task_id(text, "ids")).collect()
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Names, Realm, Resource, Verb};
 use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
@@ -41,6 +41,14 @@ pub struct SearchPage {
     pub next_page_token: String,
 }
 
+/// Which tasks a search looks at.
+pub(super) struct SearchScope {
+    /// The names of their queues.
+    pub(super) names: Names,
+    /// Whether finished tasks are included, whatever fields the filter uses.
+    pub(super) has_all_states: bool,
+}
+
 /// Where a search continues within a bucket. The default is the beginning.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Place {
@@ -60,6 +68,8 @@ pub(super) struct Part {
     /// Where to begin in the first of the buckets.
     from: Place,
     room: Room,
+    #[serde(with = "z4_types::Since::<3>")]
+    has_all_states: bool,
 }
 
 /// What is left of the limits of a call.
@@ -87,13 +97,31 @@ impl Tasks<'_> {
     /// Returns up to `limit` tasks that match `filter`, from all queues that the caller may read. `page_token` is empty
     /// for the first page. Finished tasks are found if the filter names their state, or uses `id`, `key` or `metadata`.
     pub async fn search(self, filter: &str, limit: u32, page_token: &str) -> Result<SearchPage, Failure> {
-        let call = self.0.aside();
-        let began = Instant::now();
+        let scope = SearchScope { names: self.searchable_names(filter)?, has_all_states: false };
+        self.search_in(&scope, filter, limit, page_token).await
+    }
+
+    /// Returns the queues in which the caller may use this filter.
+    pub(super) fn searchable_names(self, filter: &str) -> Result<Names, Failure> {
+        let call = self.0;
         let mut names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
         filters::check(call, Resource::Any(Realm::Queues), filter)?;
         if filters::parse(filter, Millis(0))?.bounds().needs().has(z4_filter::Field::Payload) {
             names = names.intersection(&call.session.allowed_names(Verb::ReadPayloads, Realm::Queues)?);
         }
+        Ok(names)
+    }
+
+    /// Searches queues for which the caller's rights have been checked.
+    pub(super) async fn search_in(
+        self,
+        scope: &SearchScope,
+        filter: &str,
+        limit: u32,
+        page_token: &str,
+    ) -> Result<SearchPage, Failure> {
+        let call = self.0.aside();
+        let began = Instant::now();
         let (mut unread, mut from) = unread(filter, page_token)?;
         call.handle().router().refuse_if_idle()?;
 
@@ -108,8 +136,15 @@ impl Tasks<'_> {
             let shard = Destination::Bucket(first).shard(&registry)?;
             let buckets: BucketSet =
                 unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
-            let names = names.ranges().to_vec();
-            let part = Part { filter: filter.to_owned(), names, buckets, from: from.clone(), room };
+            let names = scope.names.ranges().to_vec();
+            let part = Part {
+                filter: filter.to_owned(),
+                names,
+                buckets,
+                from: from.clone(),
+                room,
+                has_all_states: scope.has_all_states,
+            };
 
             let found = match call.run(call.route(shard, Repeat::Reads), &SEARCH, || part.clone()).await {
                 Ok(found) => found,

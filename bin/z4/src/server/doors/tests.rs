@@ -74,7 +74,7 @@ fn example(descriptor: &MessageDescriptor) -> DynamicMessage {
             // These requests name their tasks in one of several ways.
             (_, "queue" | "selection")
                 if ["id", "ids"].map(|name| descriptor.get_field_by_name(name)) != [None, None]
-                    && descriptor.name() != "Open" =>
+                    && !["Open", "EraseTasksRequest"].contains(&descriptor.name()) =>
             {
                 continue;
             }

@@ -40,7 +40,7 @@ pub(super) fn search(rows: &dyn Read, part: &Part, now: Millis) -> Result<Found,
     let needs = filter.bounds().needs();
     let identifying = [Field::Id, Field::Key, Field::Metadata, Field::Label, Field::Payload, Field::Type];
     let is_about_one = identifying.into_iter().any(|field| needs.has(field));
-    let states = if is_about_one { TaskStates::ALL } else { TaskStates::OPEN };
+    let states = if is_about_one || part.has_all_states { TaskStates::ALL } else { TaskStates::OPEN };
     let Some(wanted) = filters::wanted(&part.filter, ListFilter { states, ..ListFilter::OPEN }, now)? else {
         return Ok(Found { tasks: Vec::new(), now, stopped: None });
     };
