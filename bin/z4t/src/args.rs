@@ -55,8 +55,8 @@ pub(crate) use schedule::{Named, OverlapFlag, ScheduleFlags, ScheduleSet, Schedu
 pub(crate) use settings::SettingFlags;
 pub(crate) use shard::{ClusterEvents, Feed, Listed, NamedReplica, ReplicaVerb, ShardVerb, Voters, Wait};
 pub(crate) use task::{
-    Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskCopy, TaskVerb, Update,
-    Which,
+    EraseArgs, Import, List, NamedTask, NamedTasks, QueueRedrive, Redrive, State, Tail, TaskCopy, TaskVerb,
+    Update, Which,
 };
 
 /// Talk to a z4 server: push tasks, look at them, run the cluster.

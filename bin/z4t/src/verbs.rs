@@ -78,6 +78,7 @@ mod sql;
 mod status;
 mod task_cancel;
 mod task_copy;
+mod task_erase;
 mod task_explain;
 mod task_export;
 mod task_free_key;
@@ -197,6 +198,7 @@ async fn task(z4: &Session, verb: TaskVerb) -> Result<(), Failure> {
         TaskVerb::Redrive(redrive) => task_redrive::run(z4, redrive).await,
         TaskVerb::SendBack { ids } => send_back::tasks(z4, &ids).await,
         TaskVerb::Update(update) => task_update::run(z4, *update).await,
+        TaskVerb::Erase(args) => task_erase::run(z4, &args).await,
         TaskVerb::Cancel { which, saving } => task_cancel::run(z4, which, &saving).await,
         TaskVerb::Tail(tail) => task_tail::run(z4, tail).await,
     }

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// These can lose data, copies or access. They show a preview, and take `--yes` and `--dry-run`.
 const DESTRUCTIVE: &str = "
-    task: cancel import redrive run update
+    task: cancel erase import redrive run update
     queue: delete pause purge redrive resume send-back set
     batch: cancel
     queue policy: delete set

@@ -20,6 +20,7 @@ Tasks
   task run | redrive ID         run a task now; try a dead task again
   task copy ID                  push a copy; this runs a finished task again
   task update | cancel ID       change a waiting task; cancel a task
+  task erase ID                 delete a task for good, with its payload
   task free-key QUEUE           free a key before its window ends
   task tail QUEUE               follow what happens to the tasks of a queue
   task export | import          write tasks as lines of JSON; bring them back

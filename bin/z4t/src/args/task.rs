@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use z4_client::{EventsFrom, TaskId, TaskState};
 
@@ -189,7 +190,6 @@ A task that a consumer holds is not changed; the exit code is 4.")]
     Update(Box<Update>),
 
     /// Cancel tasks, even if a consumer is working on them
-    #[command(aliases = ["delete", "rm", "remove"])]
     #[command(override_usage = "\
 z4t task cancel <ID>...
        z4t task cancel <QUEUE> --key <KEY>
@@ -204,6 +204,20 @@ Examples:
         #[command(flatten)]
         saving: Saving,
     },
+
+    /// Delete tasks in any state for good, with their payloads, results, errors and logs
+    #[command(visible_alias = "delete", aliases = ["rm", "remove"])]
+    #[command(override_usage = "\
+z4t task erase <ID>...
+       z4t task erase <QUEUE> --key <KEY>
+       z4t task erase [QUEUE] --filter <FILTER>")]
+    #[command(after_help = "\
+Examples:
+  z4t task erase $(z4t task push shop/mail 'hello') --yes
+  z4t task erase --filter 'metadata.customer = c7' --dry-run
+
+There is no undo. For when the bytes leave the disks, and what backups keep, see docs/guide/erasure.md.")]
+    Erase(EraseArgs),
 
     /// Free a key that is still taken by the --key-window of a task that has ended
     #[command(after_help = "\
@@ -433,6 +447,46 @@ impl Which {
             return ids(&self.words, "--key or --filter").map(NamedTasks::Ids);
         }
         Ok(NamedTasks::Keys { queue: only_queue(words, "--key")?, keys: self.key.clone() })
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EraseArgs {
+    /// IDs of the tasks; with --key or --filter, a queue or a pattern such as 'shop/*'
+    #[arg(value_name = "ID", required_unless_present = "filter")]
+    words: Vec<String>,
+
+    /// Choose all tasks with this key, including finished ones; may be given several times
+    #[arg(long, conflicts_with = "filter", value_parser = NonEmptyStringValueParser::new())]
+    key: Vec<String>,
+
+    /// Choose all tasks that match this filter, in any state; without a queue, in all queues
+    #[arg(long, value_name = "FILTER")]
+    filter: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) consent: Consent,
+}
+
+impl EraseArgs {
+    /// Returns which tasks the arguments name. An empty queue stands for all queues.
+    ///
+    /// # Errors
+    /// If the arguments name no tasks.
+    pub(crate) fn named(&self) -> Result<NamedTasks, Failure> {
+        // An unset shell variable must not widen an erasure to all queues.
+        if self.words.iter().any(String::is_empty) {
+            return Err(Failure::Usage("an ID or a queue cannot be empty".to_owned()));
+        }
+        let words = if self.words.is_empty() { vec![String::new()] } else { self.words.clone() };
+        Which {
+            words,
+            key: self.key.clone(),
+            filter: self.filter.clone(),
+            if_etag: None,
+            consent: self.consent,
+        }
+        .named()
     }
 }
 

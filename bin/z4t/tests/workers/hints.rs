@@ -27,7 +27,7 @@ test "$word" = "$1"
 
 impl Cluster {
     /// Runs a script with a queue as its argument. The error has what it has printed to stderr.
-    fn bash(&self, script: &str, queue: &str) -> Result<(), String> {
+    pub(crate) fn bash(&self, script: &str, queue: &str) -> Result<(), String> {
         let script = format!("z4t() {{ \"$0\" \"$@\"; }}; {script}");
         let mut bash = Command::new("bash");
         isolate(&mut bash).current_dir(self.servers.folder());

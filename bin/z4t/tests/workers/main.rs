@@ -5,6 +5,7 @@
 mod attempts;
 mod combinations;
 mod commands;
+mod erasure;
 mod handlers;
 mod hints;
 mod outages;
