@@ -43,6 +43,7 @@ mod queue_group;
 mod queue_history;
 mod queue_list;
 mod queue_pause;
+mod queue_pending;
 mod queue_policy;
 mod queue_purge;
 mod queue_redrive;
@@ -217,6 +218,7 @@ async fn queue(z4: &Session, verb: QueueVerb) -> Result<(), Failure> {
         QueueVerb::Forecast(forecast) => queue_forecast::run(z4, forecast).await,
         QueueVerb::Types(args) => queue_types::run(z4, &args).await,
         QueueVerb::Failures(queue) => queue_failures::run(z4, &queue.queue).await,
+        QueueVerb::Pending(queue) => queue_pending::run(z4, &queue.queue).await,
         QueueVerb::Explain(queue) => queue_explain::run(z4, &queue.queue).await,
         QueueVerb::Pause(pause) => queue_pause::pause(z4, pause).await,
         QueueVerb::Resume { queue, consent } => queue_pause::resume(z4, &queue, consent).await,

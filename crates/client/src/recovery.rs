@@ -45,6 +45,7 @@ calls! {
     import_setup(ImportSetupRequest) -> ImportSetupResponse;
     plan_erasure(PlanErasureRequest) -> PlanErasureResponse;
     erase_tasks(EraseTasksRequest) -> EraseTasksResponse;
+    list_pending_tasks(ListPendingTasksRequest) -> ListPendingTasksResponse;
 }
 
 calls! {

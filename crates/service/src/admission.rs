@@ -178,6 +178,7 @@ fn admitted_rows(command: &Command) -> Option<usize> {
         | Command::CancelIf(_)
         | Command::DeleteQueue { .. }
         | Command::DeleteSchedule { .. }
+        | Command::Erase(_)
         | Command::ForgetOutgoing(..)
         | Command::FreeKey { .. }
         | Command::Lease { .. }

@@ -126,9 +126,9 @@ pub use survey::{
     SurveyedQueue, TypeHistory, TypeList, TypeOrder, TypeSummary,
 };
 pub use tasks::{
-    Action, Change, ErasureItem, ErasurePlan, ErasureResult, Listing, Matched, Removal, RemovalPlan,
-    SearchPage, Selection, SortedPage, Spread, Staleness, Summaries, TaskFound, TaskOrder, TaskPage,
-    TaskSummary, Tasks, Timing, Waited,
+    Action, Change, ErasureItem, ErasurePlan, ErasureResult, Listing, Matched, PendingTaskInfo,
+    PendingTaskPage, Removal, RemovalPlan, SearchPage, Selection, SortedPage, Spread, Staleness, Summaries,
+    TaskFound, TaskOrder, TaskPage, TaskSummary, Tasks, Timing, Waited,
 };
 pub use usage::CountedConnection;
 pub use users::Users;

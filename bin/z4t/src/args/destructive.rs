@@ -46,7 +46,7 @@ const READING: &str = "
     batch: get list
     outbox: schema
     consumer: list
-    queue: events explain failures forecast get list stats top types
+    queue: events explain failures forecast get list pending stats top types
     queue group: get list
     queue policy: list
     schedule: get history list next

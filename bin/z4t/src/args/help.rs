@@ -46,6 +46,7 @@ Steps
   batch retry | cancel ID       try its dead tasks again; cancel its tasks
   task send-back ID             move a dead letter back to where it died
   queue send-back QUEUE         the same for a whole dead-letter queue
+  queue pending QUEUE           list follow-ups that wait for a full queue
   outbox schema                 print the table for tasks from PostgreSQL
 
 Schedules

@@ -73,6 +73,10 @@ In a bar, █ stands for tasks that exist, and ░ for those that schedules will
     #[command(alias = "errors", after_help = "Example:\n  z4t queue failures shop/mail")]
     Failures(QueueName),
 
+    /// List the follow-ups and callbacks that are on their way to or from a queue
+    #[command(after_help = "Example:\n  z4t queue pending shop/mail")]
+    Pending(QueueName),
+
     /// Show how often each type of task runs and fails, and how long it waits and takes
     #[command(after_help = "Examples:
   z4t queue types shop/mail

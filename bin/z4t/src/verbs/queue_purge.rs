@@ -5,7 +5,8 @@ use crate::args::{Purge, PurgeOf};
 use crate::failure::Failure;
 use crate::session::Session;
 
-const ALL: [PurgeOf; 4] = [PurgeOf::Waiting, PurgeOf::Leased, PurgeOf::Dead, PurgeOf::Finished];
+pub(super) const ALL_STATES: [PurgeOf; 4] =
+    [PurgeOf::Waiting, PurgeOf::Leased, PurgeOf::Dead, PurgeOf::Finished];
 
 pub(super) async fn run(z4: &Session, purge: Purge) -> Result<(), Failure> {
     let Purge { queue, mut state, all, saving, consent } = purge;
@@ -13,6 +14,6 @@ pub(super) async fn run(z4: &Session, purge: Purge) -> Result<(), Failure> {
         state.push(PurgeOf::Waiting);
     }
 
-    let states = ALL.into_iter().filter(|each| all || state.contains(each)).map(Into::into).collect();
+    let states = ALL_STATES.into_iter().filter(|each| all || state.contains(each)).map(Into::into).collect();
     Removal { queue, states, filter: String::new() }.run(z4, consent, &saving).await
 }

@@ -7,6 +7,7 @@
 //! # Caveats
 //! - The ids are in memory, 16 bytes for each task.
 
+mod pending;
 mod sweep;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +17,13 @@ use z4_client::{Client, Error, PurgeState, TaskId};
 use z4_proto::removals::Followers;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
 
+use super::queue_purge::ALL_STATES;
 use crate::ask::{Consent, Preview, some_of, warn_of_nothing};
 use crate::failure::Failure;
 use crate::output::{self, Progress, Text, things};
 use crate::session::Session;
 use crate::undo::{Saving, UndoFile};
+use pending::PendingRemoval;
 use sweep::Sweep;
 
 const NO_PAYLOADS: &str = "you may not read the payloads";
@@ -63,10 +66,17 @@ impl Removal {
         let mut preview = Preview::of(z4).await?;
         let client = z4.patient_client()?;
         let plan = Plan::of(&client, self).await?;
-        let count = plan.ids.len() as u64;
         let bytes = plan.exportable.then_some(plan.bytes);
 
-        self.describe(count, &mut preview);
+        self.describe(plan.ids.len() as u64, &mut preview);
+        let pending = if self.states.len() == ALL_STATES.len() {
+            PendingRemoval::plan(&z4.client, &self.queue, plan.exportable && !saving.no_save, &mut preview)
+                .await
+        } else {
+            PendingRemoval::default()
+        };
+        let count = plan.ids.len() as u64 + pending.count();
+        self.summarize(count, &mut preview);
         describe_followers(&plan.followers, plan.released.len(), &mut preview);
         let path = if count == 0 {
             None
@@ -80,7 +90,10 @@ impl Removal {
 
         let mut file = path.map(UndoFile::create).transpose()?;
         let mut tally = Tally::default();
-        let done = Sweep::new(&client, self, &plan, file.as_mut(), &mut tally).run().await;
+        let mut done = pending.run(&client, file.as_mut(), &mut tally.removed).await;
+        if done.is_ok() {
+            done = Sweep::new(&client, self, &plan, file.as_mut(), &mut tally).run().await;
+        }
 
         // Also after a failure, the user must learn how to get back what is gone.
         let saved = file.and_then(|file| file.finish(z4));
@@ -107,7 +120,9 @@ impl Removal {
         if self.states.contains(&PurgeState::Finished) {
             preview.line("frees", "the keys that finished tasks still reserve");
         }
+    }
 
+    fn summarize(&self, count: u64, preview: &mut Preview) {
         preview.fact("queue", self.queue.as_str());
         preview.fact(self.done(), count);
         preview.fact("skipped", 0);

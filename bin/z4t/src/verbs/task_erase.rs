@@ -142,18 +142,24 @@ async fn erase(client: &Client, items: &[ErasureItem], progress: &mut Progress) 
     let queues = items.chunk_by(|one, other| one.queue == other.queue);
     for batch in queues.flat_map(|items| items.chunks(TASKS_PER_REQUEST)) {
         let ids = batch.iter().map(|item| item.id.clone()).collect();
-        let mut request = EraseTasksRequest { queue: batch[0].queue.clone(), ids, page_token: String::new() };
-        loop {
-            let response = client.erase_tasks(request.clone()).await?;
-            erased += response.erased;
-            progress.at(erased, Some(erased as f64 / items.len() as f64));
-            request.page_token = response.next_page_token;
-            if request.page_token.is_empty() {
-                break;
-            }
-        }
+        erased += erase_ids(client, &batch[0].queue, ids).await?;
+        progress.at(erased, Some(erased as f64 / items.len() as f64));
     }
     Ok(erased)
+}
+
+/// Erases tasks of one queue, and returns how many of them existed.
+pub(super) async fn erase_ids(client: &Client, queue: &str, ids: Vec<String>) -> Result<u64, Error> {
+    let mut request = EraseTasksRequest { queue: queue.to_owned(), ids, page_token: String::new() };
+    let mut erased = 0;
+    loop {
+        let response = client.erase_tasks(request.clone()).await?;
+        erased += response.erased;
+        request.page_token = response.next_page_token;
+        if request.page_token.is_empty() {
+            return Ok(erased);
+        }
+    }
 }
 
 /// Fails if one of the ids that the user has given was not found, because it may be mistyped.

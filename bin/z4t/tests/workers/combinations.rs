@@ -1,6 +1,8 @@
 //! Checks the guide's table of feature combinations against a server (promise P22).
 
-use z4_client::{Error, KeyPolicy, NewBatch, NewTask, OnFailure, QueuePatch, TaskId, TaskState, Verdict};
+use z4_client::{
+    Error, FollowUp, KeyPolicy, NewBatch, NewTask, OnFailure, QueuePatch, TaskId, TaskState, Verdict,
+};
 use z4_types::{labels, reason};
 
 use crate::Cluster;
@@ -47,6 +49,34 @@ async fn a_push_that_races_with_the_end_of_its_batch_is_counted_or_refused() {
         let callback = z4.work("callbacks", Verdict::Ack).await;
         assert_eq!(callback.metadata["z4.batch.succeeded"], accepted.to_string());
     }
+}
+
+#[tokio::test]
+async fn a_full_purge_names_saves_and_removes_the_follow_ups_that_wait_for_room() {
+    const PURGE: &str = r#"
+test $(z4t queue pending ship -o json | wc -l) = 3
+[[ $(z4t queue purge charge --all --yes --no-save 2>&1) == *"3 pending follow-ups for ship"* ]]
+[[ $(z4t queue purge ship --all --yes --save undo 2>&1) == *"3 pending follow-ups from charge"* ]]
+test -z "$(z4t queue pending ship -o json; z4t task export ship)"
+
+z4t task import undo
+z4t task import undo
+test $(z4t task export ship | wc -l) = 4
+"#;
+    let z4 = Cluster::start(1).await;
+    z4.client.create_queue("ship", QueuePatch::new().max_backlog(1)).await.expect("is new");
+    z4.push_all("ship", [NewTask::new("0")]).await;
+    z4.push_all("charge", [NewTask::new("")]).await;
+    let follow_ups = ["1", "2", "3"].map(|payload| FollowUp::new("ship", NewTask::new(payload))).to_vec();
+    z4.work("charge", Verdict::AckThen { result: "".into(), follow_ups }).await;
+
+    assert_eq!(z4.bash(PURGE, ""), Ok(()));
+    let mut payloads = Vec::new();
+    for _ in 0..4 {
+        payloads.push(z4.work("ship", Verdict::Ack).await.payload);
+    }
+    payloads.sort();
+    assert_eq!(payloads, ["0", "1", "2", "3"]);
 }
 
 /// Applies the operation of a table row to a task with the feature of a column, and returns the word for the result.

@@ -34,6 +34,7 @@ z4_port::methods! {
         import_setup(ImportSetupRequest) -> ImportSetupResponse = crate::removals::import_setup;
         plan_erasure(PlanErasureRequest) -> PlanErasureResponse = crate::erasure::plan_erasure;
         erase_tasks(EraseTasksRequest) -> EraseTasksResponse = crate::erasure::erase_tasks;
+        list_pending_tasks(ListPendingTasksRequest) -> ListPendingTasksResponse = crate::removals::list_pending_tasks;
     }
 }
 

@@ -1,6 +1,6 @@
 //! The methods of `z4.v1.Recovery` with which tools preview a removal, save what it takes, and undo it (ADR-0043).
 
-use z4_proto::convert::{queue_name, task_id};
+use z4_proto::convert::{queue_name, task_id, timestamp};
 use z4_proto::v1;
 use z4_service::{Call, ImportedSetup, Removal};
 use z4_tasks::command::OnFailure;
@@ -60,6 +60,23 @@ pub(crate) async fn remove_tasks(
         tasks.push((task_id(&task.id, "tasks.id")?, etag(&task.etag)?));
     }
     Ok(v1::RemoveTasksResponse { removed: call.tasks().remove(&removal, &tasks).await? })
+}
+
+pub(crate) async fn list_pending_tasks(
+    call: Call<'_>,
+    request: v1::ListPendingTasksRequest,
+) -> Result<v1::ListPendingTasksResponse, Failure> {
+    let queue = queue_name(&request.queue, "queue")?;
+    let page = call.tasks().list_pending(&queue, request.export, &request.page_token).await?;
+    let tasks = page.tasks.into_iter().map(|task| v1::PendingTask {
+        id: task.target.to_string(),
+        source: task.source.to_string(),
+        destination: task.destination.to_string(),
+        sent_at: Some(timestamp(task.since)),
+        batch: task.batch.map(|batch| batch.to_string()).unwrap_or_default(),
+        line: task.line.unwrap_or_default(),
+    });
+    Ok(v1::ListPendingTasksResponse { tasks: tasks.collect(), next_page_token: page.next_page_token })
 }
 
 pub(crate) async fn export_setup(

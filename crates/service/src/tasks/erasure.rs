@@ -6,9 +6,6 @@
 //! # Invariants
 //! - The filter reaches neither the log nor the audit trail, because it usually quotes what has to be forgotten.
 
-mod pending;
-
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use z4_access::{Names, Realm, Resource, Target, Verb};
 use z4_host::Repeat;
@@ -17,6 +14,7 @@ use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::values::things;
 use z4_types::{ClusterVersion, Failure, Kind, QueueName, TaskId, TaskState, reason};
 
+use super::pending::{self, PendingQuery};
 use super::removal::check_count;
 use super::search::SearchScope;
 use super::selection::REST_MAX;
@@ -25,7 +23,6 @@ use crate::ids::QUEUE_OF;
 use crate::pacing::Pacing;
 use crate::refusals::{accepted, bad_token};
 use crate::step::outcome;
-pub(super) use pending::FIND_PENDING;
 
 /// How many ids a page of a plan looks up. Each takes two reads at a leader.
 const IDS_PER_PAGE: usize = 50;
@@ -33,7 +30,7 @@ const IDS_PER_PAGE: usize = 50;
 const SEARCH_PREFIX: &str = "tasks.";
 
 /// Something that an erasure would delete.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone)]
 pub struct ErasureItem {
     /// The task, follow-up or callback.
     pub target: ErasureTarget,
@@ -116,7 +113,19 @@ impl Tasks<'_> {
 
         // Pending tasks come first, so that the search finds those that are created in between.
         let Some(search_token) = page_token.strip_prefix(SEARCH_PREFIX) else {
-            let mut plan = pending::find(self.0.aside(), filter, &allowed, &selected, page_token).await?;
+            let query = PendingQuery {
+                filter: filter.to_owned(),
+                allowed: allowed.ranges().to_vec(),
+                selected: selected.ranges().to_vec(),
+                exported: None,
+            };
+            let page = pending::find(self.0.aside(), query, page_token).await?;
+            let items = page.tasks.into_iter().map(|task| ErasureItem {
+                target: task.target,
+                queue: task.source,
+                state: None,
+            });
+            let mut plan = ErasurePlan { items: items.collect(), next_page_token: page.next_page_token };
             if plan.next_page_token.is_empty() {
                 plan.next_page_token.push_str(SEARCH_PREFIX);
             }

@@ -13,6 +13,8 @@
 //!
 //! Sources: ADR-0074.
 
+use std::collections::BTreeSet;
+
 use z4_types::TaskId;
 
 use crate::bucket::Bucket;
@@ -37,7 +39,7 @@ impl Bucket {
             return Ok(Err(Refusal::QueueNotFound(queue)));
         };
 
-        let tasks = command.targets.iter().filter_map(|target| target.task()).collect();
+        let tasks: BTreeSet<_> = command.targets.iter().filter_map(|target| target.task()).collect();
         let unread = self.redact_events(store, number, &tasks, command.next_event)?;
         let mut progress = ErasureProgress { queue, handled: 0, erased: 0, next_event: unread.start };
         if !unread.is_empty() {
@@ -53,8 +55,10 @@ impl Bucket {
         progress.handled = handled as u32;
 
         // Both quote the latest error, and the note does not say of which task.
-        self.clear_breaker_note(store, number)?;
-        self.queue_mut(number)?.health.outcomes.forget_errors();
+        if !tasks.is_empty() {
+            self.clear_breaker_note(store, number)?;
+            self.queue_mut(number)?.health.outcomes.forget_errors();
+        }
         Ok(Ok(progress))
     }
 

@@ -11,7 +11,7 @@ use z4_types::{
 };
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
-use crate::command::{Due, Key, NewTask, OnFailure, Past, Retry};
+use crate::command::{Due, FollowUp, Key, NewTask, OnFailure, Past, Retry};
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
 use crate::{Fault, Read};
@@ -156,9 +156,8 @@ pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
 
 impl TaskLine {
     fn of(store: &dyn Read, task: TaskInfo) -> Result<Self, Fault> {
-        let (text, time) = (std::str::from_utf8(&task.payload).ok(), Millis::rfc3339_with_millis);
-        // JSON needs six bytes for most control characters.
-        let text = text.filter(|text| text.chars().all(|each| !each.is_control() || "\n\r\t".contains(each)));
+        let time = Millis::rfc3339_with_millis;
+        let text = as_text(&task.payload);
         let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
         let reads_results = task.on_failure == OnFailure::Wait && !task.state.is_finished();
         let has_done_dependencies =
@@ -196,6 +195,35 @@ impl TaskLine {
             progress: task.progress,
             result_base64: result.map(|result| BASE64_STANDARD.encode(result)),
         })
+    }
+
+    /// Describes a follow-up as the waiting task `id`.
+    pub(super) fn of_follow_up(id: TaskId, FollowUp { queue, task }: &FollowUp) -> Self {
+        let time = Millis::rfc3339_with_millis;
+        let text = as_text(&task.payload);
+        Self {
+            id: id.to_string(),
+            queue: queue.to_string(),
+            state: TaskState::Waiting.name().to_owned(),
+            payload: text.map(str::to_owned),
+            payload_base64: text.is_none().then(|| BASE64_STANDARD.encode(&task.payload)),
+            metadata: task.metadata.iter().cloned().collect(),
+            deliver_at: match task.due {
+                Due::Now => None,
+                Due::At(at) => Some(time(at)),
+                Due::After(delay) => Some(time(id.created_at() + delay)),
+            },
+            expires_at: task.ttl.map(|ttl| time(id.created_at() + ttl)),
+            priority: task.priority,
+            group: task.group.clone(),
+            key: task.key.as_ref().map(|key| key.name.clone()),
+            key_window_ms: task.key.as_ref().map(|key| key.window),
+            max_attempts: task.max_attempts,
+            retry: task.retry,
+            time_limit_ms: task.time_limit,
+            keep_ms: task.keep,
+            ..Self::default()
+        }
     }
 
     /// Checks the line, and converts it for an [`Import`](crate::command::Import) at the wall time `now`.
@@ -295,4 +323,10 @@ impl TaskLine {
 fn version(store: &dyn Read) -> Result<ClusterVersion, Fault> {
     let (version, _) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
     Ok(version)
+}
+
+/// Returns a payload as text, unless base64 is better: JSON needs six bytes for most control characters.
+fn as_text(payload: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(payload).ok()?;
+    text.chars().all(|each| !each.is_control() || "\n\r\t".contains(each)).then_some(text)
 }

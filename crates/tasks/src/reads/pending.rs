@@ -1,16 +1,17 @@
 //! Reads *pending* tasks: follow-ups and batch callbacks that are stored, but have not been created yet.
 //!
-//! They have no id and are in no index, so a search misses them. An erasure must not.
+//! They have no id and are in no index, so a search misses them. An erasure or a purge must not.
 
+use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::ReadExt as _;
-use z4_types::{BucketId, Millis, QueueName};
+use z4_types::{BucketId, Millis, QueueName, TaskId};
 
 use crate::codec::Stored as _;
 use crate::command::{ErasureTarget, FollowUp};
 use crate::rows::QueueRecord;
 use crate::rows::key::{self, Callback};
 use crate::workflow::hand_over::{Content, Outgoing};
-use crate::{Fault, Read};
+use crate::{Fault, Read, TaskLine};
 
 /// A follow-up or a callback whose task does not exist yet.
 #[derive(Debug, Clone)]
@@ -23,6 +24,20 @@ pub struct PendingTask {
     pub since: Millis,
     /// The task, and the queue that will get it.
     pub follow_up: FollowUp,
+}
+
+impl PendingTask {
+    /// Returns a line that an import turns into the task. Returns `None` for a callback that has not been sent.
+    #[must_use]
+    pub fn export(&self) -> Option<TaskLine> {
+        let ErasureTarget::Outgoing(row) = self.target else { return None };
+
+        // The id is made up, but the same each time, so a second import finds the task. The hash separates it from other
+        // tasks of its millisecond, and the row number keeps follow-ups in order.
+        let offset = xxh3_64(&row.tag.to_le_bytes());
+        let counter = 1 + u64::from(offset.wrapping_add(row.number) as u32);
+        Some(TaskLine::of_follow_up(TaskId::new(self.since, u32::MAX, counter), &self.follow_up))
+    }
 }
 
 /// Some of the pending tasks of a bucket.

@@ -81,7 +81,7 @@ impl<'a> Sweep<'a> {
             self.page(page.tasks).await?;
 
             let removed = self.tally.removed;
-            progress.at(removed, Some(removed as f64 / self.plan.ids.len().max(1) as f64));
+            progress.at(removed, Some((removed as f64 / self.plan.ids.len().max(1) as f64).min(1.0)));
             if page.next_page_token.is_empty() {
                 return Ok(());
             }

@@ -1,16 +1,19 @@
-//! Finds the follow-ups and batch callbacks that match the filter of an erasure.
+//! Finds the follow-ups and batch callbacks that are not tasks yet, for erasures, purges and lists.
 //!
 //! Like a search, this goes through the buckets in their order, so a page token stays valid when they move.
 
 use serde::{Deserialize, Serialize};
-use z4_access::Names;
+use z4_access::{Names, Realm, Resource, Target, Verb};
 use z4_filter::Fields;
 use z4_host::{Destination, Error, Repeat};
-use z4_tasks::command::{Due, NewTask};
+use z4_tasks::command::{Due, ErasureTarget, NewTask};
 use z4_tasks::{PendingTask, Read};
-use z4_types::{BucketId, BucketSet, Failure, Millis, Priority, TaskId, TaskState, hex, labels, unhex};
+use z4_types::{
+    BucketId, BucketSet, ClusterVersion, Failure, Millis, Priority, QueueName, TaskId, TaskState, hex,
+    labels, unhex,
+};
 
-use super::{ErasureItem, ErasurePlan};
+use super::Tasks;
 use crate::call::Call;
 use crate::refusals::bad_token;
 use crate::step::{Ranges, Step};
@@ -19,14 +22,48 @@ use crate::tasks::filters;
 /// How many bytes of rows a page reads. That is at most a few thousand tasks.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
+/// A follow-up or a callback that has not been created yet.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PendingTaskInfo {
+    /// How an erasure names it.
+    pub target: ErasureTarget,
+    /// The queue that stores it.
+    pub source: QueueName,
+    /// The queue that will get it.
+    pub destination: QueueName,
+    /// When it was stored.
+    pub since: Millis,
+    /// The batch that counts it.
+    pub batch: Option<TaskId>,
+    /// Its line of JSON, if it was exported.
+    pub line: Option<String>,
+}
+
+/// A page of pending tasks. It can be empty although more follow.
+#[derive(Debug, Clone)]
+pub struct PendingTaskPage {
+    /// What was found.
+    pub tasks: Vec<PendingTaskInfo>,
+    /// Where to continue. Empty at the end.
+    pub next_page_token: String,
+}
+
+/// Which pending tasks to find.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct PendingQuery {
+    pub(super) filter: String,
+    /// The caller's rights must cover both the queue that stores a task and the one that will get it.
+    pub(super) allowed: Ranges,
+    /// The caller must have asked for one of those two queues.
+    pub(super) selected: Ranges,
+    /// The tasks for this queue are exported.
+    pub(super) exported: Option<QueueName>,
+}
+
 /// What one shard is asked to search.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PendingRequest {
-    filter: String,
-    /// The caller's rights must cover both the queue that stores a task and the one that will get it.
-    allowed: Ranges,
-    /// The caller must have asked for one of those two queues.
-    selected: Ranges,
+    query: PendingQuery,
     buckets: BucketSet,
     /// Where to begin in the first bucket.
     from: Vec<u8>,
@@ -35,7 +72,7 @@ pub(crate) struct PendingRequest {
 /// What one shard has found.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PendingResponse {
-    items: Vec<ErasureItem>,
+    items: Vec<PendingTaskInfo>,
     /// Where it has stopped, unless it has read all its buckets.
     stopped: Option<(BucketId, Vec<u8>)>,
 }
@@ -45,14 +82,45 @@ pub(crate) static FIND_PENDING: Step<PendingRequest, PendingResponse> =
         Box::pin(here.view(request.buckets, move |rows, now| read(rows, &request, now)))
     });
 
+impl Tasks<'_> {
+    /// Lists the tasks that are on their way to or from a queue. With `exports`, the incoming ones have lines.
+    pub async fn list_pending(
+        self,
+        queue: &QueueName,
+        exports: bool,
+        page_token: &str,
+    ) -> Result<PendingTaskPage, Failure> {
+        self.0.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
+        if exports {
+            self.0.authorize(Verb::ReadPayloads, Resource::Queue(queue.as_str()))?;
+        }
+        self.0.require_version(ClusterVersion::THIRD, "listing pending tasks").await?;
+
+        let query = PendingQuery {
+            filter: String::new(),
+            allowed: self.0.session.allowed_names(Verb::Read, Realm::Queues)?.ranges().to_vec(),
+            selected: Target::Queues(queue.as_str().into()).names(Realm::Queues).ranges().to_vec(),
+            exported: exports.then(|| queue.clone()),
+        };
+        let mut page = find(self.0.aside(), query, page_token).await?;
+        // A callback belongs to its batch until it is sent.
+        page.tasks.retain(|task| matches!(task.target, ErasureTarget::Outgoing(_)));
+
+        let exported = page.tasks.iter().filter(|task| task.line.is_some()).count() as u64;
+        if exported > 0 {
+            let text = || format!("export the pending tasks of queue {queue}");
+            self.0.audit_series("tasks-exported", queue.as_str(), exported, text).await;
+        }
+        Ok(page)
+    }
+}
+
 /// Returns a page from one shard.
 pub(super) async fn find(
     call: Call<'_>,
-    filter: &str,
-    allowed: &Names,
-    selected: &Names,
+    query: PendingQuery,
     page_token: &str,
-) -> Result<ErasurePlan, Failure> {
+) -> Result<PendingTaskPage, Failure> {
     let token = unhex(page_token).ok_or_else(bad_token)?;
     let (first, from) = token.split_first_chunk().unwrap_or((&[0; 2], &[]));
     let first = BucketId::new(u16::from_be_bytes(*first)).ok_or_else(bad_token)?;
@@ -62,24 +130,18 @@ pub(super) async fn find(
     let unread: BucketSet = BucketSet::ALL.iter().filter(|bucket| *bucket >= first).collect();
     let buckets =
         unread.iter().take_while(|bucket| registry.buckets.holder(*bucket) == Some(shard)).collect();
-    let request = PendingRequest {
-        filter: filter.to_owned(),
-        allowed: allowed.ranges().to_vec(),
-        selected: selected.ranges().to_vec(),
-        buckets,
-        from: from.to_vec(),
-    };
+    let request = PendingRequest { query, buckets, from: from.to_vec() };
     let found = call.run(call.route(shard, Repeat::Reads), &FIND_PENDING, || request.clone()).await?;
 
     let next = found.stopped.or_else(|| Some((unread.without(&buckets).first()?, Vec::new())));
     let token = next.map(|(bucket, from)| hex(&bucket.number().to_be_bytes()) + &hex(&from));
-    Ok(ErasurePlan { items: found.items, next_page_token: token.unwrap_or_default() })
+    Ok(PendingTaskPage { tasks: found.items, next_page_token: token.unwrap_or_default() })
 }
 
 fn read(rows: &dyn Read, request: &PendingRequest, now: Millis) -> Result<PendingResponse, Error> {
-    let filter = filters::parse(&request.filter, now)?;
-    let allowed = Names::from_iter(request.allowed.clone());
-    let selected = Names::from_iter(request.selected.clone());
+    let filter = filters::parse(&request.query.filter, now)?;
+    let allowed = Names::from_iter(request.query.allowed.clone());
+    let selected = Names::from_iter(request.query.selected.clone());
     let matches = |pending: &PendingTask| {
         let queues = [&pending.source, &pending.follow_up.queue].map(|queue| queue.as_str().as_bytes());
         let is_allowed = queues.iter().all(|queue| allowed.contains(queue));
@@ -95,7 +157,16 @@ fn read(rows: &dyn Read, request: &PendingRequest, now: Millis) -> Result<Pendin
     for bucket in request.buckets.iter() {
         let page = z4_tasks::pending_tasks(rows, bucket, std::mem::take(&mut from), room)?;
         for pending in page.tasks.into_iter().filter(matches) {
-            items.push(ErasureItem { target: pending.target, queue: pending.source, state: None });
+            let is_exported = request.query.exported.as_ref() == Some(&pending.follow_up.queue);
+            let line = if is_exported { pending.export() } else { None };
+            items.push(PendingTaskInfo {
+                target: pending.target,
+                source: pending.source,
+                destination: pending.follow_up.queue,
+                since: pending.since,
+                batch: pending.follow_up.task.batch(),
+                line: line.map(|line| serde_json::to_string(&line).expect("all keys are strings")),
+            });
         }
         if let Some(next) = page.next {
             return Ok(PendingResponse { items, stopped: Some((bucket, next)) });

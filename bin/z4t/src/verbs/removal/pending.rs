@@ -1,0 +1,107 @@
+//! The part of `purge --all` that removes the follow-ups on their way to the queue.
+//!
+//! They go before the queue's tasks, because they would arrive as soon as it has room.
+//!
+//! # Caveats
+//! - A follow-up that arrives while it is being removed stays in the queue, and is in the undo file too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use z4_client::{Client, Kind};
+use z4_proto::v1::ListPendingTasksRequest;
+use z4_types::reason;
+
+use crate::ask::Preview;
+use crate::failure::Failure;
+use crate::output::{self, Text, things};
+use crate::undo::UndoFile;
+use crate::verbs::{queue_pending, task_erase};
+
+/// The pending tasks that the preview has named for removal.
+#[derive(Default)]
+pub(super) struct PendingRemoval {
+    queue: String,
+    ids: BTreeSet<String>,
+}
+
+impl PendingRemoval {
+    /// Chooses the tasks, and adds to the preview which of them go and which stay.
+    pub(super) async fn plan(client: &Client, queue: &str, can_undo: bool, preview: &mut Preview) -> Self {
+        let mut removal = Self { queue: queue.to_owned(), ids: BTreeSet::new() };
+        let tasks = match queue_pending::list(client, queue).await {
+            Ok(tasks) => tasks,
+            Err(error) if error.kind() == Kind::Unsupported || error.reason() == reason::UPGRADE_NEEDED => {
+                return removal;
+            }
+            // The list needs all shards, but a purge must work while another shard is down.
+            Err(error) => {
+                preview.line(
+                    "keeps",
+                    Text::warn(format!("any pending follow-ups, which cannot be listed: {error}")),
+                );
+                return removal;
+            }
+        };
+
+        let mut counts = BTreeMap::<(&str, String), u64>::new();
+        for task in tasks {
+            let line = if task.destination != queue {
+                ("keeps", format!("for {}; purge that queue to remove them", task.destination))
+            } else if can_undo && !task.batch.is_empty() {
+                // An undo could not put them back into their batches (P22).
+                ("keeps", "in batches; cancel those, or use --no-save".to_owned())
+            } else {
+                removal.ids.insert(task.id);
+                ("removes", format!("from {}", task.source))
+            };
+            *counts.entry(line).or_default() += 1;
+        }
+        for ((verb, which), count) in counts {
+            preview.line(verb, format!("{} {which}", things(count, "pending follow-up")));
+        }
+        removal
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.ids.len() as u64
+    }
+
+    /// Saves and removes the tasks that are still pending, and adds them to `removed`.
+    pub(super) async fn run(
+        &self,
+        client: &Client,
+        mut file: Option<&mut UndoFile>,
+        removed: &mut u64,
+    ) -> Result<(), Failure> {
+        let mut page_token = (!self.ids.is_empty()).then(String::new);
+        while let Some(token) = page_token {
+            let request = ListPendingTasksRequest {
+                queue: self.queue.clone(),
+                export: file.is_some(),
+                page_token: token,
+            };
+            let mut page = client.list_pending_tasks(request).await?;
+            page.tasks.retain(|task| self.ids.contains(&task.id));
+
+            for tasks in page.tasks.chunk_by(|one, other| one.source == other.source) {
+                let source = &tasks[0].source;
+                let lines = Vec::from_iter(tasks.iter().map(|task| task.line.clone()));
+                let places = file.as_mut().map(|file| file.append(&lines)).transpose()?;
+
+                let ids = tasks.iter().map(|task| task.id.clone()).collect();
+                match task_erase::erase_ids(client, source, ids).await {
+                    Ok(erased) => *removed += erased,
+                    Err(error) if error.kind() == Kind::Denied => {
+                        output::talk(format_args!("the follow-ups from {source} stay: {error}"));
+                        if let Some((file, places)) = file.as_mut().zip(places) {
+                            places.into_iter().try_for_each(|place| file.strike_out(place))?;
+                        }
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            page_token = Some(page.next_page_token).filter(|token| !token.is_empty());
+        }
+        Ok(())
+    }
+}
