@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
-use z4_proto::partial::PartialTasks;
+use z4_proto::partial::PartialTasksService;
 use z4_proto::v1;
 use z4_proto::v1::pull_reply::{Message as Said, Opened, Settled, Tasks as Batch};
 use z4_proto::v1::pull_request::Message as Asked;
@@ -101,7 +101,7 @@ struct Service {
 }
 
 #[tonic::async_trait]
-impl PartialTasks for Service {
+impl PartialTasksService for Service {
     type PushStream = ReceiverStream<Result<v1::PushReply, Status>>;
     type PullStream = ReceiverStream<Result<v1::PullReply, Status>>;
 

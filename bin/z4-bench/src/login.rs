@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
-use z4_client::{Client, ClientTls, Secret};
+use z4_client::{Client, ClientTls, ClusterSecret};
 use z4_proto::v1;
 
 /// The pattern that all queues of the benchmarks match.
@@ -30,7 +30,7 @@ impl Login {
     ///
     /// # Errors
     /// If the cluster refuses that.
-    pub(crate) async fn create(admin: &Client, secret: &Secret) -> Result<Self> {
+    pub(crate) async fn create(admin: &Client, secret: &ClusterSecret) -> Result<Self> {
         let queues = v1::Target { kind: Some(v1::target::Kind::Queues(QUEUES.into())), ..Default::default() };
         let roles = ["producer", "consumer"]
             .map(|role| v1::UserRole { role: role.into(), scope: vec![queues.clone()] });

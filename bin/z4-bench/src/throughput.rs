@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
-use z4_client::{Kind, QueuePatch};
+use z4_client::{ErrorKind, QueuePatch};
 
 use crate::Plan;
 use crate::ceilings::{PULL_ECHO, PUSH_ECHO};
@@ -87,7 +87,7 @@ pub(crate) async fn must_be_empty(target: &Target, queue: &str) -> Result<()> {
             ensure!(left == 0, "{left} tasks are left in {}, though all were acked", queue.name);
             Ok(())
         }
-        Err(error) if error.kind() == Kind::NotFound => Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use z4_net::Secret;
+use z4_net::ClusterSecret;
 
 /// The subcommands of `z4 secret`.
 #[derive(Debug, clap::Subcommand)]
@@ -23,7 +23,7 @@ With a secret, every port speaks TLS and every call needs a user. Whoever has th
 /// If it cannot be written.
 pub(crate) fn run(Arguments::New: &Arguments) -> Result<ExitCode> {
     let mut out = std::io::stdout();
-    writeln!(out, "{}", Secret::generate().reveal()).context("cannot print the secret")?;
+    writeln!(out, "{}", ClusterSecret::generate().reveal()).context("cannot print the secret")?;
     if out.is_terminal() {
         eprintln!(
             "\nKeep this line in a file that only z4 and its admins can read, and set Z4_CLUSTER_SECRET_FILE on every host."

@@ -2,7 +2,7 @@
 //! reported.
 
 use serde_json::{Value, json};
-use z4_access::Realm;
+use z4_access::TargetKind;
 use z4_client::target::Kind;
 use z4_client::{AccessChanged, Grant, Quota, Role, Target, User, UserRole};
 use z4_types::values::size_text;
@@ -16,22 +16,23 @@ use crate::time::format_time;
 
 impl Targets {
     /// Returns the targets that the options name, each with its kind.
-    pub(crate) fn each(&self) -> Vec<(Realm, Target)> {
+    pub(crate) fn each(&self) -> Vec<(TargetKind, Target)> {
         let with = |realm, kind, text: String| (realm, Target { kind: Some(kind), text });
         let queues = self
             .queues
             .iter()
-            .map(|each| with(Realm::Queues, Kind::Queues(each.clone()), format!("queues {each}")));
+            .map(|each| with(TargetKind::Queues, Kind::Queues(each.clone()), format!("queues {each}")));
         let shards = self
             .shards
             .iter()
-            .map(|each| with(Realm::Shards, Kind::Shards(each.clone()), format!("shards {each}")));
+            .map(|each| with(TargetKind::Shards, Kind::Shards(each.clone()), format!("shards {each}")));
         // Lists show a prefix with a star, so people type it with one.
         let prefixes = self.keys.iter().map(|each| each.strip_suffix('*').unwrap_or(each));
-        let keys = prefixes
-            .map(|each| with(Realm::Keys, Kind::KeyPrefix(each.to_owned().into()), format!("keys {each}*")));
+        let keys = prefixes.map(|each| {
+            with(TargetKind::Keys, Kind::KeyPrefix(each.to_owned().into()), format!("keys {each}*"))
+        });
         let cluster =
-            self.cluster.then(|| with(Realm::Cluster, Kind::Cluster(true), "the cluster".to_owned()));
+            self.cluster.then(|| with(TargetKind::Cluster, Kind::Cluster(true), "the cluster".to_owned()));
         queues.chain(keys).chain(shards).chain(cluster).collect()
     }
 

@@ -63,7 +63,7 @@ impl Preview {
     /// Any other error of the read: a command that cannot check refuses.
     pub(crate) fn if_allowed<T>(&mut self, read: Result<T, z4_client::Error>) -> Result<Option<T>, Failure> {
         match read {
-            Err(error) if error.kind() == z4_client::Kind::Denied => {
+            Err(error) if error.kind() == z4_client::ErrorKind::Denied => {
                 self.line("unknown", Text::warn("your roles do not let you see what this changes"));
                 Ok(None)
             }

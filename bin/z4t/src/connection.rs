@@ -12,7 +12,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use z4_client::{ClientBuilder, ClientTls, Secret, Source, Url};
+use z4_client::{ClientBuilder, ClientTls, ClusterSecret, SecretSource, Url};
 
 use crate::args::ConnectionFlags;
 use crate::contexts::Contexts;
@@ -167,7 +167,7 @@ impl Connection {
     /// # Errors
     /// If there is only one of certificate and key.
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let file = |path: &Option<PathBuf>| path.clone().map(Source::File);
+        let file = |path: &Option<PathBuf>| path.clone().map(SecretSource::File);
         if self.cert_file.is_some() != self.key_file.is_some() {
             return Err(Failure::Usage(
                 "give both --cert-file and --key-file (Z4_CERT_FILE and Z4_KEY_FILE), or neither".into(),
@@ -191,8 +191,8 @@ impl Connection {
     ///
     /// # Errors
     /// If the file cannot be used.
-    pub(crate) fn secrets(&self) -> Result<Option<Vec<Secret>>, Failure> {
-        let read = self.secret_file.clone().map(|path| Secret::read_all(&Source::File(path)));
+    pub(crate) fn secrets(&self) -> Result<Option<Vec<ClusterSecret>>, Failure> {
+        let read = self.secret_file.clone().map(|path| ClusterSecret::read_all(&SecretSource::File(path)));
         read.transpose().map_err(|why| Failure::Usage(why.to_string()))
     }
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
-use z4_client::{Error, Kind};
+use z4_client::{Error, ErrorKind};
 
 use crate::output::Mark;
 
@@ -63,11 +63,11 @@ impl Failure {
 /// Returns the exit code of an error.
 pub(crate) fn code_of(error: &Error) -> u8 {
     match error.kind() {
-        Kind::Invalid => 2,
-        Kind::NotFound => 3,
-        Kind::Unauthenticated | Kind::Denied => 5,
-        Kind::AlreadyExists | Kind::Conflict => 4,
-        Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown => 6,
+        ErrorKind::Invalid => 2,
+        ErrorKind::NotFound => 3,
+        ErrorKind::Unauthenticated | ErrorKind::Denied => 5,
+        ErrorKind::AlreadyExists | ErrorKind::Conflict => 4,
+        ErrorKind::Unavailable | ErrorKind::Overloaded | ErrorKind::OutcomeUnknown => 6,
         _ => 1,
     }
 }
@@ -117,14 +117,14 @@ mod tests {
     #[test]
     fn every_kind_has_its_exit_code() {
         let code = |kind, name: &'static str| Failure::Api(Wire::new(kind, name, "x").into()).code();
-        assert_eq!(code(Kind::Invalid, reason::FIELD_INVALID), 2);
-        assert_eq!(code(Kind::NotFound, reason::TASK_NOT_FOUND), 3);
-        assert_eq!(code(Kind::Conflict, reason::LEASE_LOST), 4);
-        assert_eq!(code(Kind::Denied, reason::PERMISSION_DENIED), 5);
-        assert_eq!(code(Kind::Unavailable, reason::UNREACHABLE), 6);
-        assert_eq!(code(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED), 6);
-        assert_eq!(code(Kind::Overloaded, reason::DISK_FULL), 6);
-        assert_eq!(code(Kind::Internal, reason::INTERNAL), 1);
+        assert_eq!(code(ErrorKind::Invalid, reason::FIELD_INVALID), 2);
+        assert_eq!(code(ErrorKind::NotFound, reason::TASK_NOT_FOUND), 3);
+        assert_eq!(code(ErrorKind::Conflict, reason::LEASE_LOST), 4);
+        assert_eq!(code(ErrorKind::Denied, reason::PERMISSION_DENIED), 5);
+        assert_eq!(code(ErrorKind::Unavailable, reason::UNREACHABLE), 6);
+        assert_eq!(code(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED), 6);
+        assert_eq!(code(ErrorKind::Overloaded, reason::DISK_FULL), 6);
+        assert_eq!(code(ErrorKind::Internal, reason::INTERNAL), 1);
         assert_eq!(Failure::from(io::Error::from(io::ErrorKind::BrokenPipe)).code(), 0);
     }
 }

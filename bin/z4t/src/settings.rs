@@ -5,8 +5,8 @@
 
 use serde_json::{Map, Value, json};
 use z4_client::{Millis, Pause, QueueConfig, QueueSettings, RetryPolicy};
-use z4_proto::settings::Value as SettingValue;
-use z4_types::queue_settings::{Kind, SETTINGS, Setting};
+use z4_proto::settings::SettingValue;
+use z4_types::queue_settings::{SETTINGS, SettingKind, SettingSpec};
 use z4_types::values::rate_text;
 
 use crate::time::{Clock, format_exact};
@@ -14,8 +14,9 @@ use crate::time::{Clock, format_exact};
 /// Converts a name that was given to --unset into the name of the API field.
 pub(crate) fn field_of(name: &str) -> String {
     let flag = name.trim_start_matches('-').replace('_', "-");
-    let has_flag = |setting: &&Setting| {
-        let is_its_count = matches!(setting.kind, Kind::Retention { count_flag } if count_flag == flag);
+    let has_flag = |setting: &&SettingSpec| {
+        let is_its_count =
+            matches!(setting.kind, SettingKind::Retention { count_flag } if count_flag == flag);
         setting.flag == flag || setting.alias == Some(&flag) || is_its_count
     };
     match SETTINGS.iter().find(has_flag) {
@@ -77,7 +78,7 @@ pub(crate) fn attempts_text(limit: u32) -> String {
 }
 
 fn span_text(span: z4_proto::Duration) -> String {
-    z4_proto::convert::duration(span, "").map_or_else(|_| "?".to_owned(), z4_types::Duration::text)
+    z4_proto::convert::duration(span, "").map_or_else(|_| "?".to_owned(), z4_types::DurationMs::text)
 }
 
 /// Converts the JSON value of a setting into a text for people.

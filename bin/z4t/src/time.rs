@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{Client, Millis};
-use z4_types::SubMillis;
-use z4_types::values::Moment;
+use z4_types::SubMillisPolicy;
+use z4_types::values::TimeSpec;
 
 use crate::output::Format;
 
@@ -25,7 +25,7 @@ impl Time {
     pub(crate) fn resolve(self) -> Millis {
         match self {
             Self::At(time) => time,
-            Self::In(span) => Moment::In(span.into()).resolve(local_now()),
+            Self::In(span) => TimeSpec::In(span.into()).resolve(local_now()),
         }
     }
 }
@@ -38,11 +38,11 @@ fn local_now() -> Millis {
 
 /// Parses a time. Fractions of a millisecond are rounded up, so that no task is delivered early.
 pub(crate) fn parse_time(text: &str) -> Result<Time, String> {
-    match Moment::parse(text, SubMillis::RoundUp).map_err(|why| format!("{text:?} {why}"))? {
-        Moment::At(time) => Ok(Time::At(time)),
-        Moment::In(span) => Ok(Time::In(Duration::from_millis(span.0))),
+    match TimeSpec::parse(text, SubMillisPolicy::RoundUp).map_err(|why| format!("{text:?} {why}"))? {
+        TimeSpec::At(time) => Ok(Time::At(time)),
+        TimeSpec::In(span) => Ok(Time::In(Duration::from_millis(span.0))),
         // The API has no negative delays, so the server's clock cannot be used for this.
-        Moment::Ago(span) => Ok(Time::At(local_now() - span)),
+        TimeSpec::Ago(span) => Ok(Time::At(local_now() - span)),
     }
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
     if text.starts_with('-') {
         return Err("a duration cannot be negative".to_owned());
     }
-    let span: z4_types::Duration = text.parse().map_err(|why| format!("{text:?} {why}"))?;
+    let span: z4_types::DurationMs = text.parse().map_err(|why| format!("{text:?} {why}"))?;
     Ok(Duration::from_millis(span.0))
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn format_time(time: Millis) -> String {
 
 /// Formats a duration roughly, as a whole number of one unit: `4m` or `36h`.
 pub(crate) fn format_span(span: Duration) -> String {
-    z4_types::Duration::from(span).rounded_down().to_string()
+    z4_types::DurationMs::from(span).rounded_down().to_string()
 }
 
 /// Formats how long an attempt took: `0.4ms`, `35ms`, `2.5s` or `4m`.
@@ -110,7 +110,7 @@ impl Clock {
             (DATE_AFTER_MS.., _) | (_, DATE_AFTER_MS..) => format_time(time)[..10].to_owned(),
             (0..1_000, 0) | (0, 0..1_000) => "now".to_owned(),
             (past @ 1.., _) => format!("{} ago", format_span(Duration::from_millis(past))),
-            (_, future) => format!("in {}", z4_types::Duration(future).rounded()),
+            (_, future) => format!("in {}", z4_types::DurationMs(future).rounded()),
         }
     }
 
@@ -137,7 +137,7 @@ impl Clock {
 
 /// Formats a duration exactly, so that [`parse_span`] can read it back.
 pub(crate) fn format_exact(span: Duration) -> String {
-    z4_types::Duration::from(span).text()
+    z4_types::DurationMs::from(span).text()
 }
 
 #[cfg(test)]

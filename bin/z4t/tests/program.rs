@@ -14,14 +14,14 @@ use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
-use z4_proto::partial::PartialTasks;
+use z4_proto::partial::PartialTasksService;
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_reply::{Message as Out, Opened, Settled, Tasks as Delivered};
 use z4_proto::v1::pull_request::Message as In;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::v1::tasks_server::TasksServer;
 use z4_proto::{reason, v1};
-use z4_types::{Failure, Kind, TaskId};
+use z4_types::{ErrorKind, Failure, TaskId};
 
 fn z4t() -> Command {
     z4_testkit::begin_test();
@@ -130,7 +130,7 @@ type Replies = Pin<Box<dyn Stream<Item = Result<v1::PullReply, Status>> + Send>>
 type Served<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl PartialTasks for Service {
+impl PartialTasksService for Service {
     type PushStream = Pin<Box<dyn Stream<Item = Result<v1::PushReply, Status>> + Send>>;
     type PullStream = Replies;
 
@@ -276,7 +276,8 @@ async fn idle_begins_when_the_stream_is_open() {
     let idle = Duration::from_millis(300);
     let mut child = fake.consume(&["--idle", "300ms"]);
     // The server makes it wait longer than that before it opens the second stream.
-    let failure = Failure::new(Kind::Unavailable, reason::NO_LEADER, "election").with_retry_after(idle * 2);
+    let failure =
+        Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election").with_retry_after(idle * 2);
     drop(fake.pull().await.replies.send(Err(failure.to_status())).await);
     let mut session = fake.pull().await;
     session.open().await;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use z4_client::{Client, Kind, NewTask, Secret, Url};
+use z4_client::{Client, ClusterSecret, ErrorKind, NewTask, Url};
 use z4_proto::reason;
 use z4_testkit::{Process, Servers, isolate, until, until_blocking};
 
@@ -156,7 +156,7 @@ async fn waiting_says_what_has_become_of_a_task_and_shows_its_result_only_to_tho
 async fn every_failed_login_ends_with_5_and_says_why() {
     let z4 = Cluster::start().await;
     std::fs::write(z4.file("ca.pem"), z4.run(&format!("{ADMIN} ca"), 0)).expect("written");
-    std::fs::write(z4.file("other.secret"), Secret::generate().reveal()).expect("written");
+    std::fs::write(z4.file("other.secret"), ClusterSecret::generate().reveal()).expect("written");
     std::fs::write(z4.file("other.pem"), z4.run("--secret-file other.secret ca", 0)).expect("written");
     z4.run("--secret-file other.secret user certificate ann --out forged", 0);
     z4.run(&format!("{ADMIN} user certificate ann --out ann"), 0);
@@ -255,10 +255,13 @@ async fn a_producer_passes_a_host_that_it_does_not_trust_and_reports_a_quota_and
     // A push that is in flight while the host counts stored tasks is missed until the next count.
     let hasty = client().producer("q").timeout(std::time::Duration::from_secs(3)).build().expect("a queue");
     let full = until("the quota is reached", async || {
-        hasty.push(NewTask::new("x")).await.err().filter(|error| error.kind() == Kind::Overloaded)
+        hasty.push(NewTask::new("x")).await.err().filter(|error| error.kind() == ErrorKind::Overloaded)
     })
     .await;
     assert_eq!(full.reason(), reason::QUOTA_EXCEEDED, "{full}");
     z4.0[0].patient_admin().remove_user("shop").await.expect("removed");
-    assert_eq!(producer.push(NewTask::new("x")).await.expect_err("refused").kind(), Kind::Unauthenticated);
+    assert_eq!(
+        producer.push(NewTask::new("x")).await.expect_err("refused").kind(),
+        ErrorKind::Unauthenticated
+    );
 }

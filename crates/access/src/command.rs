@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Kind, Millis};
+use z4_types::{ErrorKind, Millis};
 
-use crate::rights::Rights;
-use crate::table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User, WrappedKeys};
-use crate::target::Target;
-use crate::verb::Verbs;
+use crate::rights::UserRights;
+use crate::table::{
+    AccessTable, BUILT_IN_ROLES, PasswordHash, Quota, Role, RoleScope, StoredToken, User, WrappedKeys,
+};
+use crate::target::GrantTarget;
+use crate::verb::VerbSet;
 
 /// How many tokens a user can have.
 const TOKENS_MAX: usize = 2;
@@ -24,21 +26,21 @@ const BYTES_MAX: usize = 1 << 20;
 /// A change of the users or roles. Repeating one changes nothing more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants explain their fields")]
-pub enum Command {
+pub enum AccessCommand {
     /// Adds a user.
     CreateUser { name: String, user: User },
     /// Removes a user, with all tokens.
     RemoveUser { name: String },
     /// Gives a user a role. If the user has it already, its scope is replaced.
-    GrantRole { user: String, role: String, scope: Scope },
+    GrantRole { user: String, role: String, scope: RoleScope },
     /// Takes a role from a user.
     RevokeRole { user: String, role: String },
     /// Gives a user one more token.
-    AddToken { user: String, token: Token },
+    AddToken { user: String, token: StoredToken },
     /// Makes the token with this id invalid.
     RevokeToken { user: String, id: String },
     /// Replaces or removes a user's password.
-    SetPassword { user: String, password: Option<Password> },
+    SetPassword { user: String, password: Option<PasswordHash> },
     /// Replaces a user's quota.
     SetQuota { user: String, quota: Quota },
     /// Adds a role.
@@ -46,8 +48,8 @@ pub enum Command {
     /// Removes a role, also from the users who have it.
     RemoveRole { name: String },
     /// Replaces the verbs that a role allows on a target. With no verbs, the target is removed.
-    SetGrant { role: String, target: Target, verbs: Verbs },
-    /// Notes when tokens were used, by [`Token::number`], and forgets the uses of those that are gone.
+    SetGrant { role: String, target: GrantTarget, verbs: VerbSet },
+    /// Notes when tokens were used, by [`StoredToken::number`], and forgets the uses of those that are gone.
     NoteUses { uses: BTreeMap<u64, Millis> },
     /// Adds those of the wrapped keys that are missing.
     WrapKeys { keys: WrappedKeys },
@@ -56,7 +58,7 @@ pub enum Command {
 /// Why a command was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-pub struct Refusal {
+pub struct AccessRefusal {
     /// The name of the reason, which clients see: `INVALID`, `USER_NOT_FOUND`, `USER_EXISTS`, `ROLE_NOT_FOUND`,
     /// `ROLE_EXISTS`, `ROLE_NOT_GRANTED`, `GRANT_NOT_FOUND` or `TOKEN_NOT_FOUND`.
     pub reason: &'static str,
@@ -64,7 +66,7 @@ pub struct Refusal {
     pub text: String,
 }
 
-impl Refusal {
+impl AccessRefusal {
     /// Returns the refusal for a user who does not exist.
     #[must_use]
     pub fn no_user(name: &str) -> Self {
@@ -85,21 +87,21 @@ impl Refusal {
 
     /// Returns what the caller should do.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self.reason {
-            "INVALID" => Kind::Invalid,
-            "USER_EXISTS" | "ROLE_EXISTS" => Kind::AlreadyExists,
-            _ => Kind::NotFound,
+            "INVALID" => ErrorKind::Invalid,
+            "USER_EXISTS" | "ROLE_EXISTS" => ErrorKind::AlreadyExists,
+            _ => ErrorKind::NotFound,
         }
     }
 }
 
-impl Access {
+impl AccessTable {
     /// Applies a command.
     ///
     /// # Errors
-    /// A [`Refusal`] if the command is not possible. Then it has changed nothing.
-    pub fn apply(&mut self, command: &Command) -> Result<(), Refusal> {
+    /// An [`AccessRefusal`] if the command is not possible. Then it has changed nothing.
+    pub fn apply(&mut self, command: &AccessCommand) -> Result<(), AccessRefusal> {
         let mut next = self.clone();
         next.run(command)?;
         if next.bytes() > BYTES_MAX.max(self.bytes()) {
@@ -110,33 +112,36 @@ impl Access {
         Ok(())
     }
 
-    fn run(&mut self, command: &Command) -> Result<(), Refusal> {
+    fn run(&mut self, command: &AccessCommand) -> Result<(), AccessRefusal> {
         match command {
-            Command::CreateUser { name, user } => {
+            AccessCommand::CreateUser { name, user } => {
                 check_name("user", name)?;
                 user.roles.iter().try_for_each(|(role, scope)| self.check_scope(role, scope))?;
                 if self.users.entry(name.clone()).or_insert_with(|| user.clone()) != user {
                     let text = format!(
                         "there is already a user {name}; to give it a new token, use `z4t user token`"
                     );
-                    return Err(Refusal { reason: "USER_EXISTS", text });
+                    return Err(AccessRefusal { reason: "USER_EXISTS", text });
                 }
             }
-            Command::RemoveUser { name } => {
-                drop(self.users.remove(name).ok_or_else(|| Refusal::no_user(name))?)
+            AccessCommand::RemoveUser { name } => {
+                drop(self.users.remove(name).ok_or_else(|| AccessRefusal::no_user(name))?)
             }
-            Command::GrantRole { user, role, scope } => {
+            AccessCommand::GrantRole { user, role, scope } => {
                 self.user(user)?;
                 self.check_scope(role, scope)?;
                 self.user(user)?.roles.insert(role.clone(), scope.clone());
             }
-            Command::RevokeRole { user, role } => {
+            AccessCommand::RevokeRole { user, role } => {
                 let text = format!(
                     "user {user:.64} does not have the role {role:.64}; `z4t user list` shows its roles"
                 );
-                self.user(user)?.roles.remove(role).ok_or(Refusal { reason: "ROLE_NOT_GRANTED", text })?;
+                self.user(user)?
+                    .roles
+                    .remove(role)
+                    .ok_or(AccessRefusal { reason: "ROLE_NOT_GRANTED", text })?;
             }
-            Command::AddToken { user, token } => match &mut self.user(user)?.tokens {
+            AccessCommand::AddToken { user, token } => match &mut self.user(user)?.tokens {
                 tokens if tokens.contains(token) => {}
                 tokens if tokens.len() < TOKENS_MAX => tokens.push(token.clone()),
                 tokens => {
@@ -147,45 +152,45 @@ impl Access {
                     )));
                 }
             },
-            Command::RevokeToken { user, id } => {
+            AccessCommand::RevokeToken { user, id } => {
                 let text =
                     format!("user {user:.64} has no token with this id; `z4t user list` shows the ids");
                 let tokens = &mut self.user(user)?.tokens;
                 let at = tokens.iter().position(|token| token.id() == *id);
-                tokens.remove(at.ok_or(Refusal { reason: "TOKEN_NOT_FOUND", text })?);
+                tokens.remove(at.ok_or(AccessRefusal { reason: "TOKEN_NOT_FOUND", text })?);
             }
-            Command::SetPassword { user, password } => self.user(user)?.password.clone_from(password),
-            Command::SetQuota { user, quota } => self.user(user)?.quota = *quota,
-            Command::CreateRole { name, role } => {
+            AccessCommand::SetPassword { user, password } => self.user(user)?.password.clone_from(password),
+            AccessCommand::SetQuota { user, quota } => self.user(user)?.quota = *quota,
+            AccessCommand::CreateRole { name, role } => {
                 check_name("role", name)?;
                 check_role(role)?;
                 if self.role(name).is_some() {
                     let text =
                         format!("there is already a role {name}; `z4t role list` shows what it allows");
-                    return Err(Refusal { reason: "ROLE_EXISTS", text });
+                    return Err(AccessRefusal { reason: "ROLE_EXISTS", text });
                 }
                 self.roles.insert(name.clone(), role.clone());
             }
-            Command::RemoveRole { name } => {
+            AccessCommand::RemoveRole { name } => {
                 self.own_role(name)?;
                 self.roles.remove(name);
                 self.users.values_mut().for_each(|user| drop(user.roles.remove(name)));
             }
-            Command::SetGrant { role, target, verbs: Verbs(0) } => {
+            AccessCommand::SetGrant { role, target, verbs: VerbSet(0) } => {
                 let text =
                     format!("role {role:.64} does not name {target}; `z4t role list` shows what it allows");
                 self.own_role(role)?
                     .grants
                     .remove(target)
-                    .ok_or(Refusal { reason: "GRANT_NOT_FOUND", text })?;
+                    .ok_or(AccessRefusal { reason: "GRANT_NOT_FOUND", text })?;
             }
-            Command::SetGrant { role, target, verbs } => {
+            AccessCommand::SetGrant { role, target, verbs } => {
                 let role = self.own_role(role)?;
                 role.grants.insert(target.clone(), *verbs);
                 check_role(role)?;
             }
-            Command::NoteUses { uses } => self.note_uses(uses),
-            Command::WrapKeys { keys } => {
+            AccessCommand::NoteUses { uses } => self.note_uses(uses),
+            AccessCommand::WrapKeys { keys } => {
                 for (ids, key) in keys {
                     self.wrapped_keys.entry(*ids).or_insert_with(|| key.clone());
                 }
@@ -197,27 +202,27 @@ impl Access {
     /// Keeps the later time of each token, because the notes of hosts arrive in any order.
     pub fn note_uses(&mut self, uses: &BTreeMap<u64, Millis>) {
         let latest = |number| Some((number, *self.last_used.get(&number).max(uses.get(&number))?));
-        self.last_used = self.tokens().map(Token::number).filter_map(latest).collect();
+        self.last_used = self.tokens().map(StoredToken::number).filter_map(latest).collect();
     }
 
-    fn user(&mut self, name: &str) -> Result<&mut User, Refusal> {
-        self.users.get_mut(name).ok_or_else(|| Refusal::no_user(name))
+    fn user(&mut self, name: &str) -> Result<&mut User, AccessRefusal> {
+        self.users.get_mut(name).ok_or_else(|| AccessRefusal::no_user(name))
     }
 
-    fn own_role(&mut self, name: &str) -> Result<&mut Role, Refusal> {
+    fn own_role(&mut self, name: &str) -> Result<&mut Role, AccessRefusal> {
         if BUILT_IN_ROLES.contains_key(name) {
             return Err(invalid(format!(
                 "the role {name} is built in and cannot be changed; create a role of your own"
             )));
         }
-        self.roles.get_mut(name).ok_or_else(|| Refusal::no_role(name))
+        self.roles.get_mut(name).ok_or_else(|| AccessRefusal::no_role(name))
     }
 
     /// Checks that a role exists, and that it would allow something within `scope`.
-    fn check_scope(&self, name: &str, scope: &Scope) -> Result<(), Refusal> {
-        let role = self.role(name).ok_or_else(|| Refusal::no_role(name))?;
+    fn check_scope(&self, name: &str, scope: &RoleScope) -> Result<(), AccessRefusal> {
+        let role = self.role(name).ok_or_else(|| AccessRefusal::no_role(name))?;
         check_targets(scope.targets.iter())?;
-        if !scope.targets.is_empty() && Rights::of(&[(role, scope)]) == Rights::default() {
+        if !scope.targets.is_empty() && UserRights::of(&[(role, scope)]) == UserRights::default() {
             return Err(invalid(format!(
                 "the role {name} allows nothing{scope}, but only {role}; choose another role"
             )));
@@ -227,10 +232,10 @@ impl Access {
 
     /// Returns at least the size of the encoded table.
     fn bytes(&self) -> usize {
-        let of_scope = |(role, scope): (&String, &Scope)| {
+        let of_scope = |(role, scope): (&String, &RoleScope)| {
             role.len() + 8 + scope.targets.iter().map(target_bytes).sum::<usize>()
         };
-        let of_token = |token: &Token| 96 + token.sealed.as_ref().map_or(0, Vec::len);
+        let of_token = |token: &StoredToken| 96 + token.sealed.as_ref().map_or(0, Vec::len);
         let of_user = |user: &User| {
             64 + user.all_tokens().map(of_token).sum::<usize>()
                 + user.roles.iter().map(of_scope).sum::<usize>()
@@ -241,11 +246,11 @@ impl Access {
     }
 }
 
-fn target_bytes(target: &Target) -> usize {
+fn target_bytes(target: &GrantTarget) -> usize {
     20 + match target {
-        Target::Queues(pattern) | Target::Shards(pattern) => pattern.len(),
-        Target::Keys { key, end } => key.len() + end.len(),
-        Target::Cluster => 0,
+        GrantTarget::Queues(pattern) | GrantTarget::Shards(pattern) => pattern.len(),
+        GrantTarget::Keys { key, end } => key.len() + end.len(),
+        GrantTarget::Cluster => 0,
     }
 }
 
@@ -257,7 +262,7 @@ pub fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(fits)
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+fn check_name(what: &str, name: &str) -> Result<(), AccessRefusal> {
     if !is_name(name) {
         return Err(invalid(format!(
             "the name of a {what} has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @ :"
@@ -266,7 +271,7 @@ fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn check_role(role: &Role) -> Result<(), Refusal> {
+fn check_role(role: &Role) -> Result<(), AccessRefusal> {
     check_targets(role.grants.keys())?;
     match role.grants.iter().find(|(target, verbs)| verbs.0 == 0 || verbs.0 & !target.realm().verbs().0 != 0)
     {
@@ -277,7 +282,9 @@ fn check_role(role: &Role) -> Result<(), Refusal> {
     }
 }
 
-fn check_targets<'a>(mut targets: impl ExactSizeIterator<Item = &'a Target>) -> Result<(), Refusal> {
+fn check_targets<'a>(
+    mut targets: impl ExactSizeIterator<Item = &'a GrantTarget>,
+) -> Result<(), AccessRefusal> {
     if targets.len() > TARGETS_MAX {
         return Err(invalid(format!(
             "a role can name {TARGETS_MAX} targets; use wider patterns, or a second role"
@@ -287,7 +294,7 @@ fn check_targets<'a>(mut targets: impl ExactSizeIterator<Item = &'a Target>) -> 
         _ if target_bytes(target) > TARGET_BYTES_MAX => {
             Err(invalid("the pattern or the keys are too long".into()))
         }
-        Target::Queues(pattern) | Target::Shards(pattern)
+        GrantTarget::Queues(pattern) | GrantTarget::Shards(pattern)
             if pattern.is_empty()
                 || pattern
                     .strip_suffix('*')
@@ -301,6 +308,6 @@ fn check_targets<'a>(mut targets: impl ExactSizeIterator<Item = &'a Target>) -> 
     })
 }
 
-fn invalid(text: String) -> Refusal {
-    Refusal { reason: "INVALID", text }
+fn invalid(text: String) -> AccessRefusal {
+    AccessRefusal { reason: "INVALID", text }
 }

@@ -1,21 +1,21 @@
 //! Users, roles, and what they allow. One table serves all doors.
 //!
-//! A [`Role`] allows [`Verb`]s on [`Target`]s, such as pushing to the queues `mail/*`. It cannot forbid anything. A
-//! [`User`] has roles, and each of them can be limited to a [`Scope`]. So the built-in role `producer`, which may push
-//! to all queues, is enough for every service:
+//! A [`Role`] allows [`Verb`]s on [`GrantTarget`]s, such as pushing to the queues `mail/*`. It cannot forbid anything.
+//! A [`User`] has roles, and each of them can be limited to a [`RoleScope`]. So the built-in role `producer`, which may
+//! push to all queues, is enough for every service:
 //!
 //! ```
-//! use z4_access::{Access, Command, Resource, Scope, Target, User, Verb};
+//! use z4_access::{AccessTable, AccessCommand, Resource, RoleScope, GrantTarget, User, Verb};
 //!
-//! let scope = Scope { targets: [Target::Queues("mail/*".into())].into() };
+//! let scope = RoleScope { targets: [GrantTarget::Queues("mail/*".into())].into() };
 //! let user = User { roles: [("producer".into(), scope)].into(), ..User::default() };
-//! let mut access = Access::default();
-//! access.apply(&Command::CreateUser { name: "web".into(), user: user.clone() })?;
+//! let mut access = AccessTable::default();
+//! access.apply(&AccessCommand::CreateUser { name: "web".into(), user: user.clone() })?;
 //!
 //! let rights = access.rights(&user);
 //! assert!(rights.allows(Verb::Push, Resource::Queue("mail/eu")));
 //! assert!(!rights.allows(Verb::Push, Resource::Queue("mailbox")));
-//! # Ok::<(), z4_access::Refusal>(())
+//! # Ok::<(), z4_access::AccessRefusal>(())
 //! ```
 //!
 //! # Not here
@@ -34,9 +34,11 @@ mod target;
 mod tests;
 mod verb;
 
-pub use command::{Command, Refusal, is_name};
-pub use names::Names;
-pub use rights::{Resource, Rights};
-pub use table::{Access, BUILT_IN_ROLES, Password, Quota, Role, Scope, Token, User, WrappedKeys};
-pub use target::{Realm, Target};
-pub use verb::{Verb, Verbs};
+pub use command::{AccessCommand, AccessRefusal, is_name};
+pub use names::NameSet;
+pub use rights::{Resource, UserRights};
+pub use table::{
+    AccessTable, BUILT_IN_ROLES, PasswordHash, Quota, Role, RoleScope, StoredToken, User, WrappedKeys,
+};
+pub use target::{GrantTarget, TargetKind};
+pub use verb::{Verb, VerbSet};

@@ -11,9 +11,9 @@ pub(crate) type Range = (Vec<u8>, Option<Vec<u8>>);
 ///
 /// Invariant: its ranges are in order, not empty, and do not touch each other.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names(Vec<Range>);
+pub struct NameSet(Vec<Range>);
 
-impl Names {
+impl NameSet {
     /// Returns the set of all names.
     #[must_use]
     pub fn all() -> Self {
@@ -69,7 +69,7 @@ impl Names {
 }
 
 /// Unites ranges in any order.
-impl FromIterator<(Vec<u8>, Option<Vec<u8>>)> for Names {
+impl FromIterator<(Vec<u8>, Option<Vec<u8>>)> for NameSet {
     fn from_iter<All: IntoIterator<Item = Range>>(ranges: All) -> Self {
         let mut ranges: Vec<Range> =
             ranges.into_iter().filter(|(from, to)| to.as_ref().is_none_or(|to| from < to)).collect();

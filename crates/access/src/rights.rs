@@ -5,9 +5,9 @@ use std::fmt;
 
 use z4_types::cut;
 
-use crate::names::Names;
-use crate::table::{Role, Scope};
-use crate::target::{Realm, Target, keys};
+use crate::names::NameSet;
+use crate::table::{Role, RoleScope};
+use crate::target::{GrantTarget, TargetKind, keys};
 use crate::verb::Verb;
 
 /// What a call is about.
@@ -17,19 +17,19 @@ pub enum Resource<'a> {
     Queue(&'a str),
     /// All queues that match a pattern.
     Queues(&'a str),
-    /// A range of keys: the fields of [`Target::Keys`].
+    /// A range of keys: the fields of [`GrantTarget::Keys`].
     Keys(&'a [u8], &'a [u8]),
     /// A shard, by its name.
     Shard(&'a str),
     /// The cluster.
     Cluster,
     /// Anything of this kind. It is for lists, which must then leave out what the caller may not see.
-    Any(Realm),
+    Any(TargetKind),
 }
 
 /// Everything that a user may do: for each verb and kind of target, a set of names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Rights(BTreeMap<(Realm, Verb), Names>);
+pub struct UserRights(BTreeMap<(TargetKind, Verb), NameSet>);
 
 impl Resource<'_> {
     /// All keys.
@@ -37,29 +37,29 @@ impl Resource<'_> {
 
     /// Returns the kind of the resource.
     #[must_use]
-    pub fn realm(self) -> Realm {
+    pub fn realm(self) -> TargetKind {
         match self {
-            Self::Queue(_) | Self::Queues(_) => Realm::Queues,
-            Self::Keys(..) => Realm::Keys,
-            Self::Shard(_) => Realm::Shards,
-            Self::Cluster => Realm::Cluster,
+            Self::Queue(_) | Self::Queues(_) => TargetKind::Queues,
+            Self::Keys(..) => TargetKind::Keys,
+            Self::Shard(_) => TargetKind::Shards,
+            Self::Cluster => TargetKind::Cluster,
             Self::Any(realm) => realm,
         }
     }
 }
 
-impl Rights {
+impl UserRights {
     /// Returns the rights to do everything.
     #[must_use]
     pub fn all() -> Self {
-        Self(every_use().map(|each| (each, Names::all())).collect())
+        Self(every_use().map(|each| (each, NameSet::all())).collect())
     }
 
     /// Returns what these roles allow together, each within its scope.
-    pub(crate) fn of(roles: &[(&Role, &Scope)]) -> Self {
-        let allowed = |(realm, verb): (Realm, Verb), (role, scope): &(&Role, &Scope)| {
+    pub(crate) fn of(roles: &[(&Role, &RoleScope)]) -> Self {
+        let allowed = |(realm, verb): (TargetKind, Verb), (role, scope): &(&Role, &RoleScope)| {
             let granted = role.grants.iter().filter(|(_, verbs)| verbs.contains(verb));
-            let names: Names = granted.filter_map(|(target, _)| target.range(realm)).collect();
+            let names: NameSet = granted.filter_map(|(target, _)| target.range(realm)).collect();
             if scope.targets.is_empty() {
                 return names;
             }
@@ -68,7 +68,7 @@ impl Rights {
         let all = every_use().map(|each| {
             (each, roles.iter().flat_map(|role| allowed(each, role).ranges().to_vec()).collect())
         });
-        Self(all.filter(|(_, names): &(_, Names)| !names.is_empty()).collect())
+        Self(all.filter(|(_, names): &(_, NameSet)| !names.is_empty()).collect())
     }
 
     /// Returns whether `verb` is allowed on all of `resource`.
@@ -78,7 +78,9 @@ impl Rights {
             _ if names.is_all() => true,
             Resource::Cluster | Resource::Any(_) => true,
             Resource::Queue(name) | Resource::Shard(name) => names.contains(name.as_bytes()),
-            Resource::Queues(pattern) => names.covers(&Target::Queues(pattern.into()).names(Realm::Queues)),
+            Resource::Queues(pattern) => {
+                names.covers(&GrantTarget::Queues(pattern.into()).names(TargetKind::Queues))
+            }
             Resource::Keys(key, []) => names.contains(key),
             Resource::Keys(key, end) => names.covers(&[keys(key, end)].into_iter().collect()),
         })
@@ -86,7 +88,7 @@ impl Rights {
 
     /// Returns the names in `realm` on which `verb` is allowed, or `None` if there are none.
     #[must_use]
-    pub fn names(&self, verb: Verb, realm: Realm) -> Option<&Names> {
+    pub fn names(&self, verb: Verb, realm: TargetKind) -> Option<&NameSet> {
         self.0.get(&(realm, verb))
     }
 
@@ -97,8 +99,8 @@ impl Rights {
     }
 }
 
-fn every_use() -> impl Iterator<Item = (Realm, Verb)> {
-    Realm::ALL.into_iter().flat_map(|realm| realm.verbs().iter().map(move |verb| (realm, verb)))
+fn every_use() -> impl Iterator<Item = (TargetKind, Verb)> {
+    TargetKind::ALL.into_iter().flat_map(|realm| realm.verbs().iter().map(move |verb| (realm, verb)))
 }
 
 /// Shows at most a few hundred bytes, because callers choose them.
@@ -108,12 +110,12 @@ impl fmt::Display for Resource<'_> {
         match *self {
             Self::Queue(name) => write!(f, "queue {name}"),
             Self::Queues(pattern) => write!(f, "queues {}", cut(pattern, 255)),
-            Self::Keys(key, end) => Target::Keys { key: start(key), end: start(end) }.fmt(f),
+            Self::Keys(key, end) => GrantTarget::Keys { key: start(key), end: start(end) }.fmt(f),
             Self::Shard(name) => write!(f, "shard {}", cut(name, 255)),
-            Self::Cluster | Self::Any(Realm::Cluster) => f.write_str("the cluster"),
-            Self::Any(Realm::Queues) => f.write_str("any queue"),
-            Self::Any(Realm::Keys) => f.write_str("any key"),
-            Self::Any(Realm::Shards) => f.write_str("any shard"),
+            Self::Cluster | Self::Any(TargetKind::Cluster) => f.write_str("the cluster"),
+            Self::Any(TargetKind::Queues) => f.write_str("any queue"),
+            Self::Any(TargetKind::Keys) => f.write_str("any key"),
+            Self::Any(TargetKind::Shards) => f.write_str("any shard"),
         }
     }
 }

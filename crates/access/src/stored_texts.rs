@@ -7,13 +7,13 @@
 use std::fmt;
 
 use crate::names::beginning_with;
-use crate::table::{Access, Quota, Role, Scope, User};
-use crate::target::{Target, keys};
-use crate::verb::{Verb, Verbs};
+use crate::table::{AccessTable, Quota, Role, RoleScope, User};
+use crate::target::{GrantTarget, keys};
+use crate::verb::{Verb, VerbSet};
 
 type Descriptions = Vec<(&'static str, String)>;
 
-impl Access {
+impl AccessTable {
     /// Returns the kind and the text of each difference to `before`. No text contains a token.
     #[must_use]
     pub fn changes_since(&self, before: &Self) -> Vec<(&'static str, String)> {
@@ -56,7 +56,7 @@ fn of_user(name: &str, old: &User, new: &User, found: &mut Descriptions) {
             text += " (an access key)";
         }
         if let Some(expires_at) = token.expires_at {
-            let lifetime = z4_types::Duration(expires_at.0.saturating_sub(token.created_at.0));
+            let lifetime = z4_types::DurationMs(expires_at.0.saturating_sub(token.created_at.0));
             text += &format!(", which expires in {}", lifetime.in_one_unit());
         }
         found.push(("user-token-added", text));
@@ -73,7 +73,7 @@ fn of_user(name: &str, old: &User, new: &User, found: &mut Descriptions) {
 }
 
 /// Shows nothing if there is no limit, and otherwise a text such as ` on queues mail/*`.
-impl fmt::Display for Scope {
+impl fmt::Display for RoleScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = std::iter::once("on").chain(std::iter::repeat("and"));
         self.targets.iter().zip(&mut words).try_for_each(|(target, word)| write!(f, " {word} {target}"))
@@ -105,7 +105,7 @@ impl fmt::Display for Quota {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for GrantTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Queues(pattern) => write!(f, "queues {pattern}"),
@@ -122,7 +122,7 @@ impl fmt::Display for Target {
     }
 }
 
-impl fmt::Display for Verbs {
+impl fmt::Display for VerbSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.iter().map(Verb::name).collect::<Vec<_>>().join(", "))
     }

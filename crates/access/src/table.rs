@@ -6,26 +6,26 @@ use std::sync::LazyLock;
 
 use z4_types::{Millis, hex};
 
-use crate::rights::Rights;
-use crate::target::{Realm, Target};
-use crate::verb::{Verb, Verbs};
+use crate::rights::UserRights;
+use crate::target::{GrantTarget, TargetKind};
+use crate::verb::{Verb, VerbSet};
 
 const ACCESS_KEY_PREFIX: &str = "Z4AK";
 
 /// The roles that every cluster has. They cannot be changed. `root` is etcd's name for `admin`.
 pub static BUILT_IN_ROLES: LazyLock<BTreeMap<String, Role>> = LazyLock::new(|| {
-    let (queues, keys) = (|| Target::Queues("*".into()), || Target::key_prefix(&[]));
-    let only = |verb| Verbs::from_iter([verb]);
+    let (queues, keys) = (|| GrantTarget::Queues("*".into()), || GrantTarget::key_prefix(&[]));
+    let only = |verb| VerbSet::from_iter([verb]);
     let everything =
-        || Vec::from([queues(), keys(), Target::Cluster].map(|all| (all.clone(), all.realm().verbs())));
+        || Vec::from([queues(), keys(), GrantTarget::Cluster].map(|all| (all.clone(), all.realm().verbs())));
     let roles = [
         ("admin", everything()),
         ("root", everything()),
-        ("viewer", vec![(queues(), only(Verb::Read)), (Target::Cluster, only(Verb::Monitor))]),
+        ("viewer", vec![(queues(), only(Verb::Read)), (GrantTarget::Cluster, only(Verb::Monitor))]),
         ("producer", vec![(queues(), only(Verb::Push))]),
         ("consumer", vec![(queues(), only(Verb::Consume))]),
         ("key-reader", vec![(keys(), only(Verb::Read))]),
-        ("key-writer", vec![(keys(), Realm::Keys.verbs())]),
+        ("key-writer", vec![(keys(), TargetKind::Keys.verbs())]),
     ];
     roles
         .into_iter()
@@ -35,14 +35,14 @@ pub static BUILT_IN_ROLES: LazyLock<BTreeMap<String, Role>> = LazyLock::new(|| {
 
 /// The users and roles of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct AccessTable {
     /// Grows with every change. 0 if there has been none.
     pub version: u64,
     /// The users by name. Invariant: all their roles exist.
     pub users: BTreeMap<String, User>,
     /// The roles that operators have made, by name. Invariant: none has the name of a built-in one.
     pub roles: BTreeMap<String, Role>,
-    /// When tokens were last used, by [`Token::number`]. Empty before cluster version 2.
+    /// When tokens were last used, by [`StoredToken::number`]. Empty before cluster version 2.
     pub last_used: BTreeMap<u64, Millis>,
     /// The keys that have sealed secrets. Empty before cluster version 2.
     pub wrapped_keys: WrappedKeys,
@@ -55,11 +55,11 @@ pub type WrappedKeys = BTreeMap<(u64, u64), Vec<u8>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
     /// The user's roles by name, and what each is limited to.
-    pub roles: BTreeMap<String, Scope>,
+    pub roles: BTreeMap<String, RoleScope>,
     /// The tokens, oldest first. There can be two, so that one can be replaced without a pause.
-    pub tokens: Vec<Token>,
+    pub tokens: Vec<StoredToken>,
     /// A password that was chosen through etcd's API.
-    pub password: Option<Password>,
+    pub password: Option<PasswordHash>,
     /// How much of the cluster the user may use.
     pub quota: Quota,
 }
@@ -68,19 +68,19 @@ pub struct User {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Role {
     /// The verbs that are allowed on each target.
-    pub grants: BTreeMap<Target, Verbs>,
+    pub grants: BTreeMap<GrantTarget, VerbSet>,
 }
 
 /// What a role is limited to for one user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Scope {
+pub struct RoleScope {
     /// The role allows nothing outside of these. If there are none, it is not limited.
-    pub targets: BTreeSet<Target>,
+    pub targets: BTreeSet<GrantTarget>,
 }
 
 /// What is stored of a token. It is not enough to log in. `Debug` shows only the id.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token {
+pub struct StoredToken {
     /// SHA-256(SHA-256(token)). MySQL's `caching_sha2_password` needs this form.
     pub sha256: Vec<u8>,
     /// SHA-1(SHA-1(token)), for `mysql_native_password`.
@@ -95,13 +95,13 @@ pub struct Token {
 
 /// A password, as a way to compute a token: PBKDF2-HMAC-SHA256 of the password gives the token's 256 bits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Password {
+pub struct PasswordHash {
     /// The salt of PBKDF2.
     pub salt: Vec<u8>,
     /// The iterations of PBKDF2.
     pub iterations: u32,
     /// The token that the right password gives.
-    pub token: Token,
+    pub token: StoredToken,
 }
 
 /// How much of the cluster a user may use. Zero stands for no limit.
@@ -117,7 +117,7 @@ pub struct Quota {
     pub connections: u64,
 }
 
-impl Access {
+impl AccessTable {
     /// Returns a role, built in or not.
     #[must_use]
     pub fn role(&self, name: &str) -> Option<&Role> {
@@ -125,14 +125,14 @@ impl Access {
     }
 
     /// Returns the tokens of all users.
-    pub fn tokens(&self) -> impl Iterator<Item = &Token> {
+    pub fn tokens(&self) -> impl Iterator<Item = &StoredToken> {
         self.users.values().flat_map(User::all_tokens)
     }
 
     /// Returns what `user` may do.
     #[must_use]
-    pub fn rights(&self, user: &User) -> Rights {
-        Rights::of(
+    pub fn rights(&self, user: &User) -> UserRights {
+        UserRights::of(
             &user
                 .roles
                 .iter()
@@ -144,25 +144,25 @@ impl Access {
 
 impl User {
     /// Returns all tokens with which the user can log in, including that of the password.
-    pub fn all_tokens(&self) -> impl Iterator<Item = &Token> {
+    pub fn all_tokens(&self) -> impl Iterator<Item = &StoredToken> {
         self.tokens.iter().chain(self.password.iter().map(|password| &password.token))
     }
 }
 
-impl Token {
+impl StoredToken {
     /// Returns eight hexadecimal digits that tell the token from the user's other one. They are not secret.
     #[must_use]
     pub fn id(&self) -> String {
         hex(self.sha256.get(..4).unwrap_or_default())
     }
 
-    /// Returns the name by which a signed request refers to the token. It begins like [`Token::id`] after `Z4AK`.
+    /// Returns the name by which a signed request refers to the token. It begins like [`StoredToken::id`] after `Z4AK`.
     #[must_use]
     pub fn access_key_id(&self) -> String {
         format!("{ACCESS_KEY_PREFIX}{:016X}", self.number())
     }
 
-    /// Returns the [`Token::number`] in the id of an access key.
+    /// Returns the [`StoredToken::number`] in the id of an access key.
     #[must_use]
     pub fn number_in(access_key_id: &str) -> Option<u64> {
         u64::from_str_radix(access_key_id.strip_prefix(ACCESS_KEY_PREFIX)?, 16).ok()
@@ -175,8 +175,8 @@ impl Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for StoredToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token({})", self.id())
+        write!(f, "StoredToken({})", self.id())
     }
 }

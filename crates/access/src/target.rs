@@ -1,11 +1,11 @@
 //! What a role is about: some queues, some keys, some shards, or the cluster.
 
-use crate::names::{Names, Range, beginning_with, only};
-use crate::verb::{Verb, Verbs};
+use crate::names::{NameSet, Range, beginning_with, only};
+use crate::verb::{Verb, VerbSet};
 
 /// What a role allows verbs on. A pattern is a name, or the beginning of names followed by `*`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum GrantTarget {
     /// The queues that match a pattern, with their tasks, schedules and events.
     Queues(String),
     /// A range of keys, as etcd writes it.
@@ -21,9 +21,9 @@ pub enum Target {
     Cluster,
 }
 
-/// A kind of [`Target`].
+/// A kind of [`GrantTarget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Realm {
+pub enum TargetKind {
     /// Queues.
     Queues,
     /// Keys.
@@ -34,12 +34,12 @@ pub enum Realm {
     Cluster,
 }
 
-impl Realm {
+impl TargetKind {
     pub(crate) const ALL: [Self; 4] = [Self::Queues, Self::Keys, Self::Shards, Self::Cluster];
 
     /// Returns the verbs that mean something here.
     #[must_use]
-    pub fn verbs(self) -> Verbs {
+    pub fn verbs(self) -> VerbSet {
         use Verb::{
             Audit, Change, Configure, Consume, ManageUsers, Monitor, Operate, Push, Read, ReadPayloads,
         };
@@ -53,7 +53,7 @@ impl Realm {
     }
 }
 
-impl Target {
+impl GrantTarget {
     /// Returns the target of all keys that begin with `prefix`.
     #[must_use]
     pub fn key_prefix(prefix: &[u8]) -> Self {
@@ -63,28 +63,30 @@ impl Target {
 
     /// Returns the kind of the target.
     #[must_use]
-    pub fn realm(&self) -> Realm {
+    pub fn realm(&self) -> TargetKind {
         match self {
-            Self::Queues(_) => Realm::Queues,
-            Self::Keys { .. } => Realm::Keys,
-            Self::Shards(_) => Realm::Shards,
-            Self::Cluster => Realm::Cluster,
+            Self::Queues(_) => TargetKind::Queues,
+            Self::Keys { .. } => TargetKind::Keys,
+            Self::Shards(_) => TargetKind::Shards,
+            Self::Cluster => TargetKind::Cluster,
         }
     }
 
     /// Returns the names in `realm` that belong to the target.
     #[must_use]
-    pub fn names(&self, realm: Realm) -> Names {
+    pub fn names(&self, realm: TargetKind) -> NameSet {
         self.range(realm).into_iter().collect()
     }
 
-    pub(crate) fn range(&self, realm: Realm) -> Option<Range> {
+    pub(crate) fn range(&self, realm: TargetKind) -> Option<Range> {
         Some(match (self, realm) {
-            (Self::Queues(pattern), Realm::Queues) | (Self::Shards(pattern), Realm::Shards) => pattern
-                .strip_suffix('*')
-                .map_or_else(|| only(pattern.as_bytes()), |prefix| beginning_with(prefix.as_bytes())),
-            (Self::Keys { key, end }, Realm::Keys) => keys(key, end),
-            (Self::Cluster, Realm::Cluster | Realm::Shards) => beginning_with(&[]),
+            (Self::Queues(pattern), TargetKind::Queues) | (Self::Shards(pattern), TargetKind::Shards) => {
+                pattern
+                    .strip_suffix('*')
+                    .map_or_else(|| only(pattern.as_bytes()), |prefix| beginning_with(prefix.as_bytes()))
+            }
+            (Self::Keys { key, end }, TargetKind::Keys) => keys(key, end),
+            (Self::Cluster, TargetKind::Cluster | TargetKind::Shards) => beginning_with(&[]),
             _ => return None,
         })
     }

@@ -29,7 +29,7 @@ pub enum Verb {
 
 /// A set of verbs, with one bit for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Verbs(pub u32);
+pub struct VerbSet(pub u32);
 
 impl Verb {
     /// All verbs, in the order of their numbers.
@@ -70,7 +70,7 @@ impl Verb {
     }
 }
 
-impl Verbs {
+impl VerbSet {
     /// Returns whether `verb` is in the set.
     #[must_use]
     pub fn contains(self, verb: Verb) -> bool {
@@ -83,7 +83,7 @@ impl Verbs {
     }
 }
 
-impl FromIterator<Verb> for Verbs {
+impl FromIterator<Verb> for VerbSet {
     fn from_iter<All: IntoIterator<Item = Verb>>(verbs: All) -> Self {
         Self(verbs.into_iter().fold(0, |bits, verb| bits | 1 << verb as u32))
     }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 use z4_proto::v1::{BeginBackupResponse, ReadBackupRequest, ReadBackupResponse};
 use z4_registry::Registry;
-use z4_types::{Failure, Kind, Life, Millis, reason};
+use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
 use crate::manifest::{FORMAT, MANIFEST};
-use crate::seal::{self, Seal, sha256};
-use crate::{Key, Manifest, Part, Place, Shard, damaged, invalid};
+use crate::seal::{self, BackupCipher, sha256};
+use crate::{BackupLocation, EncryptionKey, Manifest, PartFile, ShardManifest, damaged, invalid};
 
 /// A part ends when it has so many bytes of rows.
 const PART_BYTES: usize = 8 << 20;
@@ -18,10 +18,10 @@ const PART_BYTES: usize = 8 << 20;
 /// A complete backup.
 pub struct Backup {
     /// Its own folder.
-    pub place: Place,
+    pub place: BackupLocation,
     /// What it contains.
     pub manifest: Manifest,
-    seal: Option<Seal>,
+    seal: Option<BackupCipher>,
 }
 
 impl Backup {
@@ -32,15 +32,15 @@ impl Backup {
     /// Those of `read`, or if the place cannot be written. What was written is then incomplete, and [`Backup::prune`]
     /// removes it later.
     pub async fn create<E: From<Failure>, Read: Future<Output = Result<ReadBackupResponse, E>>>(
-        place: &Place,
-        key: Option<&Key>,
+        place: &BackupLocation,
+        key: Option<&EncryptionKey>,
         rate: u64,
         frozen: &BeginBackupResponse,
         read: impl Fn(ReadBackupRequest) -> Read,
         mut progress: impl FnMut(u64),
     ) -> Result<Self, E> {
-        let life =
-            Life::at_end_of(&frozen.life).ok_or_else(|| invalid("the cluster is starting; try again"))?;
+        let life = ClusterIncarnation::at_end_of(&frozen.life)
+            .ok_or_else(|| invalid("the cluster is starting; try again"))?;
 
         // With a new salt, each backup is encrypted with a key of its own.
         let at = Millis(frozen.at_ms);
@@ -76,7 +76,7 @@ impl Backup {
                 sleep_until(began + Duration::from_secs_f64(answer.rows.len() as f64 / rate.max(1) as f64))
                     .await;
             }
-            shards.push(Shard { name: shard.name.clone(), kind: shard.kind.clone(), parts });
+            shards.push(ShardManifest { name: shard.name.clone(), kind: shard.kind.clone(), parts });
         }
 
         // The manifest comes last, because it is what makes a backup complete.
@@ -96,10 +96,10 @@ impl Backup {
     ///
     /// # Errors
     /// If it is incomplete, if its manifest is damaged, or if the key does not fit.
-    pub async fn open(place: Place, key: Option<&Key>) -> Result<Self, Failure> {
+    pub async fn open(place: BackupLocation, key: Option<&EncryptionKey>) -> Result<Self, Failure> {
         let none = || {
             Failure::new(
-                Kind::NotFound,
+                ErrorKind::NotFound,
                 reason::RECOVERY_REFUSED,
                 format!("{place} has no complete backup; one that was interrupted cannot be used"),
             )
@@ -138,7 +138,7 @@ impl Backup {
     ///
     /// # Errors
     /// `Corrupt` if it is missing or damaged.
-    pub async fn read(&self, part: &Part) -> Result<Bytes, Failure> {
+    pub async fn read(&self, part: &PartFile) -> Result<Bytes, Failure> {
         let wrong = |how| damaged(format_args!("{}/{} is {how}", self.place, part.name));
         let bytes = Some(self.place.get(&part.name).await?.ok_or_else(|| wrong("missing"))?)
             .filter(|bytes| sha256(bytes) == part.sha256);
@@ -150,15 +150,15 @@ impl Backup {
 }
 
 async fn write(
-    place: &Place,
+    place: &BackupLocation,
     (shard, number): (u32, usize),
     rows: Vec<u8>,
-    seal: Option<Seal>,
-) -> Result<Part, Failure> {
+    seal: Option<BackupCipher>,
+) -> Result<PartFile, Failure> {
     let packed = tokio::task::spawn_blocking(move || {
         let bytes = seal::pack(&rows, seal.as_ref());
         (
-            Part {
+            PartFile {
                 name: format!("{shard}-{number}.part"),
                 bytes: bytes.len() as u64,
                 plain_bytes: rows.len() as u64,

@@ -7,17 +7,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use z4_tasks::{Outline, Regrouping};
-use z4_types::{BucketSet, Failure, Reader, ShardKind, put_long_bytes};
+use z4_types::{BucketSet, ByteReader, Failure, ShardKind, put_long_bytes};
 
 use crate::rows::{PIECE_BYTES, row};
-use crate::{Backup, Part, Shard, damaged};
+use crate::{Backup, PartFile, ShardManifest, damaged};
 
 /// How the rows of a state machine begin, and those of the current keys in the key-value store (`docs/FORMATS.md`).
 const MACHINE_ROW: &[u8] = b"\x01";
 const KEY_ROW: &[u8] = b"\x01K";
 
 /// What a backup has.
-pub struct Contents {
+pub struct BackupContents {
     /// The queues of the wanted buckets, and how many unfinished or dead tasks each has.
     pub queues: BTreeMap<String, u64>,
     /// The keys of the key-value store.
@@ -27,7 +27,7 @@ pub struct Contents {
     regrouping: Regrouping,
 }
 
-impl Contents {
+impl BackupContents {
     /// Reads all shards of the manifest, and calls `progress` with the size of each part.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl Contents {
             let mut outline = shard.has_tasks().then(Outline::default);
             for part in &shard.parts {
                 let bytes = backup.read(part).await?;
-                let mut rows = Reader::new(&bytes);
+                let mut rows = ByteReader::new(&bytes);
                 while !rows.rest().is_empty() {
                     let (key, value) = row(&mut rows)?;
                     match &mut outline {
@@ -96,7 +96,7 @@ impl Contents {
     }
 }
 
-impl Shard {
+impl ShardManifest {
     /// Returns whether this is a task shard.
     #[must_use]
     pub fn has_tasks(&self) -> bool {
@@ -115,7 +115,7 @@ struct Source<'a> {
     /// Its position among the task shards.
     number: usize,
     /// The parts that were not read yet.
-    parts: &'a [Part],
+    parts: &'a [PartFile],
     /// The converted rows that were not given out yet.
     rows: Bytes,
 }
@@ -135,7 +135,7 @@ impl MergedRows<'_> {
 
             let least = self.sources.iter_mut().min_by(|one, other| one.key().cmp(other.key()));
             let Some(source) = least else { break };
-            let mut rows = Reader::new(&source.rows);
+            let mut rows = ByteReader::new(&source.rows);
             let (key, value) = row(&mut rows)?;
             put_row(&mut piece, key, value);
             source.rows = source.rows.slice_ref(rows.rest());
@@ -146,7 +146,7 @@ impl MergedRows<'_> {
 
 impl Source<'_> {
     fn key(&self) -> &[u8] {
-        Reader::new(&self.rows).long_bytes("key").expect("we have written these rows")
+        ByteReader::new(&self.rows).long_bytes("key").expect("we have written these rows")
     }
 
     async fn refill(&mut self, backup: &Backup, regrouping: &Regrouping) -> Result<(), Failure> {
@@ -154,7 +154,7 @@ impl Source<'_> {
             && let Some(part) = self.parts.split_off_first()
         {
             let bytes = backup.read(part).await?;
-            let mut rows = Reader::new(&bytes);
+            let mut rows = ByteReader::new(&bytes);
             let mut kept = Vec::new();
             while !rows.rest().is_empty() {
                 let (key, value) = row(&mut rows)?;

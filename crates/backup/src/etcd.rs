@@ -10,7 +10,7 @@ use prost::Message as _;
 use ring::digest::{SHA256, digest};
 use z4_kv::{Pair, Revision};
 use z4_proto::etcd::{KeyValue, StoredLease};
-use z4_types::{Failure, Millis, Time, put_long_bytes};
+use z4_types::{Failure, Millis, ShardTime, put_long_bytes};
 
 use crate::{bbolt, invalid};
 
@@ -72,7 +72,7 @@ impl EtcdSnapshot {
             lease: pair.lease.into(),
         });
         for (key, value) in
-            z4_kv::first_rows(Revision(revision), &leases, pairs, Time::new(now, 0)).ok()?.rows()
+            z4_kv::first_rows(Revision(revision), &leases, pairs, ShardTime::new(now, 0)).ok()?.rows()
         {
             put_long_bytes(&mut rows, &[&[MACHINE], &key[..]].concat());
             put_long_bytes(&mut rows, value);

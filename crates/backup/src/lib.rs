@@ -1,7 +1,8 @@
 //! The files of backups, in a folder or in S3, and snapshots of etcd (ADR-0038; `docs/FORMATS.md`, "Recovery").
 //!
-//! A [`Place`] has a folder for each [`Backup`]. That contains *parts* with a few megabytes of rows, and a [`Manifest`]
-//! with their checksums. The manifest is written last, so a backup is complete if it has one. No file is ever changed.
+//! A [`BackupLocation`] has a folder for each [`Backup`]. That contains *parts* with a few megabytes of rows, and a
+//! [`Manifest`] with their checksums. The manifest is written last, so a backup is complete if it has one. No file is
+//! ever changed.
 //!
 //! # Not here
 //! - Talking to a cluster: `z4t` and the server pass in the rows, and take them out.
@@ -19,24 +20,24 @@ mod seal;
 #[cfg(test)]
 mod tests;
 
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 pub use backup::Backup;
-pub use contents::{Contents, MergedRows};
+pub use contents::{BackupContents, MergedRows};
 pub use etcd::EtcdSnapshot;
-pub use lives::Listed;
-pub use manifest::{Manifest, Part, Shard};
-pub use place::Place;
+pub use lives::ListedBackup;
+pub use manifest::{Manifest, PartFile, ShardManifest};
+pub use place::BackupLocation;
 pub use rows::{SavedQueue, pieces};
-pub use seal::Key;
+pub use seal::EncryptionKey;
 
 /// How many bytes of rows a backup reads in a second, unless it is told otherwise. More would slow down the clients.
 pub const RATE_DEFAULT: u64 = 32 << 20;
 
 fn invalid(text: impl Into<String>) -> Failure {
-    Failure::new(Kind::Invalid, reason::RECOVERY_REFUSED, text)
+    Failure::new(ErrorKind::Invalid, reason::RECOVERY_REFUSED, text)
 }
 
 fn damaged(what: impl std::fmt::Display) -> Failure {
-    Failure::new(Kind::Corrupt, reason::CORRUPT, format!("{what}; use another backup"))
+    Failure::new(ErrorKind::Corrupt, reason::CORRUPT, format!("{what}; use another backup"))
 }

@@ -10,22 +10,22 @@ use std::fmt::Write as _;
 use std::num::NonZeroUsize;
 
 use z4_types::values::rough_size;
-use z4_types::{Failure, Kind, Life, Millis, reason};
+use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
 use crate::manifest::MANIFEST;
-use crate::{Backup, Key, Manifest, Place};
+use crate::{Backup, BackupLocation, EncryptionKey, Manifest};
 
 /// A backup in a place.
-pub struct Listed {
+pub struct ListedBackup {
     /// The name of its folder.
     pub name: String,
     /// The life that has made it, if that can be told.
-    pub life: Option<Life>,
+    pub life: Option<ClusterIncarnation>,
     /// `None` if it is incomplete.
     pub manifest: Result<Option<Manifest>, Failure>,
 }
 
-impl Listed {
+impl ListedBackup {
     /// Returns the manifest if the backup is complete, and it can be read.
     #[must_use]
     pub fn complete(&self) -> Option<&Manifest> {
@@ -33,21 +33,21 @@ impl Listed {
     }
 }
 
-impl Place {
+impl BackupLocation {
     /// Returns the backups with their lives, the oldest first. An encrypted one of 0.1.0 needs the `key` for that.
     ///
     /// # Errors
     /// If the place cannot be read.
-    pub async fn list_with_lives(&self, key: Option<&Key>) -> Result<Vec<Listed>, Failure> {
+    pub async fn list_with_lives(&self, key: Option<&EncryptionKey>) -> Result<Vec<ListedBackup>, Failure> {
         let mut all = Vec::new();
         for (name, manifest) in self.list().await? {
-            let mut life = Life::at_end_of(&name);
+            let mut life = ClusterIncarnation::at_end_of(&name);
             if life.is_none()
                 && let Ok(backup) = Backup::open(self.child(&name), key).await
             {
                 life = backup.registry().await.ok().and_then(|registry| registry.life());
             }
-            all.push(Listed { name, life, manifest });
+            all.push(ListedBackup { name, life, manifest });
         }
         Ok(all)
     }
@@ -56,11 +56,17 @@ impl Place {
     ///
     /// # Errors
     /// If the place cannot be read.
-    pub async fn outdated(&self, life: Life, at: Millis, keep: NonZeroUsize) -> Result<Vec<String>, Failure> {
+    pub async fn outdated(
+        &self,
+        life: ClusterIncarnation,
+        at: Millis,
+        keep: NonZeroUsize,
+    ) -> Result<Vec<String>, Failure> {
         // Backups from the future do not count. Otherwise a clock that was wrong would make us remove each new one.
         let newest = self.for_backup(life, at).to_string();
-        let is_older =
-            |name: &str| Life::at_end_of(name) == Some(life) && self.child(name).to_string() < newest;
+        let is_older = |name: &str| {
+            ClusterIncarnation::at_end_of(name) == Some(life) && self.child(name).to_string() < newest
+        };
 
         let mut kept = 1;
         let mut outdated = Vec::new();
@@ -81,7 +87,11 @@ impl Backup {
     ///
     /// # Errors
     /// `Conflict` with a list of the lives, if it is not clear which one is meant. Otherwise as [`Backup::open`].
-    pub async fn find(place: Place, key: Option<&Key>, life: Option<Life>) -> Result<Self, Failure> {
+    pub async fn find(
+        place: BackupLocation,
+        key: Option<&EncryptionKey>,
+        life: Option<ClusterIncarnation>,
+    ) -> Result<Self, Failure> {
         if place.get(MANIFEST).await?.is_some() {
             return Self::open(place, key).await;
         }
@@ -110,21 +120,21 @@ impl Backup {
             let size = listed.complete().map_or("unreadable".into(), |manifest| rough_size(manifest.bytes()));
             _ = write!(text, "\n  {life:16}  {place}/{}  {size}", listed.name);
         }
-        Err(Failure::new(Kind::Conflict, reason::RECOVERY_REFUSED, text))
+        Err(Failure::new(ErrorKind::Conflict, reason::RECOVERY_REFUSED, text))
     }
 
-    /// Removes those backups in `place` that this new one has made [`Place::outdated`], as far as they are `allowed`.
-    /// Returns their names.
+    /// Removes those backups in `place` that this new one has made [`BackupLocation::outdated`], as far as they are
+    /// `allowed`. Returns their names.
     ///
     /// # Errors
     /// If the place cannot be changed.
     pub async fn prune(
         &self,
-        place: &Place,
+        place: &BackupLocation,
         keep: NonZeroUsize,
         allowed: impl Fn(&String) -> bool,
     ) -> Result<Vec<String>, Failure> {
-        let Some(life) = Life::at_end_of(&self.manifest.cluster) else { return Ok(Vec::new()) };
+        let Some(life) = ClusterIncarnation::at_end_of(&self.manifest.cluster) else { return Ok(Vec::new()) };
         let mut outdated = place.outdated(life, self.manifest.at, keep).await?;
         outdated.retain(allowed);
         for name in &outdated {

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use z4_types::{Failure, Millis};
 
-use crate::seal::{Seal, sha256};
+use crate::seal::{BackupCipher, sha256};
 use crate::{damaged, invalid};
 
 pub(crate) const MANIFEST: &str = "manifest.jsonl";
@@ -24,25 +24,25 @@ pub struct Manifest {
     /// Makes the keys of an encrypted backup.
     pub salt: Option<String>,
     /// The shards, users and policies of the cluster.
-    pub registry: Part,
+    pub registry: PartFile,
     /// The rows.
-    pub shards: Vec<Shard>,
+    pub shards: Vec<ShardManifest>,
 }
 
 /// The rows of a shard.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Shard {
+pub struct ShardManifest {
     /// Its name.
     pub name: String,
     /// Its state machine.
     pub kind: String,
     /// In the order of their keys.
-    pub parts: Vec<Part>,
+    pub parts: Vec<PartFile>,
 }
 
 /// A file of a backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Part {
+pub struct PartFile {
     pub(crate) name: String,
     /// The size of the file.
     pub bytes: u64,
@@ -57,20 +57,20 @@ struct Check {
 }
 
 /// The first line of a manifest, and its signature if it has one.
-pub(crate) struct Signed {
+pub(crate) struct SignedManifest {
     line: String,
     signature: Vec<u8>,
 }
 
-impl Signed {
-    pub(crate) fn is_by(&self, seal: &Seal) -> bool {
+impl SignedManifest {
+    pub(crate) fn is_by(&self, seal: &BackupCipher) -> bool {
         seal.has_signed(self.line.as_bytes(), &self.signature)
     }
 }
 
 impl Manifest {
     /// Returns all files.
-    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+    pub fn parts(&self) -> impl Iterator<Item = &PartFile> {
         [&self.registry].into_iter().chain(self.shards.iter().flat_map(|shard| &shard.parts))
     }
 
@@ -80,7 +80,7 @@ impl Manifest {
         self.parts().map(|part| part.bytes).sum()
     }
 
-    pub(crate) fn encode(&self, seal: Option<&Seal>) -> Vec<u8> {
+    pub(crate) fn encode(&self, seal: Option<&BackupCipher>) -> Vec<u8> {
         let line = serde_json::to_string(self).expect("it has no maps");
         let check = Check {
             sha256: sha256(line.as_bytes()),
@@ -89,7 +89,7 @@ impl Manifest {
         format!("{line}\n{}\n", serde_json::json!(check)).into()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, Signed), Failure> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, SignedManifest), Failure> {
         let wrong = || damaged("the manifest of the backup is damaged");
         let (line, check) =
             str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).ok_or_else(wrong)?;
@@ -111,7 +111,7 @@ impl Manifest {
                 part.name
             )));
         }
-        Ok((manifest, Signed { line: line.to_owned(), signature: check.signature }))
+        Ok((manifest, SignedManifest { line: line.to_owned(), signature: check.signature }))
     }
 }
 

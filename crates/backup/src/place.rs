@@ -8,26 +8,26 @@ use std::sync::Arc;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
-use z4_types::{Failure, Kind, Life, Millis, reason};
+use z4_types::{ClusterIncarnation, ErrorKind, Failure, Millis, reason};
 
 use crate::manifest::{FILE_BYTES_MAX, MANIFEST, is_part};
 use crate::{Manifest, damaged, invalid};
 
 /// Where backups are kept.
 #[derive(Clone)]
-pub struct Place {
+pub struct BackupLocation {
     store: Arc<dyn ObjectStore>,
     path: Path,
     shown: String,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for BackupLocation {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(&self.shown)
     }
 }
 
-impl Place {
+impl BackupLocation {
     /// Opens a folder, or `s3://BUCKET/PREFIX` with the usual `AWS_` variables. With `creates`, a missing folder is
     /// made, which only its owner can read.
     ///
@@ -80,14 +80,15 @@ impl Place {
         Ok(backups)
     }
 
-    /// Returns the place that contains this one, as a text for [`Place::open`]. It fits from any working directory.
+    /// Returns the place that contains this one, as a text for [`BackupLocation::open`]. It fits from any working
+    /// directory.
     #[must_use]
     pub fn parent(&self) -> String {
         let whole = self.absolute();
         whole.rsplit_once('/').map_or(".", |(parent, _)| parent).to_owned()
     }
 
-    /// Returns this place as a text for [`Place::open`] that fits from any working directory.
+    /// Returns this place as a text for [`BackupLocation::open`] that fits from any working directory.
     #[must_use]
     pub fn absolute(&self) -> String {
         std::fs::canonicalize(&self.shown)
@@ -105,7 +106,7 @@ impl Place {
         Ok(())
     }
 
-    pub(crate) fn for_backup(&self, life: Life, at: Millis) -> Self {
+    pub(crate) fn for_backup(&self, life: ClusterIncarnation, at: Millis) -> Self {
         self.child(&format!("{}-{life}", at.rfc3339_with_millis().replace(['-', ':'], "")))
     }
 
@@ -153,7 +154,7 @@ impl Place {
         } else {
             ""
         };
-        Failure::new(Kind::Unavailable, reason::RECOVERY_REFUSED, format!("{self}: {error}{advice}"))
+        Failure::new(ErrorKind::Unavailable, reason::RECOVERY_REFUSED, format!("{self}: {error}{advice}"))
     }
 }
 

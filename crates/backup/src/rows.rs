@@ -1,14 +1,14 @@
 //! Looks into the rows of a backup: to cut them into requests, and to find the tasks of one queue.
 
 use bytes::Bytes;
-use z4_tasks::{Machine, MemoryStore, Paused, SetupLine, Store as _};
-use z4_types::{BucketId, BucketSet, Failure, QueueName, Reader, ShardKind, TaskId};
+use z4_tasks::{Machine, MemoryStore, Paused, RowStore as _, SetupLine};
+use z4_types::{BucketId, BucketSet, ByteReader, Failure, QueueName, ShardKind, TaskId};
 
 use crate::{Backup, damaged};
 
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
 
-pub(crate) fn row<'a>(rows: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Failure> {
+pub(crate) fn row<'a>(rows: &mut ByteReader<'a>) -> Result<(&'a [u8], &'a [u8]), Failure> {
     rows.long_bytes("key")
         .and_then(|key| Ok((key, rows.long_bytes("value")?)))
         .map_err(|_| damaged("a row is malformed"))
@@ -21,7 +21,7 @@ pub(crate) fn row<'a>(rows: &mut Reader<'a>) -> Result<(&'a [u8], &'a [u8]), Fai
 pub fn pieces(mut rows: Bytes) -> Result<Vec<Bytes>, Failure> {
     let mut pieces = Vec::new();
     while !rows.is_empty() {
-        let mut read = Reader::new(&rows);
+        let mut read = ByteReader::new(&rows);
         while read.rest().len() > rows.len().saturating_sub(PIECE_BYTES) {
             row(&mut read)?;
         }
@@ -53,7 +53,7 @@ impl SavedQueue {
             let mut rows = MemoryStore::new();
             for part in &shard.parts {
                 let bytes = backup.read(part).await?;
-                let mut read = Reader::new(&bytes);
+                let mut read = ByteReader::new(&bytes);
                 while !read.rest().is_empty() {
                     let (key, value) = row(&mut read)?;
                     if z4_tasks::is_exported_row(key, bucket) {

@@ -14,16 +14,16 @@ use crate::invalid;
 const SECRET_BYTES_MIN: usize = 32;
 
 /// The secret with which backups are encrypted.
-pub struct Key(Vec<u8>);
+pub struct EncryptionKey(Vec<u8>);
 
 /// The keys of one backup.
 #[derive(Clone)]
-pub(crate) struct Seal {
+pub(crate) struct BackupCipher {
     parts: LessSafeKey,
     manifest: hmac::Key,
 }
 
-impl Key {
+impl EncryptionKey {
     /// Reads a secret of at least 32 bytes. Spaces around it are ignored.
     ///
     /// # Errors
@@ -40,9 +40,9 @@ impl Key {
         }
     }
 
-    pub(crate) fn seal(&self, salt: &str) -> Seal {
+    pub(crate) fn seal(&self, salt: &str) -> BackupCipher {
         let secret = hkdf::Salt::new(hkdf::HKDF_SHA256, salt.as_bytes()).extract(&self.0);
-        Seal {
+        BackupCipher {
             parts: LessSafeKey::new(
                 secret.expand(&[b"z4 backup parts"], &AES_256_GCM).expect("a key is short").into(),
             ),
@@ -54,7 +54,7 @@ impl Key {
     }
 }
 
-impl Seal {
+impl BackupCipher {
     pub(crate) fn sign(&self, manifest: &[u8]) -> Vec<u8> {
         hmac::sign(&self.manifest, manifest).as_ref().to_vec()
     }
@@ -64,7 +64,7 @@ impl Seal {
     }
 }
 
-pub(crate) fn pack(rows: &[u8], seal: Option<&Seal>) -> Vec<u8> {
+pub(crate) fn pack(rows: &[u8], seal: Option<&BackupCipher>) -> Vec<u8> {
     let mut bytes = zstd::bulk::compress(rows, 1).expect("everything can be compressed");
     if let Some(seal) = seal {
         let nonce = random();
@@ -76,7 +76,7 @@ pub(crate) fn pack(rows: &[u8], seal: Option<&Seal>) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn unpack(mut bytes: Vec<u8>, length: usize, seal: Option<&Seal>) -> Option<Vec<u8>> {
+pub(crate) fn unpack(mut bytes: Vec<u8>, length: usize, seal: Option<&BackupCipher>) -> Option<Vec<u8>> {
     let compressed = match seal {
         Some(seal) => {
             let (sealed, nonce) = bytes.split_last_chunk_mut::<NONCE_LEN>()?;

@@ -3,22 +3,22 @@
 use std::path::Path;
 
 use z4_proto::v1::{BackupShard, BeginBackupResponse, ReadBackupResponse};
-use z4_types::Life;
+use z4_types::ClusterIncarnation;
 
 use super::*;
 use crate::manifest::MANIFEST;
 
 const CLUSTER: &str = "0123456789abcdef0123456789abcdef";
-const LIFE: Life = Life(1);
+const LIFE: ClusterIncarnation = ClusterIncarnation(1);
 
-fn place(folder: &Path) -> Place {
-    Place::open(folder.to_str().unwrap(), true).unwrap()
+fn place(folder: &Path) -> BackupLocation {
+    BackupLocation::open(folder.to_str().unwrap(), true).unwrap()
 }
 
 async fn create(
-    place: &Place,
-    key: Option<&Key>,
-    life: Life,
+    place: &BackupLocation,
+    key: Option<&EncryptionKey>,
+    life: ClusterIncarnation,
     at_ms: u64,
     fails: bool,
 ) -> Result<Backup, Failure> {
@@ -41,7 +41,7 @@ async fn create(
     Backup::create(place, key, RATE_DEFAULT, &frozen, read, drop).await
 }
 
-async fn verify(place: &Place, key: Option<&Key>) -> Result<Vec<u8>, String> {
+async fn verify(place: &BackupLocation, key: Option<&EncryptionKey>) -> Result<Vec<u8>, String> {
     let (backup, mut all) =
         (Backup::find(place.clone(), key, None).await.map_err(|error| error.to_string())?, Vec::new());
     for part in backup.manifest.parts() {
@@ -55,7 +55,7 @@ async fn every_flipped_byte_and_missing_file_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
     let keys = ["a", "b"].map(|name| {
         std::fs::write(folder.path().join(name), name.repeat(32)).unwrap();
-        Key::read(&folder.path().join(name)).unwrap()
+        EncryptionKey::read(&folder.path().join(name)).unwrap()
     });
     for (at, key) in [(1, None), (2, Some(&keys[0]))] {
         let own = create(&place(folder.path()), key, LIFE, at, false).await.unwrap().place;
@@ -89,9 +89,13 @@ async fn a_name_cannot_lead_out_of_the_backup() {
 async fn only_older_complete_backups_of_the_same_life_count_for_the_retention() {
     let folder = tempfile::tempdir().unwrap();
     let place = place(folder.path());
-    for (at, life, fails) in
-        [(1, Life(2), false), (2, LIFE, true), (3, LIFE, false), (4, LIFE, false), (5, LIFE, true)]
-    {
+    for (at, life, fails) in [
+        (1, ClusterIncarnation(2), false),
+        (2, LIFE, true),
+        (3, LIFE, false),
+        (4, LIFE, false),
+        (5, LIFE, true),
+    ] {
         assert_eq!(create(&place, None, life, at, fails).await.is_err(), fails);
     }
     for wrong_time in [8_000, 9_000] {
@@ -111,7 +115,7 @@ async fn only_older_complete_backups_of_the_same_life_count_for_the_retention() 
 async fn somebody_has_to_choose_between_lives() {
     let folder = tempfile::tempdir().unwrap();
     let place = place(folder.path());
-    for (at, life) in [(1, LIFE), (2, LIFE), (3, Life(2))] {
+    for (at, life) in [(1, LIFE), (2, LIFE), (3, ClusterIncarnation(2))] {
         create(&place, None, life, at, false).await.unwrap();
     }
 
@@ -119,5 +123,7 @@ async fn somebody_has_to_choose_between_lives() {
         async |life| Backup::find(place.clone(), None, life).await.map(|backup| backup.manifest.at.0);
     assert!(time_of(None).await.unwrap_err().to_string().contains("several clusters or lives"));
     assert_eq!(time_of(Some(LIFE)).await.unwrap(), 2);
-    assert!(time_of(Some(Life(3))).await.unwrap_err().to_string().contains("no backup of life"));
+    assert!(
+        time_of(Some(ClusterIncarnation(3))).await.unwrap_err().to_string().contains("no backup of life")
+    );
 }

@@ -15,7 +15,7 @@ use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
 use crate::call::Idempotency;
 use crate::channel::Channel;
 use crate::endpoints::RouteKey;
-use crate::{AccessChanged, Client, Error, Grant, Kind, NewUser, Quota, Role, User, UserRole, WhoAmI};
+use crate::{AccessChanged, Client, Error, ErrorKind, Grant, NewUser, Quota, Role, User, UserRole, WhoAmI};
 
 fn access(channel: Channel) -> AccessClient<Channel> {
     AccessClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -28,7 +28,7 @@ fn require_expiry(changed: AccessChanged) -> Result<AccessChanged, Error> {
     }
     let what = "this host is too old for tokens that expire. The token that it has made was thrown away, so nobody \
                 can use it; revoke it, and make another one after the upgrade";
-    Err(Error::new(Kind::Conflict, reason::UPGRADE_NEEDED, what))
+    Err(Error::new(ErrorKind::Conflict, reason::UPGRADE_NEEDED, what))
 }
 
 impl Client {
@@ -107,7 +107,7 @@ impl Client {
         lifetime: Option<Duration>,
         access_key: bool,
     ) -> Result<AccessChanged, Error> {
-        let too_long = |_| Error::new(Kind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
+        let too_long = |_| Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, "the lifetime is too long");
         let expires_in = lifetime.map(TryInto::try_into).transpose().map_err(too_long)?;
         let request = v1::CreateTokenRequest { user: user.into(), expires_in, access_key };
         let send = |c, r| async move { access(c).create_token(r).await };
@@ -139,7 +139,7 @@ impl Client {
         if changed.access_key_id.is_empty() {
             let what =
                 "this host is too old for access keys, and has made a plain token; revoke that, and upgrade";
-            return Err(Error::new(Kind::Conflict, reason::UPGRADE_NEEDED, what));
+            return Err(Error::new(ErrorKind::Conflict, reason::UPGRADE_NEEDED, what));
         }
         Ok(changed)
     }

@@ -28,7 +28,7 @@ use tonic::{Request, Response, Status};
 use z4_proto::convert::task_bytes;
 use z4_proto::status::FailureExt as _;
 use z4_proto::{reason, v1};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::batches::{Answer, Batch, Lane, Member, Together};
 use crate::channel::{Channel, TIMER_GRACE, tasks};
@@ -183,7 +183,8 @@ fn answers(count: usize, reply: Result<v1::BatchCreateTasksResponse, Status>) ->
 /// Returns whether nothing was done, and a task may get another answer if it is sent alone. A quota can have room for
 /// some of the tasks, and a mistake is described by its place in the request.
 fn differs_alone(failure: &Failure) -> bool {
-    matches!(failure.kind, Kind::Invalid | Kind::Unsupported) || failure.reason == reason::QUOTA_EXCEEDED
+    matches!(failure.kind, ErrorKind::Invalid | ErrorKind::Unsupported)
+        || failure.reason == reason::QUOTA_EXCEEDED
 }
 
 #[cfg(test)]

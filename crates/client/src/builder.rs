@@ -9,9 +9,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use z4_net::{ClientTls, Source};
+use z4_net::{ClientTls, SecretSource};
 use z4_proto::reason;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::call::{Rules, SPAN_MAX};
 use crate::channel::Login;
@@ -31,7 +31,7 @@ pub struct ClientBuilder {
     /// The error is that of an address which is a wrong URL.
     url: Result<Url, Error>,
     /// It counts before the token of the URL.
-    token: Option<Source>,
+    token: Option<SecretSource>,
     tls: Option<ClientTls>,
     rules: Rules,
 }
@@ -68,7 +68,7 @@ impl ClientBuilder {
             }
         };
         url.token = variable("Z4_TOKEN").or(url.token);
-        let file = |name| variable(name).map(|path| Source::File(path.into()));
+        let file = |name| variable(name).map(|path| SecretSource::File(path.into()));
         let certificate = match (file("Z4_CERT_FILE"), file("Z4_KEY_FILE")) {
             (Some(_), None) | (None, Some(_)) => {
                 return Err(invalid("set both Z4_CERT_FILE and Z4_KEY_FILE, or neither"));
@@ -99,14 +99,14 @@ impl ClientBuilder {
     /// Logs in with a token, in place of that in the URL. The client then speaks TLS. If you name no CA, it trusts
     /// those of the system.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.token = Some(Source::Text(token.into()));
+        self.token = Some(SecretSource::Text(token.into()));
         self
     }
 
     /// Does the same with the token in a file, such as that of a Kubernetes service account. The file is read again
     /// about once a second, so the token can be replaced before it expires.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.token = Some(Source::File(path.into()));
+        self.token = Some(SecretSource::File(path.into()));
         self
     }
 
@@ -129,7 +129,7 @@ impl ClientBuilder {
     /// `Invalid` if an address is not `host:port`, there is none, or the token or a file for TLS cannot be used.
     pub fn build(self) -> Result<Client, Error> {
         let Url { addresses, token, ca_hashes } = self.url?;
-        let token = self.token.or(token.map(Source::Text));
+        let token = self.token.or(token.map(SecretSource::Text));
         let login = if self.tls.is_some() || token.is_some() || !ca_hashes.is_empty() {
             let mut tls = self.tls.unwrap_or_default();
             tls.hashes.extend(ca_hashes);
@@ -188,7 +188,7 @@ fn joined(addresses: impl Iterator<Item = String>) -> Result<Url, Error> {
 }
 
 fn invalid(what: &str) -> Error {
-    Error::new(Kind::Invalid, reason::FIELD_INVALID, what)
+    Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, what)
 }
 
 #[cfg(test)]

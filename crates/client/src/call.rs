@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 use z4_proto::reason;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::backoff::Backoff;
@@ -85,8 +85,8 @@ impl Idempotency {
 
     fn allows(self, error: &Error) -> bool {
         match error.kind() {
-            Kind::Unavailable | Kind::Overloaded => true,
-            Kind::OutcomeUnknown => self != Self::IfNotDone,
+            ErrorKind::Unavailable | ErrorKind::Overloaded => true,
+            ErrorKind::OutcomeUnknown => self != Self::IfNotDone,
             _ => false,
         }
     }
@@ -176,7 +176,7 @@ async fn retry<'a>(
             Some(earlier) => in_doubt(earlier, &error),
             None => error,
         };
-        if error.kind() == Kind::OutcomeUnknown && doubt.is_none() {
+        if error.kind() == ErrorKind::OutcomeUnknown && doubt.is_none() {
             doubt = Some(error.clone());
         }
         if led && hops < HOPS_MAX {
@@ -223,7 +223,7 @@ pub(crate) fn learn(endpoints: &Endpoints, route_key: RouteKey<'_>, address: &st
         endpoints.pass_over(address);
     } else if error.blames_host() {
         endpoints.failed(address);
-    } else if error.kind() == Kind::Unavailable {
+    } else if error.kind() == ErrorKind::Unavailable {
         endpoints.forget(route_key);
     }
     false
@@ -234,14 +234,14 @@ pub(crate) fn deadline(address: &str, timeout: Duration, idempotency: Idempotenc
     // For a read, this makes no difference.
     let doubt = if idempotency.minds_doubt() { "; it may have done it" } else { "" };
     let what = format!("{address} did not answer within {timeout:?}{doubt}");
-    Error::new(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
+    Error::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
 
 /// Returns the error of an attempt that was not answered in time. `told` is the error of the attempt before it, if
 /// that was answered. It is added to the message, because it says more than a timeout.
 fn late(error: Error, told: Option<&Error>) -> Error {
     match told {
-        Some(told) if told.kind() != Kind::OutcomeUnknown => {
+        Some(told) if told.kind() != ErrorKind::OutcomeUnknown => {
             let what = format!("{}; the attempt before that failed: {}", error.message(), told.message());
             Error::new(error.kind(), reason::DEADLINE_EXCEEDED, what)
         }
@@ -252,12 +252,12 @@ fn late(error: Error, told: Option<&Error>) -> Error {
 /// Returns the error of a repeated attempt if the outcome of an earlier attempt is unknown. It must not say that
 /// nothing was done.
 pub(crate) fn in_doubt(earlier: &Error, error: &Error) -> Error {
-    if error.kind() == Kind::OutcomeUnknown {
+    if error.kind() == ErrorKind::OutcomeUnknown {
         return error.clone();
     }
     let what =
         format!("an earlier attempt may have done it: {}; then: {}", earlier.message(), error.message());
-    Error::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what).after(error.retry_after())
+    Error::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what).after(error.retry_after())
 }
 
 /// Adds to the error of a connection which address failed and what the likely cause is. Most often it is a wrong port.
@@ -285,7 +285,7 @@ pub(crate) fn named(error: Error, address: &str) -> Error {
     // A gateway may have passed the call on before it failed with a page of its own.
     if FOREIGN.iter().any(|words| said.contains(words)) && !said.contains("status: 5") {
         let what = format!("{address} does not speak z4's gRPC API: is it {CLIENT_PORT}? It said: {said}");
-        return Error::new(Kind::Unavailable, reason::UNREACHABLE, what);
+        return Error::new(ErrorKind::Unavailable, reason::UNREACHABLE, what);
     }
     let what = format!("{address} broke the connection: it has stopped, or is not {CLIENT_PORT} ({said})");
     Error::new(error.kind(), reason::OUTCOME_UNKNOWN, what)
@@ -310,7 +310,7 @@ mod tests {
         let id = |call: &crate::fake::Create| call.request.task.clone().unwrap_or_default().request_id;
         let request_id = id(&first);
         assert_eq!(request_id.len(), 32);
-        let failure = Failure::new(Kind::Unavailable, reason::NO_LEADER, "election");
+        let failure = Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election");
         first.answer(Err(failure.with_retry_after(Duration::from_millis(1)).to_status()));
         let second = fake.creates.recv().await.expect("the server runs");
         assert_eq!(id(&second), request_id);
@@ -331,7 +331,7 @@ mod tests {
         let done = || v1::CreateTaskResponse { id: TaskId(7).to_string(), ..Default::default() };
 
         let first = create("mail");
-        let refusal = Failure::new(Kind::Unavailable, reason::NOT_LEADER, "not me")
+        let refusal = Failure::new(ErrorKind::Unavailable, reason::NOT_LEADER, "not me")
             .with_leader("b", leader.address.as_str())
             // Without the name of the leader, the client would wait for an hour.
             .with_retry_after(Duration::from_secs(3_600));
@@ -366,7 +366,7 @@ mod tests {
                 // This takes no time, but the answer is not there at once, like every answer that comes over a socket.
                 tokio::task::yield_now().await;
                 Err::<Response<()>, _>(
-                    Failure::new(Kind::Unavailable, reason::NO_LEADER, "election").to_status(),
+                    Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election").to_status(),
                 )
             };
             let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), refuse)
@@ -374,7 +374,7 @@ mod tests {
                 .expect_err("refused");
             assert_eq!(
                 (error.kind(), error.reason()),
-                (Kind::Unavailable, reason::NO_LEADER),
+                (ErrorKind::Unavailable, reason::NO_LEADER),
                 "round {round}"
             );
         }
@@ -391,9 +391,9 @@ mod tests {
             async move {
                 tokio::task::yield_now().await;
                 let failure = if first {
-                    Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "the leader has changed")
+                    Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "the leader has changed")
                 } else {
-                    Failure::new(Kind::Unavailable, reason::NO_LEADER, "election")
+                    Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election")
                 };
                 Err::<Response<()>, _>(failure.to_status())
             }
@@ -401,7 +401,7 @@ mod tests {
         let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer)
             .await
             .expect_err("refused");
-        assert_eq!((error.kind(), error.reason()), (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN));
+        assert_eq!((error.kind(), error.reason()), (ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN));
         assert!(error.message().contains("the leader has changed") && error.message().contains("election"));
         assert!(attempts.into_inner() > 1);
     }
@@ -417,14 +417,15 @@ mod tests {
                 if !first {
                     std::future::pending::<()>().await;
                 }
-                let failure = Failure::new(Kind::Unavailable, reason::PEER_FAILED, "nobody speaks there");
+                let failure =
+                    Failure::new(ErrorKind::Unavailable, reason::PEER_FAILED, "nobody speaks there");
                 Err::<Response<()>, _>(failure.to_status())
             }
         };
         let error = call(&endpoints, rules, RouteKey::Nothing, Idempotency::Always, (), answer)
             .await
             .expect_err("no answer");
-        assert_eq!((error.kind(), error.reason()), (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED));
+        assert_eq!((error.kind(), error.reason()), (ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED));
         assert!(error.message().contains("the attempt before that failed: nobody speaks there"), "{error}");
     }
 
@@ -446,7 +447,7 @@ mod tests {
                 };
                 // The server does the same: see `deadline.rs` of its gRPC door.
                 sleep(told - (told / 10).min(Duration::from_millis(100))).await;
-                let failure = Failure::new(Kind::Unavailable, reason::NO_LEADER, "no leader");
+                let failure = Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "no leader");
                 Err::<Response<()>, _>(failure.with_retry_after(Duration::from_millis(200)).to_status())
             };
             let rules = Rules { timeout, fail_fast: false };
@@ -466,8 +467,9 @@ mod tests {
             let _create = tokio::spawn(async move { client.create("q", NewTask::new("x")).await });
             let asked = cut_off.creates.recv().await.expect("the server runs");
             if !is_silent {
-                asked
-                    .answer(Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, "no leader").to_status()));
+                asked.answer(Err(
+                    Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "no leader").to_status()
+                ));
             }
             other.creates.recv().await.expect("the push goes on");
         }
@@ -505,7 +507,7 @@ mod tests {
         let answer = |_: Channel, _: Request<()>| {
             let first = attempts.fetch_add(1, std::sync::atomic::Ordering::Relaxed) == 0;
             async move {
-                let draining = Failure::new(Kind::Unavailable, reason::DRAINING, "stopping");
+                let draining = Failure::new(ErrorKind::Unavailable, reason::DRAINING, "stopping");
                 match first {
                     true => Err(draining.with_retry_after(Duration::from_secs(1)).to_status()),
                     false => Ok(Response::new(())),
@@ -537,7 +539,7 @@ mod tests {
             if z4_testkit::checks_latency() || !was_cut_short {
                 assert_eq!(
                     (error.kind(), error.reason()),
-                    (Kind::Unavailable, reason::UNREACHABLE),
+                    (ErrorKind::Unavailable, reason::UNREACHABLE),
                     "{error}"
                 );
             }
@@ -552,7 +554,7 @@ mod tests {
             let answer = |_: Channel, _: Request<()>| {
                 let is_up = endpoints.to(RouteKey::Nothing).0 == "b:1";
                 let reason = if is_up { reason::NO_LEADER } else { reason::UNREACHABLE };
-                async move { Err::<Response<()>, _>(Failure::new(Kind::Unavailable, reason, "").to_status()) }
+                async move { Err::<Response<()>, _>(Failure::new(ErrorKind::Unavailable, reason, "").to_status()) }
             };
 
             let rules = Rules { timeout: Duration::from_millis(ms), fail_fast };
@@ -566,7 +568,7 @@ mod tests {
     async fn a_slow_handshake_is_tried_again_even_with_fail_fast() {
         let starting = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback");
         let address = starting.local_addr().expect("bound").to_string();
-        let hashes = vec![z4_net::Secret::generate().ca_hash()];
+        let hashes = vec![z4_net::ClusterSecret::generate().ca_hash()];
         let builder = Client::builder([address]).tls(z4_net::ClientTls { hashes, ..Default::default() });
         let client = builder.timeout(Duration::from_secs(600)).fail_fast(true).build().expect("address");
 
@@ -608,7 +610,7 @@ mod tests {
         let error = client.ping().await.expect_err("nobody answers");
         assert_eq!(
             (error.kind(), error.reason()),
-            (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
+            (ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
             "{error}"
         );
         assert!(
@@ -624,14 +626,14 @@ mod tests {
     #[test]
     fn the_error_for_a_wrong_port_gives_the_likely_cause() {
         let error = |kind, reason, said: &str| named(Error::new(kind, reason, said), "h:2112");
-        let unknown = |said| error(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, said);
+        let unknown = |said| error(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, said);
         let http = unknown("protocol error: invalid compression flag: 104, status: 404 Not Found");
-        assert_eq!((http.kind(), http.reason()), (Kind::Unavailable, reason::UNREACHABLE));
+        assert_eq!((http.kind(), http.reason()), (ErrorKind::Unavailable, reason::UNREACHABLE));
         assert!(http.message().starts_with("h:2112 does not speak z4's gRPC API"), "{http}");
         let gateway = unknown("protocol error: invalid compression flag: 60, status: 504");
-        assert_eq!(gateway.kind(), Kind::OutcomeUnknown, "it may have passed the call on");
+        assert_eq!(gateway.kind(), ErrorKind::OutcomeUnknown, "it may have passed the call on");
         let broken = unknown("transport error: connection closed");
-        assert_eq!(broken.kind(), Kind::OutcomeUnknown);
+        assert_eq!(broken.kind(), ErrorKind::OutcomeUnknown);
         assert!(broken.message().contains("h:2112 broke the connection"), "{broken}");
         let passed_on = "the call was passed on to the leader, host b at h:1: transport error";
         assert_eq!(unknown(passed_on).message(), passed_on);

@@ -15,7 +15,7 @@ use z4_proto::MESSAGE_BYTES_MAX;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1::admin_client::AdminClient;
 use z4_proto::{reason, v1};
-use z4_types::{Kind, Millis, TaskId};
+use z4_types::{ErrorKind, Millis, TaskId};
 
 use crate::call::{Idempotency, Rules, SPAN_MAX, call};
 use crate::channel::Channel;
@@ -168,7 +168,7 @@ pub(crate) fn services(info: &Info) -> impl Iterator<Item = &str> {
 }
 
 pub(crate) fn incomplete(what: &str) -> Error {
-    Error::new(Kind::Internal, reason::INTERNAL, format!("the server's answer has no {what}"))
+    Error::new(ErrorKind::Internal, reason::INTERNAL, format!("the server's answer has no {what}"))
 }
 
 /// Returns one result for each item of a batch: the item, or its failure.
@@ -548,7 +548,7 @@ impl Client {
     /// Returns the life of the cluster that this client met first, or `None` if no host has answered yet. The client
     /// talks only to that cluster, and to one that was restored from its backups.
     #[must_use]
-    pub fn life(&self) -> Option<crate::Life> {
+    pub fn life(&self) -> Option<crate::ClusterIncarnation> {
         self.inner.endpoints.life()
     }
 
@@ -600,7 +600,7 @@ impl Client {
                 ServingStatus::NotServing => Health::NotServing,
                 ServingStatus::Unknown | ServingStatus::ServiceUnknown => Health::Unknown,
             }),
-            Err(error) if error.kind() == Kind::NotFound => Ok(Health::Unknown),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Health::Unknown),
             Err(error) => Err(error),
         }
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Streaming;
 use z4_proto::{reason, v1};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::backoff::Backoff;
 use crate::call::{Idempotency, deadline};
@@ -95,8 +95,9 @@ impl ClusterWatch {
                 none.insert((address.to_owned(), opened.into_inner()))
             }
         };
-        let ended =
-            || Error::new(Kind::Unavailable, reason::DRAINING, format!("{address} has ended the stream"));
+        let ended = || {
+            Error::new(ErrorKind::Unavailable, reason::DRAINING, format!("{address} has ended the stream"))
+        };
         let batch = stream.message().await?.ok_or_else(ended)?;
         (self.after, self.began) = (Some(batch.last), true);
         self.client.look_around();

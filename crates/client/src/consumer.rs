@@ -39,7 +39,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use z4_proto::{convert, reason};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX};
 
 use crate::call::SPAN_MAX;
@@ -271,7 +271,11 @@ impl Consumer {
         let result = driver.await;
         drop(stop);
         result.unwrap_or_else(|panic| {
-            Err(Error::new(Kind::Internal, reason::INTERNAL, format!("the consumer's driver ended: {panic}")))
+            Err(Error::new(
+                ErrorKind::Internal,
+                reason::INTERNAL,
+                format!("the consumer's driver ended: {panic}"),
+            ))
         })
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::OnceCell;
 use tokio::time::Instant;
 use tonic::transport::Endpoint;
 use z4_proto::reason;
-use z4_types::{BucketId, Kind, Life, ShardId, TaskId};
+use z4_types::{BucketId, ClusterIncarnation, ErrorKind, ShardId, TaskId};
 
 use crate::Error;
 use crate::channel::{Channel, Cluster, Login};
@@ -134,11 +134,11 @@ impl Address {
         if text.contains('@') || z4_net::is_secret(text) {
             let what =
                 "an address has a token or a secret in it; give host:port, or a URL that begins with z4://";
-            return Err(Error::new(Kind::Invalid, reason::FIELD_INVALID, what));
+            return Err(Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, what));
         }
         let bad = |why: String| {
             Error::new(
-                Kind::Invalid,
+                ErrorKind::Invalid,
                 reason::FIELD_INVALID,
                 format!("address {text:?}: {why}; give host:port"),
             )
@@ -215,7 +215,7 @@ impl Endpoints {
         let list = addresses.iter().map(|text| Address::parse(text)).collect::<Result<Vec<_>, _>>()?;
         if list.is_empty() {
             let what = "no address was given; give at least one host:port";
-            return Err(Error::new(Kind::Invalid, reason::FIELD_MISSING, what));
+            return Err(Error::new(ErrorKind::Invalid, reason::FIELD_MISSING, what));
         }
         let (leaders, look_at) = (HashMap::new(), Instant::now());
         Ok(Self {
@@ -239,7 +239,7 @@ impl Endpoints {
     /// because it is stopping, and we know other hosts, we do not have to wait. Nor do we wait for an election: the
     /// next host does that for us, and knows when it is over.
     pub(crate) fn asked_to_wait(&self, error: &Error) -> Option<Duration> {
-        let of_itself = error.blames_host() && error.kind() == Kind::Unavailable;
+        let of_itself = error.blames_host() && error.kind() == ErrorKind::Unavailable;
         let may_find_room = error.reason() == reason::HOST_FULL && {
             let state = self.state.lock();
             state.usable(state.current, Instant::now())
@@ -284,8 +284,8 @@ impl Endpoints {
         }
     }
 
-    pub(crate) fn life(&self) -> Option<Life> {
-        Life::at_end_of(self.cluster.get()?.to_str().ok()?)
+    pub(crate) fn life(&self) -> Option<ClusterIncarnation> {
+        ClusterIncarnation::at_end_of(self.cluster.get()?.to_str().ok()?)
     }
 
     fn channel_to(&self, route_key: RouteKey<'_>, steady: bool) -> (String, Channel) {
@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(text("[::1]"), Ok("[::1]:6355".to_owned()));
         assert_eq!(text("[::1]:80"), Ok("[::1]:80".to_owned()));
         for bad in ["", "a b", "host:", "host:99999", "host:x", "ftp://x", "host:1/path", "::1:x"] {
-            assert_eq!(text(bad), Err(Kind::Invalid), "{bad:?}");
+            assert_eq!(text(bad), Err(ErrorKind::Invalid), "{bad:?}");
         }
     }
 

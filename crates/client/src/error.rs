@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, FailureDetail, Kind, TaskId};
+use z4_types::{ErrorKind, Failure, FailureDetail, TaskId};
 
 use crate::call::SPAN_MAX;
 use crate::tls::TLS_FAILED;
@@ -15,7 +15,7 @@ use crate::tls::TLS_FAILED;
 pub struct Error(Failure);
 
 impl Error {
-    pub(crate) fn new(kind: Kind, reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: ErrorKind, reason: &'static str, message: impl Into<String>) -> Self {
         Self(Failure::new(kind, reason, message))
     }
 
@@ -35,7 +35,7 @@ impl Error {
     /// Returns the error of a create request. If the task may have been created, it names the request id, with
     /// which a repeat creates no second task.
     pub(crate) fn of_create(mut self, request_id: &str) -> Self {
-        if self.0.kind == Kind::OutcomeUnknown {
+        if self.0.kind == ErrorKind::OutcomeUnknown {
             self.0
                 .message
                 .push_str(&format!("; to create it only once, try again with request id {request_id}"));
@@ -51,7 +51,7 @@ impl Error {
 
     /// Returns the kind of the error, which tells what the caller should do.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
 
@@ -94,13 +94,13 @@ impl Error {
     /// Returns whether the same call may succeed later. Repeating it is safe with the same request id.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        matches!(self.kind(), Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown)
+        matches!(self.kind(), ErrorKind::Unavailable | ErrorKind::Overloaded | ErrorKind::OutcomeUnknown)
     }
 
     /// Returns whether the client cannot log in, or its user lacks a right. It takes a person to change that.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
-        matches!(self.kind(), Kind::Unauthenticated | Kind::Denied)
+        matches!(self.kind(), ErrorKind::Unauthenticated | ErrorKind::Denied)
     }
 
     /// Returns whether the host is the problem, and not the request. Then another host may be able to answer.
@@ -116,7 +116,7 @@ impl Error {
             reason::NO_REPLICA,
             reason::DEADLINE_EXCEEDED,
         ];
-        self.kind() == Kind::OutcomeUnknown || host.contains(&self.reason())
+        self.kind() == ErrorKind::OutcomeUnknown || host.contains(&self.reason())
     }
 
     /// Returns whether the host has neither accepted nor refused a connection in time.
@@ -140,12 +140,15 @@ impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
         let causes = || std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
         if causes().any(is_connect_timeout) {
-            let failure = Failure::new(Kind::Unavailable, reason::UNREACHABLE, "connecting has timed out");
+            let failure =
+                Failure::new(ErrorKind::Unavailable, reason::UNREACHABLE, "connecting has timed out");
             return Self(failure.with_detail(FailureDetail::ConnectTimeout));
         }
 
         match causes().find_map(|cause| cause.downcast_ref()) {
-            Some(z4_net::Error::Untrusted(advice)) => Self::new(Kind::Unauthenticated, TLS_FAILED, advice),
+            Some(z4_net::Error::Untrusted(advice)) => {
+                Self::new(ErrorKind::Unauthenticated, TLS_FAILED, advice)
+            }
             _ => Self(Failure::from_status(&status)),
         }
     }

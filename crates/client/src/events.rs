@@ -15,7 +15,7 @@ use z4_proto::MESSAGE_BYTES_MAX;
 use z4_proto::convert;
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::{reason, v1};
-use z4_types::{Kind, Millis, TaskId, Token};
+use z4_types::{ErrorKind, LeaseToken, Millis, TaskId};
 
 use crate::backoff::Backoff;
 use crate::call::{Idempotency, deadline, learn};
@@ -99,7 +99,7 @@ pub struct Event {
     /// The name of the consumer that has leased the task.
     pub consumer: Option<String>,
     /// The token of the lease that began or ended.
-    pub token: Option<Token>,
+    pub token: Option<LeaseToken>,
     /// How often the task was delivered so far. Only set if the event is that a consumer has leased the task.
     pub deliveries: Option<u32>,
     /// How often the task has failed so far. Only set if the event is a failure.
@@ -128,7 +128,7 @@ impl Event {
             group: text(pb.group),
             key: text(pb.key),
             consumer: text(pb.consumer),
-            token: Some(Token(pb.lease_token)).filter(|token| token.0 > 0),
+            token: Some(LeaseToken(pb.lease_token)).filter(|token| token.0 > 0),
             deliveries: count(pb.deliveries),
             failures: count(pb.failures),
             lease_until: time(pb.lease_until)?,
@@ -296,7 +296,7 @@ impl EventStream {
             Ok(Ok(Some(message))) => message,
             Ok(Ok(None)) => {
                 let what = format!("{address} has ended the stream of events");
-                return Err(failed(Error::new(Kind::Unavailable, reason::DRAINING, what)));
+                return Err(failed(Error::new(ErrorKind::Unavailable, reason::DRAINING, what)));
             }
             Ok(Err(status)) => return Err(failed(status.into())),
             Err(_) => return Err(failed(deadline(&address, silence, Idempotency::Always))),

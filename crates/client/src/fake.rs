@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
-use z4_proto::partial::PartialTasks;
+use z4_proto::partial::PartialTasksService;
 use z4_proto::v1;
 use z4_proto::v1::tasks_server::TasksServer;
 
@@ -131,7 +131,7 @@ async fn unary<Req, Rep>(
 }
 
 #[tonic::async_trait]
-impl PartialTasks for Service {
+impl PartialTasksService for Service {
     type PushStream = Replies<v1::PushReply>;
     type PullStream = Replies<v1::PullReply>;
 

@@ -20,7 +20,7 @@ use z4_proto::etcd::kv_client::KvClient;
 use z4_proto::etcd::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use z4_proto::status::FailureExt as _;
 use z4_proto::{KV_REQUEST_ID, reason};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::call::Idempotency;
 use crate::channel::Channel;
@@ -95,24 +95,28 @@ fn translated(status: Status) -> Status {
         "no leader" => {
             let what =
                 "the key-value store has no leader; `z4t status` says why, and stale reads may still work";
-            (Kind::Unavailable, reason::NO_LEADER, what)
+            (ErrorKind::Unavailable, reason::NO_LEADER, what)
         }
-        "server stopped" => (Kind::Unavailable, reason::DRAINING, "the host is stopping; use another one"),
+        "server stopped" => {
+            (ErrorKind::Unavailable, reason::DRAINING, "the host is stopping; use another one")
+        }
         "mvcc: database space exceeded" => {
-            (Kind::Overloaded, reason::DISK_FULL, "the disk is full; delete keys or free some space")
+            (ErrorKind::Overloaded, reason::DISK_FULL, "the disk is full; delete keys or free some space")
         }
         "mvcc: required revision has been compacted" => (
-            Kind::Conflict,
+            ErrorKind::Conflict,
             reason::REVISION_COMPACTED,
             "this revision is not kept any more; read a newer one",
         ),
-        "user name is empty" => (Kind::Unauthenticated, reason::UNAUTHENTICATED, own),
-        "invalid auth token" => (Kind::Unauthenticated, reason::LOGIN_FAILED, own),
-        "permission denied" => (Kind::Denied, reason::PERMISSION_DENIED, own),
+        "user name is empty" => (ErrorKind::Unauthenticated, reason::UNAUTHENTICATED, own),
+        "invalid auth token" => (ErrorKind::Unauthenticated, reason::LOGIN_FAILED, own),
+        "permission denied" => (ErrorKind::Denied, reason::PERMISSION_DENIED, own),
         "too many requests" => return status,
         // etcd has only the two errors above with this code. Any other one is z4's own: the answer is too large.
-        text if status.code() == Code::ResourceExhausted => (Kind::Invalid, reason::BATCH_TOO_LARGE, text),
-        text if status.code() == Code::InvalidArgument => (Kind::Invalid, reason::FIELD_INVALID, text),
+        text if status.code() == Code::ResourceExhausted => {
+            (ErrorKind::Invalid, reason::BATCH_TOO_LARGE, text)
+        }
+        text if status.code() == Code::InvalidArgument => (ErrorKind::Invalid, reason::FIELD_INVALID, text),
         _ => return status,
     };
     Failure::new(kind, reason, text).to_status()

@@ -119,7 +119,7 @@ pub use tls::TLS_FAILED;
 pub use url::Url;
 pub use wait::Waited;
 
-pub use z4_net::{CaHash, ClientTls, Secret, Source};
+pub use z4_net::{CaHash, ClientTls, ClusterSecret, SecretSource};
 pub use z4_proto::v1::shard_verdict::Result as Verified;
 pub use z4_proto::v1::{
     AccessChanged, CreateUserRequest as NewUser, Grant, Quota, Role, Target, TokenInfo, User, UserRole,
@@ -148,5 +148,12 @@ pub use z4_proto::v1::{
     ShardVerdict,
 };
 pub use z4_proto::v1::{OverlapPolicy, Schedule, ScheduleCounts, ScheduleStatus, SlotFate, SlotRecord};
-pub use z4_types::{Kind, Life, Millis, TaskId, Token};
+pub use z4_types::{ClusterIncarnation, ErrorKind, LeaseToken, Millis, TaskId};
 pub use z4_worker::{Care, Stop};
+
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::{
+    ClusterIncarnation as Life, ClusterSecret as Secret, ErrorKind as Kind, LeaseToken as Token,
+    SecretSource as Source,
+};

@@ -34,7 +34,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use z4_proto::{convert, reason};
 use z4_types::limits::{BATCH_BYTES_MAX, BATCH_TASKS_MAX};
-use z4_types::{Kind, TaskId};
+use z4_types::{ErrorKind, TaskId};
 
 use crate::call::SPAN_MAX;
 use crate::trace::Sending;
@@ -238,7 +238,7 @@ impl Producer {
         match timeout_at(since + self.timeout, budget.acquire_many_owned(blocks)).await {
             Ok(permit) => permit.map_err(|_| gone()),
             Err(_) => Err(Error::new(
-                Kind::Overloaded,
+                ErrorKind::Overloaded,
                 reason::OVERLOADED,
                 format!("the producer's buffer stayed full for {:?}; push less, or later", self.timeout),
             )),
@@ -248,7 +248,7 @@ impl Producer {
 
 fn gone() -> Error {
     let what = "the producer's runtime has shut down; the push may have been sent";
-    Error::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
+    Error::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
 }
 
 #[cfg(test)]

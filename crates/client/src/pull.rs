@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use z4_proto::v1::{self, pull_reply, pull_request};
 use z4_proto::{convert, reason};
 use z4_types::limits::CONSUMER_NAME_BYTES_MAX;
-use z4_types::{Kind, TaskId, Token};
+use z4_types::{ErrorKind, LeaseToken, TaskId};
 
 use crate::call::{HOPS_MAX, Idempotency, deadline, learn};
 use crate::client::tasks;
@@ -58,7 +58,7 @@ pub struct Pull {
     pub id: String,
     /// For a consumer that reconnects: the leases that it knows of. The server gives back the tasks of all its
     /// other leases, because they were lost on their way. `None` to keep all leases.
-    pub held: Option<Vec<Token>>,
+    pub held: Option<Vec<LeaseToken>>,
     /// Whether leases stay valid when the stream ends. This is for consumers that disconnect and settle later.
     pub keep_leases: bool,
     /// Whether you follow [`Task::care`], [`PullStream::take_revoked`] and [`PullStream::take_paused`]. In return,
@@ -151,7 +151,7 @@ pub struct PullStream {
     /// How many more tasks we can ask for, if the total is limited.
     left: u64,
     refused: Vec<(TaskId, Error)>,
-    revoked: Vec<(Token, Stop)>,
+    revoked: Vec<(LeaseToken, Stop)>,
     paused: bool,
     confirmed: u64,
     next_seq: u64,
@@ -261,7 +261,7 @@ impl PullStream {
 
     /// Returns the leases of a managed stream that the server has ended since the last call, as far as its messages
     /// were read. Do not begin their tasks. Settle them all the same, so that the stream asks for others.
-    pub fn take_revoked(&mut self) -> Vec<(Token, Stop)> {
+    pub fn take_revoked(&mut self) -> Vec<(LeaseToken, Stop)> {
         std::mem::take(&mut self.revoked)
     }
 
@@ -449,7 +449,7 @@ impl PullStream {
 }
 
 /// Returns the leases that the server has ended, and why.
-pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item = (Token, Stop)> {
+pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item = (LeaseToken, Stop)> {
     revoked.leases.iter().map(|lease| {
         let stop = match lease.reason() {
             v1::RevocationReason::Cancelled => Stop::Cancelled,
@@ -457,12 +457,12 @@ pub(crate) fn revocations(revoked: &pull_reply::Revoked) -> impl Iterator<Item =
             v1::RevocationReason::TimeLimit => Stop::TimeLimit,
             v1::RevocationReason::LeaseLost | v1::RevocationReason::Unspecified => Stop::LeaseLost,
         };
-        (Token(lease.token), stop)
+        (LeaseToken(lease.token), stop)
     })
 }
 
 pub(crate) fn over() -> Error {
-    Error::new(Kind::Unavailable, reason::DRAINING, "the server has ended the stream; open another")
+    Error::new(ErrorKind::Unavailable, reason::DRAINING, "the server has ended the stream; open another")
 }
 
 /// Returns the lease duration of a stream that was opened, or `asked` if the server does not say.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use z4_proto::v1::cluster_client::ClusterClient;
 use z4_proto::{MESSAGE_BYTES_MAX, reason, v1};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::call::Idempotency;
 use crate::channel::Channel;
@@ -169,7 +169,7 @@ impl Client {
         let request = v1::GetMovesRequest { host: host.into() };
         let send = |c, r| async move { cluster(c).get_moves(r).await };
         match self.call(RouteKey::Nothing, Idempotency::Always, request, send).await {
-            Err(error) if error.kind() == Kind::Unsupported => {}
+            Err(error) if error.kind() == ErrorKind::Unsupported => {}
             answer => return answer,
         }
 
@@ -309,10 +309,10 @@ fn stuck(shard: &ShardPlacement) -> Error {
         "shard {} makes no progress: {why}. The change is stored, and the cluster keeps trying",
         shard.name
     );
-    Error::new(Kind::Unavailable, reason::STILL_MOVING, what)
+    Error::new(ErrorKind::Unavailable, reason::STILL_MOVING, what)
 }
 
 fn absent(host: &str) -> Error {
     let what = format!("host {host} is a member, but does not answer; it gets its replicas when it is back");
-    Error::new(Kind::Unavailable, reason::STILL_MOVING, what)
+    Error::new(ErrorKind::Unavailable, reason::STILL_MOVING, what)
 }

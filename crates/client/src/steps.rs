@@ -8,7 +8,7 @@
 
 use z4_proto::v1::{self, steps_client::StepsClient};
 use z4_proto::{MESSAGE_BYTES_MAX, convert};
-use z4_types::{Kind, TaskId, labels};
+use z4_types::{ErrorKind, TaskId, labels};
 
 use crate::call::Idempotency;
 use crate::channel::Channel;
@@ -205,7 +205,7 @@ impl Client {
         if !dry_run {
             for error in self.send_back(&ids).await?.into_iter().filter_map(Result::err) {
                 match error.kind() {
-                    Kind::Conflict | Kind::NotFound => skipped += 1,
+                    ErrorKind::Conflict | ErrorKind::NotFound => skipped += 1,
                     _ => return Err(error),
                 }
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use z4_proto::convert;
 use z4_proto::v1::{self, AttemptOutcome, TaskState};
-use z4_types::{Millis, TaskId, Token, labels};
+use z4_types::{LeaseToken, Millis, TaskId, labels};
 
 use crate::task::pb_duration;
 use crate::{Error, NewTask, RetryPolicy};
@@ -58,7 +58,7 @@ pub struct StoredTask {
     /// For a leased task: the name of the consumer that holds it.
     pub consumer: Option<String>,
     /// For a leased task: the token of the lease.
-    pub token: Option<Token>,
+    pub token: Option<LeaseToken>,
     /// Why the task has failed the last time.
     pub last_error: Option<String>,
     /// A token for the current version of the task. It is another one after each change of the task.
@@ -174,7 +174,7 @@ impl StoredTask {
             next_try: optional(task.next_try, "task.next_try")?,
             lease_until: optional(task.lease_until, "task.lease_until")?,
             consumer: Some(task.consumer).filter(|name| !name.is_empty()),
-            token: Some(Token(task.token)).filter(|token| token.0 != 0),
+            token: Some(LeaseToken(task.token)).filter(|token| token.0 != 0),
             last_error: Some(task.last_error).filter(|text| !text.is_empty()),
             etag: task.etag,
             key: Some(task.key).filter(|key| !key.is_empty()),

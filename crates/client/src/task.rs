@@ -8,7 +8,7 @@ use bytes::Bytes;
 use z4_proto::convert::{self, timestamp};
 use z4_proto::v1;
 use z4_types::limits::{ATTEMPT_LOG_BYTES_MAX, REASON_BYTES_MAX, STACK_TRACE_BYTES_MAX};
-use z4_types::{Millis, TaskId, Token, cut_middle, labels};
+use z4_types::{LeaseToken, Millis, TaskId, cut_middle, labels};
 
 use crate::stored::{span, time};
 use crate::{Attempt, Care, Error, FollowUp};
@@ -297,7 +297,7 @@ pub struct Task {
     pub id: TaskId,
     /// The token of the lease. It grows with every delivery of the queue. So another system can use it as a fencing
     /// token, to refuse writes that belong to an older delivery.
-    pub token: Token,
+    pub token: LeaseToken,
     /// The name of the queue.
     pub queue: Arc<str>,
     /// The type of the task, if it has one.
@@ -351,7 +351,7 @@ impl Task {
     pub fn for_test(queue: &str, payload: impl Into<Bytes>) -> Self {
         Self {
             id: TaskId(1),
-            token: Token(1),
+            token: LeaseToken(1),
             queue: queue.into(),
             payload: payload.into(),
             metadata: BTreeMap::new(),
@@ -387,7 +387,7 @@ impl Task {
             time_limit: span(task.time_limit, "tasks.time_limit")?,
             attempt: Attempt::default(),
             id: convert::task_id(&task.id, "tasks.id")?,
-            token: Token(task.token),
+            token: LeaseToken(task.token),
             queue: Arc::clone(queue),
             payload: task.payload,
             metadata: task.metadata,
@@ -491,7 +491,7 @@ pub struct Settlement {
     /// The id of the task.
     pub id: TaskId,
     /// The token of the lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// What the consumer reports: that the task is done, has failed, is given back, or needs more time.
     pub verdict: Verdict,
     /// What is recorded about the attempt, if the task is done or has failed.
@@ -512,7 +512,7 @@ pub struct AttemptDetails {
 impl Settlement {
     /// Returns a settlement without details.
     #[must_use]
-    pub fn new(id: TaskId, token: Token, verdict: Verdict) -> Self {
+    pub fn new(id: TaskId, token: LeaseToken, verdict: Verdict) -> Self {
         Self { id, token, verdict, details: AttemptDetails::default() }
     }
 
@@ -610,9 +610,9 @@ pub(crate) fn pb_duration(span: Duration) -> z4_proto::Duration {
 }
 
 /// Rounds up to whole milliseconds.
-pub(crate) fn whole_millis(span: Duration) -> z4_types::Duration {
+pub(crate) fn whole_millis(span: Duration) -> z4_types::DurationMs {
     let ms = span.as_nanos().div_ceil(1_000_000);
-    z4_types::Duration(u64::try_from(ms).unwrap_or(u64::MAX))
+    z4_types::DurationMs(u64::try_from(ms).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

@@ -21,9 +21,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tonic::codegen::http::Uri;
 use tonic::codegen::{BoxFuture, Service};
 use z4_net::{ClientTls, Stream};
-use z4_proto::gather::Gather;
+use z4_proto::gather::CoalescingSocket;
 use z4_proto::reason;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::call::named;
@@ -54,7 +54,7 @@ impl Round {
         let mut error = named(error, address);
         if [TLS_FAILED, reason::TLS_REQUIRED].contains(&error.reason()) {
             endpoints.shun(address);
-            let unreachable = Error::new(Kind::Unavailable, reason::UNREACHABLE, error.message());
+            let unreachable = Error::new(ErrorKind::Unavailable, reason::UNREACHABLE, error.message());
             self.refusal.get_or_insert(std::mem::replace(&mut error, unreachable));
         } else if error.reason() != reason::UNREACHABLE {
             let leaderless =
@@ -94,7 +94,7 @@ impl Round {
 pub(crate) struct Dial(pub(crate) ClientTls);
 
 impl Service<Uri> for Dial {
-    type Response = TokioIo<Gather<Accepted>>;
+    type Response = TokioIo<CoalescingSocket<Accepted>>;
     type Error = z4_net::Error;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
@@ -120,7 +120,7 @@ impl Service<Uri> for Dial {
                     _ => z4_net::Error::Unreachable(error),
                 })?;
             }
-            Ok(TokioIo::new(Gather::new(accepted)))
+            Ok(TokioIo::new(CoalescingSocket::new(accepted)))
         })
     }
 }
@@ -207,13 +207,13 @@ mod tests {
         };
         let refused = "cannot use TLS with a:1: why".to_owned();
         assert_eq!(
-            fail(Kind::Unauthenticated, TLS_FAILED),
-            ("a:1".into(), Kind::Unavailable, refused.clone())
+            fail(ErrorKind::Unauthenticated, TLS_FAILED),
+            ("a:1".into(), ErrorKind::Unavailable, refused.clone())
         );
-        assert_eq!(fail(Kind::Unauthenticated, TLS_FAILED).0, "b:2");
+        assert_eq!(fail(ErrorKind::Unauthenticated, TLS_FAILED).0, "b:2");
         assert_eq!(
-            fail(Kind::Unavailable, reason::UNREACHABLE),
-            ("c:3".into(), Kind::Unauthenticated, refused)
+            fail(ErrorKind::Unavailable, reason::UNREACHABLE),
+            ("c:3".into(), ErrorKind::Unauthenticated, refused)
         );
     }
 }

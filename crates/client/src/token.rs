@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tonic::codegen::http::HeaderValue;
-use z4_net::Source;
+use z4_net::SecretSource;
 
 use crate::url::is_token;
 
@@ -31,10 +31,10 @@ pub(crate) struct TokenFile {
 
 impl Token {
     /// Returns the token, or why it cannot be used.
-    pub(crate) fn new(source: &Source) -> Result<Self, String> {
+    pub(crate) fn new(source: &SecretSource) -> Result<Self, String> {
         match source {
-            Source::Text(token) => header(token).map(Self::Fixed),
-            Source::File(path) => {
+            SecretSource::Text(token) => header(token).map(Self::Fixed),
+            SecretSource::File(path) => {
                 let header = read(path).map_err(|why| format!("cannot use the token{source}: {why}"))?;
                 let path = std::path::absolute(path).map_err(|error| error.to_string())?;
                 Ok(Self::File(Arc::new(Mutex::new(TokenFile { path, header, read_at: Instant::now() }))))

@@ -16,7 +16,7 @@ use std::str::FromStr;
 
 use z4_net::CaHash;
 use z4_proto::reason;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::endpoints::is_address;
@@ -63,7 +63,7 @@ impl FromStr for Url {
     fn from_str(text: &str) -> Result<Self, Error> {
         let bad = |why: &str| {
             let what = format!("the URL is not valid: {why}; write z4://[TOKEN@]HOST[:PORT],…[?ca=HASH]");
-            Error::new(Kind::Invalid, reason::FIELD_INVALID, what)
+            Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, what)
         };
         let rest =
             text.trim().strip_prefix(Self::SCHEME).ok_or_else(|| bad("it does not begin with z4://"))?;
@@ -136,7 +136,7 @@ mod tests {
             hosts.map(|rest| format!("z4://z4token_x@{rest}")).into_iter().chain(others.map(Into::into))
         {
             let error = text.parse::<Url>().expect_err(&text);
-            assert_eq!(error.kind(), Kind::Invalid, "{text}");
+            assert_eq!(error.kind(), ErrorKind::Invalid, "{text}");
             assert!(!format!("{error:?}").contains("z4token"), "{error}");
         }
     }

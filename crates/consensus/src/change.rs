@@ -18,7 +18,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
-use z4_types::{Entry, EntryKind, Reader, Renewal};
+use z4_types::{ByteReader, CounterFloor, EntryKind, LogEntry};
 
 use crate::membership::{Membership, decode_ids, encode_ids};
 
@@ -28,7 +28,7 @@ const TAKEOVER: u8 = 2;
 
 /// A change of a shard's members. A replica id may appear in only one of the lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct MembershipChange {
     /// New members. They receive the log but do not vote.
     pub add_learners: Vec<u64>,
     /// Learners that become voters.
@@ -41,19 +41,19 @@ pub struct Change {
 
 /// A change of members that no majority has agreed to, for a rescue or a restore (ADR-0038).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Takeover {
+pub struct ForcedMembership {
     /// The only voter from now on.
     pub voter: u64,
     /// The members that stay as learners. All others leave.
     pub learners: Vec<u64>,
     /// What the state machine must know.
-    pub renewal: Renewal,
+    pub renewal: CounterFloor,
 }
 
-impl Takeover {
+impl ForcedMembership {
     /// Returns the takeover in a log entry, if it is one.
     #[must_use]
-    pub fn of(entry: &Entry) -> Option<Self> {
+    pub fn of(entry: &LogEntry) -> Option<Self> {
         (entry.kind == EntryKind::Membership).then(|| Self::decode(&entry.data))?
     }
 
@@ -65,23 +65,24 @@ impl Takeover {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes.strip_prefix(&[TAKEOVER])?);
-        let renewal = Renewal { is_restore: reader.u8("flag").ok()? == 1, floor: reader.u64("floor").ok()? };
+        let mut reader = ByteReader::new(bytes.strip_prefix(&[TAKEOVER])?);
+        let renewal =
+            CounterFloor { is_restore: reader.u8("flag").ok()? == 1, floor: reader.u64("floor").ok()? };
         let this = Self { renewal, voter: reader.u64("voter").ok()?, learners: decode_ids(&mut reader)? };
         reader.rest().is_empty().then_some(this)
     }
 
     /// The engine takes one voter at a time, so this is a series of small changes.
     fn apply_to(self, before: &Membership) -> (Membership, Vec<ConfChangeV2>) {
-        let (mut now, mut steps) = Step::Leave.apply_to(before);
+        let (mut now, mut steps) = MembershipStep::Leave.apply_to(before);
         let others = sorted(now.voters.iter().chain(&now.learners).filter(|id| **id != self.voter));
         let joins = [
-            Change { add_learners: vec![self.voter], ..Change::default() },
-            Change { promote: vec![self.voter], ..Change::default() },
+            MembershipChange { add_learners: vec![self.voter], ..MembershipChange::default() },
+            MembershipChange { promote: vec![self.voter], ..MembershipChange::default() },
         ];
         let cedes = others.into_iter().map(|id| match self.learners.contains(&id) {
-            true => Change { demote: vec![id], ..Change::default() },
-            false => Change { remove: vec![id], ..Change::default() },
+            true => MembershipChange { demote: vec![id], ..MembershipChange::default() },
+            false => MembershipChange { remove: vec![id], ..MembershipChange::default() },
         });
         for change in joins.into_iter().chain(cedes) {
             let (after, more) = change.apply_to(&now);
@@ -95,29 +96,29 @@ impl Takeover {
 impl Membership {
     /// Returns the membership that results from applying an entry, or None if the entry is malformed.
     #[must_use]
-    pub fn after(&self, entry: &Entry) -> Option<Self> {
-        Some(Step::decode(&entry.data)?.apply_to(self).0)
+    pub fn after(&self, entry: &LogEntry) -> Option<Self> {
+        Some(MembershipStep::decode(&entry.data)?.apply_to(self).0)
     }
 }
 
 /// What a membership entry in the log does.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum MembershipStep {
     /// Ends a joint change. The entry has no data.
     Leave,
     /// Changes the members of the shard.
-    Change(Change),
-    Takeover(Takeover),
+    Change(MembershipChange),
+    Takeover(ForcedMembership),
 }
 
-impl Step {
+impl MembershipStep {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let Some((&version, rest)) = bytes.split_first() else { return Some(Self::Leave) };
         if version != VERSION {
-            return Takeover::decode(bytes).map(Self::Takeover);
+            return ForcedMembership::decode(bytes).map(Self::Takeover);
         }
-        let mut reader = Reader::new(rest);
-        let change = Change {
+        let mut reader = ByteReader::new(rest);
+        let change = MembershipChange {
             add_learners: decode_ids(&mut reader)?,
             promote: decode_ids(&mut reader)?,
             demote: decode_ids(&mut reader)?,
@@ -138,7 +139,7 @@ impl Step {
     }
 }
 
-impl Change {
+impl MembershipChange {
     /// Encodes the change: a version, then four lists with their lengths.
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -273,9 +274,9 @@ fn single(id: u64, kind: ConfChangeType) -> ConfChangeSingle {
 mod tests {
     use super::*;
 
-    fn change(add_learners: &[u64], promote: &[u64], remove: &[u64]) -> Change {
+    fn change(add_learners: &[u64], promote: &[u64], remove: &[u64]) -> MembershipChange {
         let (add_learners, promote, remove) = (add_learners.to_vec(), promote.to_vec(), remove.to_vec());
-        Change { add_learners, promote, demote: Vec::new(), remove }
+        MembershipChange { add_learners, promote, demote: Vec::new(), remove }
     }
 
     fn members(voters: &[u64], learners: &[u64]) -> Membership {
@@ -284,53 +285,53 @@ mod tests {
 
     #[test]
     fn a_change_survives_its_bytes_and_no_bytes_end_a_joint_change() {
-        let full = Change { demote: vec![3], ..change(&[7, 8], &[4], &[1, 2]) };
+        let full = MembershipChange { demote: vec![3], ..change(&[7, 8], &[4], &[1, 2]) };
         let bytes = full.encode();
-        assert_eq!(Step::decode(&bytes), Some(Step::Change(full)));
-        assert_eq!(Step::decode(&[]), Some(Step::Leave));
+        assert_eq!(MembershipStep::decode(&bytes), Some(MembershipStep::Change(full)));
+        assert_eq!(MembershipStep::decode(&[]), Some(MembershipStep::Leave));
         for cut in 1..bytes.len() {
-            assert_eq!(Step::decode(&bytes[..cut]), None, "cut at {cut}");
+            assert_eq!(MembershipStep::decode(&bytes[..cut]), None, "cut at {cut}");
         }
-        assert_eq!(Step::decode(&[2, 0, 0, 0, 0]), None);
+        assert_eq!(MembershipStep::decode(&[2, 0, 0, 0, 0]), None);
     }
 
     #[test]
     fn a_voter_becomes_a_learner_at_once_alone_and_at_the_end_of_a_joint_change() {
         let before = members(&[1, 2, 3], &[4]);
-        let alone = Change { demote: vec![3], ..Change::default() };
+        let alone = MembershipChange { demote: vec![3], ..MembershipChange::default() };
         assert_eq!(alone.check(&before, 1), Ok(()));
         assert!(alone.check(&before, 3).is_err(), "the leader stays");
-        let (after, steps) = Step::Change(alone).apply_to(&before);
+        let (after, steps) = MembershipStep::Change(alone).apply_to(&before);
         assert_eq!((after, steps.len()), (members(&[1, 2], &[3, 4]), 1));
-        let swap = Change { promote: vec![4], demote: vec![3], ..Change::default() };
-        let (joint, steps) = Step::Change(swap).apply_to(&before);
+        let swap = MembershipChange { promote: vec![4], demote: vec![3], ..MembershipChange::default() };
+        let (joint, steps) = MembershipStep::Change(swap).apply_to(&before);
         assert_eq!((&joint.voters[..], &joint.learners_next[..]), (&[1, 2, 4][..], &[3][..]));
         assert!(joint.is_sound() && steps.len() == 1);
-        let (after, _) = Step::Leave.apply_to(&joint);
+        let (after, _) = MembershipStep::Leave.apply_to(&joint);
         assert_eq!(after, members(&[1, 2, 4], &[3]));
     }
 
     #[test]
     fn one_voter_changes_simply_and_several_jointly() {
         let before = members(&[1, 2, 3], &[4]);
-        let (after, steps) = Step::Change(change(&[5, 6], &[4], &[])).apply_to(&before);
+        let (after, steps) = MembershipStep::Change(change(&[5, 6], &[4], &[])).apply_to(&before);
         assert_eq!((after, steps.len()), (members(&[1, 2, 3, 4], &[5, 6]), 3));
-        let (joint, steps) = Step::Change(change(&[], &[4], &[1])).apply_to(&before);
+        let (joint, steps) = MembershipStep::Change(change(&[], &[4], &[1])).apply_to(&before);
         assert_eq!(joint.voters, [2, 3, 4]);
         assert_eq!(joint.voters_outgoing, [1, 2, 3]);
         assert!(joint.auto_leave && joint.is_sound() && steps.len() == 1);
-        let (unchanged, steps) = Step::Change(change(&[9], &[], &[])).apply_to(&joint);
+        let (unchanged, steps) = MembershipStep::Change(change(&[9], &[], &[])).apply_to(&joint);
         assert_eq!((&unchanged, steps.len()), (&joint, 0));
-        let (after, _) = Step::Leave.apply_to(&joint);
+        let (after, _) = MembershipStep::Leave.apply_to(&joint);
         assert_eq!(after, members(&[2, 3, 4], &[]));
     }
 
     #[test]
     fn what_does_not_apply_is_left_out_and_the_last_voter_stays() {
         let before = members(&[1], &[2]);
-        let (after, steps) = Step::Change(change(&[1, 2], &[7], &[1, 9])).apply_to(&before);
+        let (after, steps) = MembershipStep::Change(change(&[1, 2], &[7], &[1, 9])).apply_to(&before);
         assert_eq!((after, steps.len()), (before.clone(), 0));
-        let (after, _) = Step::Change(change(&[3, 0], &[9], &[2])).apply_to(&before);
+        let (after, _) = MembershipStep::Change(change(&[3, 0], &[9], &[2])).apply_to(&before);
         assert_eq!(after, members(&[1], &[3]));
     }
 

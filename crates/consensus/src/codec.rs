@@ -13,10 +13,10 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry as RaftEntry, EntryType, Message as RaftMessage, MessageType};
-use z4_types::{Index, Reader, Term, put_len, put_long_bytes, put_u64};
+use z4_types::{ByteReader, Index, Term, put_len, put_long_bytes, put_u64};
 
 use crate::membership::Membership;
-use crate::message::{Message, SnapshotMark};
+use crate::message::{Message, SnapshotMeta};
 
 const VERSION: u8 = 1;
 /// Length of a message's header in bytes: version, kind, field bits, receiver, sender and term.
@@ -56,10 +56,10 @@ const KINDS: [(u8, MessageType); 10] = [
 /// The error for bytes that are not a valid message, or have a format version that this program does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a consensus message: {0}")]
-pub struct Malformed(&'static str);
+pub struct MalformedMessage(&'static str);
 
-impl From<z4_types::Malformed> for Malformed {
-    fn from(_: z4_types::Malformed) -> Self {
+impl From<z4_types::MalformedBytes> for MalformedMessage {
+    fn from(_: z4_types::MalformedBytes) -> Self {
         Self("cut short")
     }
 }
@@ -159,14 +159,14 @@ impl Message {
     /// # Errors
     /// Fails if the bytes are cut short or too long, have an unknown version or kind, or contain something that no
     /// replica would send.
-    pub fn decode(bytes: &mut Bytes) -> Result<Self, Malformed> {
+    pub fn decode(bytes: &mut Bytes) -> Result<Self, MalformedMessage> {
         let frame = std::mem::take(bytes);
-        let reader = &mut Reader::new(&frame);
+        let reader = &mut ByteReader::new(&frame);
         let [version, kind] = reader.array("version and kind")?;
         if version != VERSION {
-            return Err(Malformed("unknown version"));
+            return Err(MalformedMessage("unknown version"));
         }
-        let kind = KINDS.iter().find(|(k, _)| *k == kind).ok_or(Malformed("unknown kind"))?.1;
+        let kind = KINDS.iter().find(|(k, _)| *k == kind).ok_or(MalformedMessage("unknown kind"))?.1;
         let fields = reader.u16("fields")?;
 
         // The engine takes zero for "nobody", and a message without a term for one of its own.
@@ -176,16 +176,16 @@ impl Message {
         m.from = reader.u64("sender")?;
         m.term = counter(reader)?;
         if m.to == 0 || m.from == 0 || m.term == 0 {
-            return Err(Malformed("an address or the term is zero"));
+            return Err(MalformedMessage("an address or the term is zero"));
         }
 
         // The encoder leaves out what is zero or empty. Refusing such fields gives each message exactly one encoding.
-        let optional = |field: u16, reader: &mut Reader<'_>| -> Result<u64, Malformed> {
+        let optional = |field: u16, reader: &mut ByteReader<'_>| -> Result<u64, MalformedMessage> {
             if fields & field == 0 {
                 return Ok(0);
             }
             match counter(reader)? {
-                0 => Err(Malformed("a field that is present is zero")),
+                0 => Err(MalformedMessage("a field that is present is zero")),
                 number => Ok(number),
             }
         };
@@ -198,38 +198,38 @@ impl Message {
         if fields & PRIORITY != 0 {
             m.priority = reader.u64("priority")?.cast_signed();
             if m.priority == 0 {
-                return Err(Malformed("a field that is present is zero"));
+                return Err(MalformedMessage("a field that is present is zero"));
             }
         }
         m.reject = fields & REJECT != 0;
         if fields & CONTEXT != 0 {
             let len = reader.u16("context")?;
             if len == 0 {
-                return Err(Malformed("a field that is present is empty"));
+                return Err(MalformedMessage("a field that is present is empty"));
             }
             m.context = frame.slice_ref(reader.bytes(len.into(), "context")?);
         }
 
         // The engine trusts that the content of a message fits its kind.
         if (fields & SNAPSHOT != 0) != (kind == MessageType::MsgSnapshot) {
-            return Err(Malformed("only a snapshot has a mark, and it must have one"));
+            return Err(MalformedMessage("only a snapshot has a mark, and it must have one"));
         }
         if fields & SNAPSHOT != 0 {
             m.set_snapshot(decode_mark(reader, m.term)?.to_raft());
         }
         if fields & ENTRIES != 0 {
             if kind != MessageType::MsgAppend {
-                return Err(Malformed("only an append may contain entries"));
+                return Err(MalformedMessage("only an append may contain entries"));
             }
             m.set_entries(decode_entries(&frame, reader, m.index, m.log_term..=m.term)?.into());
         }
 
         // Ignoring what we do not understand could change the meaning of the rest.
         if fields >= ENTRIES << 1 {
-            return Err(Malformed("unknown fields"));
+            return Err(MalformedMessage("unknown fields"));
         }
         if !reader.rest().is_empty() {
-            return Err(Malformed("bytes after its end"));
+            return Err(MalformedMessage("bytes after its end"));
         }
         Ok(Self(m))
     }
@@ -246,13 +246,13 @@ fn encode_entry(entry: &RaftEntry, out: &mut Vec<u8>) {
 /// Decodes entries that follow index `before`. Their terms must be in `terms` and never decrease.
 fn decode_entries(
     frame: &Bytes,
-    reader: &mut Reader<'_>,
+    reader: &mut ByteReader<'_>,
     before: u64,
     terms: std::ops::RangeInclusive<u64>,
-) -> Result<Vec<RaftEntry>, Malformed> {
+) -> Result<Vec<RaftEntry>, MalformedMessage> {
     let count = reader.u32("number of entries")?;
     if count == 0 {
-        return Err(Malformed("a field that is present is empty"));
+        return Err(MalformedMessage("a field that is present is empty"));
     }
     // The count may be wrong, so the bytes that are left limit how much we allocate.
     let mut entries = Vec::with_capacity((count as usize).min(reader.rest().len() / ENTRY_HEAD_BYTES));
@@ -260,17 +260,17 @@ fn decode_entries(
     for position in 1..=u64::from(count) {
         let mut entry = RaftEntry { index: counter(reader)?, term: counter(reader)?, ..RaftEntry::default() };
         if entry.index != before + position {
-            return Err(Malformed("entries do not follow each other"));
+            return Err(MalformedMessage("entries do not follow each other"));
         }
         if entry.term < term_before || entry.term > *terms.end() {
-            return Err(Malformed("an entry's term does not fit"));
+            return Err(MalformedMessage("an entry's term does not fit"));
         }
         term_before = entry.term;
         let len = reader.u32("length of an entry")?;
         entry.set_entry_type(match reader.array("kind of an entry")? {
             [0, 0, 0, 0] => EntryType::EntryNormal,
             [1, 0, 0, 0] => EntryType::EntryConfChangeV2,
-            _ => return Err(Malformed("unknown kind of entry")),
+            _ => return Err(MalformedMessage("unknown kind of entry")),
         });
         entry.data = frame.slice_ref(reader.bytes(len as usize, "entry")?);
         entries.push(entry);
@@ -278,24 +278,24 @@ fn decode_entries(
     Ok(entries)
 }
 
-fn decode_mark(reader: &mut Reader<'_>, term_max: u64) -> Result<SnapshotMark, Malformed> {
+fn decode_mark(reader: &mut ByteReader<'_>, term_max: u64) -> Result<SnapshotMeta, MalformedMessage> {
     let (index, term) = (counter(reader)?, counter(reader)?);
     if index == 0 || term == 0 || term > term_max {
-        return Err(Malformed("a snapshot has an impossible index or term"));
+        return Err(MalformedMessage("a snapshot has an impossible index or term"));
     }
     let membership = reader.long_bytes("membership")?;
-    let membership =
-        Membership::decode(membership).ok_or(Malformed("a snapshot's membership cannot be decoded"))?;
+    let membership = Membership::decode(membership)
+        .ok_or(MalformedMessage("a snapshot's membership cannot be decoded"))?;
     if membership.voters.is_empty() || !membership.is_sound() {
-        return Err(Malformed("a snapshot's membership is impossible"));
+        return Err(MalformedMessage("a snapshot's membership is impossible"));
     }
-    Ok(SnapshotMark { index: Index(index), term: Term(term), membership })
+    Ok(SnapshotMeta { index: Index(index), term: Term(term), membership })
 }
 
 /// Reads an index, a term or a count.
-fn counter(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+fn counter(reader: &mut ByteReader<'_>) -> Result<u64, MalformedMessage> {
     match reader.u64("counter")? {
         number if number < NUMBER_MAX => Ok(number),
-        _ => Err(Malformed("a number out of range")),
+        _ => Err(MalformedMessage("a number out of range")),
     }
 }

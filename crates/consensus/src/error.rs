@@ -1,6 +1,6 @@
 //! The errors of this crate, and what to do about them.
 
-use z4_types::{Fault, Kind, ShardId};
+use z4_types::{ErrorKind, ReplicaFault, ShardId};
 
 /// Why a call on a replica failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,20 +44,20 @@ pub enum Error {
 impl Error {
     /// Returns what the caller should do next.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NotLeader(_) | Self::Transferring(_) | Self::Busy(_) | Self::CannotTakeOver(..) => {
-                Kind::Unavailable
+                ErrorKind::Unavailable
             }
-            Self::Refused(..) | Self::NotMine { .. } => Kind::Invalid,
-            Self::Inconsistent(..) => Kind::Corrupt,
-            Self::Engine(..) => Kind::Internal,
+            Self::Refused(..) | Self::NotMine { .. } => ErrorKind::Invalid,
+            Self::Inconsistent(..) => ErrorKind::Corrupt,
+            Self::Engine(..) => ErrorKind::Internal,
         }
     }
 }
 
 /// Errors after which raft-rs cannot continue stop the replica.
-impl From<Error> for Fault {
+impl From<Error> for ReplicaFault {
     fn from(error: Error) -> Self {
         Self { kind: error.kind(), what: error.to_string() }
     }

@@ -31,7 +31,7 @@
 //!
 //! # Not here
 //! - The log on disk: `z4-wal`. State machines: `z4-tasks` and others. Threads: `z4-multiraft`.
-//! - The rows of a snapshot. The engine only knows its [`SnapshotMark`]; the driver sends the rows.
+//! - The rows of a snapshot. The engine only knows its [`SnapshotMeta`]; the driver sends the rows.
 //! - Protection against a host that lost its disk and returns under its old replica id. The handshake between hosts and
 //!   the registry refuse it (ADR-0010).
 
@@ -48,17 +48,19 @@ mod ready;
 mod recovered;
 mod votes;
 
-pub use change::{Change, Takeover};
-pub use codec::Malformed;
+pub use change::{ForcedMembership, MembershipChange};
+pub use codec::MalformedMessage;
 pub use error::Error;
-pub use log::ReadBack;
-pub use log_recovery::{Evidence, LogReport, LogReports, Position, Rejoin, Verdict};
+pub use log::LogReader;
+pub use log_recovery::{
+    LogPosition, LogReport, LogReports, RecoveryEvidence, RecoveryVerdict, RejoinConditions,
+};
 pub use membership::Membership;
-pub use message::{Message, SnapshotMark};
+pub use message::{Message, SnapshotMeta};
 pub use node::{HEARTBEAT_TICKS, Node};
-pub use progress::{PeerProgress, Replication};
+pub use progress::{PeerProgress, ReplicationMode};
 pub use ready::{ReadState, Ready};
-pub use recovered::{Config, Fit, Recovered};
+pub use recovered::{Config, RecoveredState, UsableLogSuffix};
 
 #[cfg(test)]
 mod tests;

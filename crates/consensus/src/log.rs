@@ -9,7 +9,7 @@
 //!
 //! # Invariants
 //! - `first <= cache_start <= last + 1`, and cached entries have no gaps.
-//! - An entry that raft-rs was told is stable is either in the cache or readable through [`ReadBack`]. When it can no
+//! - An entry that raft-rs was told is stable is either in the cache or readable through [`LogReader`]. When it can no
 //!   longer be read, the engine is told that it was *compacted*. It then sends a snapshot instead of panicking.
 //! - `before_first <= mark`. The mark is what a snapshot taken now would have.
 
@@ -17,19 +17,19 @@ use std::collections::VecDeque;
 
 use raft::eraftpb::{Entry as RaftEntry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
-use z4_types::{Entry, EntryKind, Index, ShardId, Term};
+use z4_types::{EntryKind, Index, LogEntry, ShardId, Term};
 
 use crate::membership::Membership;
-use crate::message::SnapshotMark;
+use crate::message::SnapshotMeta;
 
 /// Memory of a cached entry besides its data, bytes. Counting it limits the number of empty entries.
 const ENTRY_OVERHEAD_BYTES: usize = 96;
 
 /// Reads entries that are no longer cached, for followers that are behind.
-pub trait ReadBack: Send {
+pub trait LogReader: Send {
     /// Returns entries of `shard` from `from` up to but not including `to`. Stops after `bytes_max`, but returns at
     /// least one. Returns `None` if they are no longer on disk.
-    fn entries(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>>;
+    fn entries(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<LogEntry>>;
     /// Returns the term of one log entry, or `None` if it is no longer on disk.
     fn term(&self, shard: ShardId, index: Index) -> Option<Term>;
 }
@@ -38,7 +38,7 @@ pub(crate) struct LogTail {
     shard: ShardId,
     hard_state: raft::prelude::HardState,
     /// The applied index, with its term and the membership at that point.
-    mark: SnapshotMark,
+    mark: SnapshotMeta,
     /// Index and term of the entry before the first one in the log.
     before_first: (u64, u64),
     cache_start: u64,
@@ -47,7 +47,7 @@ pub(crate) struct LogTail {
     last_evicted: (u64, u64),
     cache: VecDeque<RaftEntry>,
     cached_bytes: usize,
-    read_back: Box<dyn ReadBack>,
+    read_back: Box<dyn LogReader>,
 }
 
 impl LogTail {
@@ -56,13 +56,13 @@ impl LogTail {
         hard_state: raft::prelude::HardState,
         membership: Membership,
         before_first: (Index, Term),
-        entries: Vec<Entry>,
-        read_back: Box<dyn ReadBack>,
+        entries: Vec<LogEntry>,
+        read_back: Box<dyn LogReader>,
     ) -> Self {
         let mut tail = Self {
             shard,
             hard_state,
-            mark: SnapshotMark { index: before_first.0, term: before_first.1, membership },
+            mark: SnapshotMeta { index: before_first.0, term: before_first.1, membership },
             before_first: (before_first.0.0, before_first.1.0),
             cache_start: before_first.0.0 + 1,
             last_evicted: (0, 0),
@@ -127,7 +127,7 @@ impl LogTail {
     }
 
     /// Empties the log, so that it continues after a received snapshot.
-    pub(crate) fn install(&mut self, mark: SnapshotMark) {
+    pub(crate) fn install(&mut self, mark: SnapshotMeta) {
         assert!(mark.index > self.mark.index, "a snapshot never goes back");
         self.before_first = (mark.index.0, mark.term.0);
         self.cache_start = mark.index.0 + 1;
@@ -146,12 +146,12 @@ impl LogTail {
     }
 
     /// Sets the applied index, its term and the membership, when a membership entry is being applied.
-    pub(crate) fn set_mark(&mut self, mark: SnapshotMark) {
+    pub(crate) fn set_mark(&mut self, mark: SnapshotMeta) {
         assert!(mark.index > self.mark.index, "the applied index never goes back");
         self.mark = mark;
     }
 
-    pub(crate) fn mark(&self) -> &SnapshotMark {
+    pub(crate) fn mark(&self) -> &SnapshotMeta {
         &self.mark
     }
 
@@ -256,7 +256,7 @@ fn cost(entry: &RaftEntry) -> usize {
     ENTRY_OVERHEAD_BYTES + entry.data.len()
 }
 
-pub(crate) fn to_raft(entry: Entry) -> RaftEntry {
+pub(crate) fn to_raft(entry: LogEntry) -> RaftEntry {
     let mut out = RaftEntry::default();
     out.set_index(entry.index.0);
     out.set_term(entry.term.0);
@@ -268,8 +268,8 @@ pub(crate) fn to_raft(entry: Entry) -> RaftEntry {
     out
 }
 
-pub(crate) fn from_raft(entry: &RaftEntry) -> Entry {
-    Entry {
+pub(crate) fn from_raft(entry: &RaftEntry) -> LogEntry {
+    LogEntry {
         index: Index(entry.index),
         term: Term(entry.term),
         kind: match entry.get_entry_type() {

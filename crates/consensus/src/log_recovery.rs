@@ -6,11 +6,11 @@
 //!
 //! # Our solution
 //! B is *in doubt*, and first asks the other voters for a [`LogReport`]. Whatever B has promised, one of them was the
-//! other party: it has that term, and that entry. The reports are the [`Evidence`] for two decisions:
+//! other party: it has that term, and that entry. The reports are the [`RecoveryEvidence`] for two decisions:
 //!
-//! 1. [`Evidence::rejoin`]: may B take part in Raft again? If so, it takes their highest term, and votes as if its log
+//! 1. [`RecoveryEvidence::rejoin`]: may B take part in Raft again? If so, it takes their highest term, and votes as if its log
 //!    were as up to date as the best of theirs.
-//! 2. [`Evidence::verdict`]: is the recovery over? Usually a leader fills in the log. But all logs may have holes. If
+//! 2. [`RecoveryEvidence::verdict`]: is the recovery over? Usually a leader fills in the log. But all logs may have holes. If
 //!    none of them grows any more, the best one wins, unless it lacks entries that are known to be committed.
 //!
 //! With five voters, one may be silent. It could be a candidate that has our forgotten vote, so we skip one more term.
@@ -27,7 +27,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Entry, Index, Term};
+use z4_types::{Index, LogEntry, Term};
 
 use crate::Membership;
 
@@ -36,17 +36,17 @@ const SAME_ANSWERS: u32 = 10;
 
 /// The place of an entry. Of two logs, the one whose last entry is greater is more up to date.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct LogPosition {
     /// The term of the entry. It is the first field, because it decides before the index does.
     pub term: Term,
     /// The index of the entry.
     pub index: Index,
 }
 
-impl Position {
+impl LogPosition {
     /// Returns the position of `entry`.
     #[must_use]
-    pub fn of(entry: &Entry) -> Self {
+    pub fn of(entry: &LogEntry) -> Self {
         Self { term: entry.term, index: entry.index }
     }
 
@@ -63,9 +63,9 @@ pub struct LogReport {
     /// Its current term.
     pub term: Term,
     /// The last entry of its log, which has no holes.
-    pub end: Position,
+    pub end: LogPosition,
     /// The last entry that it has, counting fragments behind holes.
-    pub reach: Position,
+    pub reach: LogPosition,
     /// The highest index that it knows to be committed.
     pub commit: Index,
     /// The members of the shard, as of `members_at`.
@@ -115,31 +115,31 @@ impl LogReports {
 
 /// The conditions under which a replica in doubt takes part in Raft again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rejoin {
+pub struct RejoinConditions {
     /// It gives no vote up to this term: see [`crate::Node::abstain`].
     pub abstain_through: Term,
     /// It votes for no log behind this one: see [`crate::Node::set_least_log`].
-    pub least_log: Position,
+    pub least_log: LogPosition,
 }
 
 /// How the recovery of a replica that has rejoined goes on. Each position is the end of the best log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RecoveryVerdict {
     /// More entries or answers may come.
     Wait,
     /// The recovery is over.
     Recovered,
     /// The recovery is over, but there may have been later entries, of which no trace is left.
-    RecoveredUpTo(Position),
+    RecoveredUpTo(LogPosition),
     /// No better log can be put together, and this one has all that is known to be committed. Vote for it.
-    SettleFor(Position),
+    SettleFor(LogPosition),
     /// Later entries are gone, and were or may have been committed. Only an operator may give them up.
-    LostAfter(Position),
+    LostAfter(LogPosition),
 }
 
 /// What a replica in doubt knows about the logs of its shard.
 #[derive(Debug)]
-pub struct Evidence<'r> {
+pub struct RecoveryEvidence<'r> {
     replica: u64,
     own: &'r LogReport,
     others: &'r LogReports,
@@ -147,7 +147,7 @@ pub struct Evidence<'r> {
     members: &'r Membership,
 }
 
-impl<'r> Evidence<'r> {
+impl<'r> RecoveryEvidence<'r> {
     /// Combines the `own` report of `replica` with those of the `others`.
     #[must_use]
     pub fn new(replica: u64, own: &'r LogReport, others: &'r LogReports) -> Self {
@@ -159,7 +159,7 @@ impl<'r> Evidence<'r> {
 
     /// Returns how the replica can take part in Raft again, or `None` if it must keep asking.
     #[must_use]
-    pub fn rejoin(&self) -> Option<Rejoin> {
+    pub fn rejoin(&self) -> Option<RejoinConditions> {
         let term = self.highest(|report| report.term);
         let abstain_through = if self.have_all_answered() {
             // Whoever has a promise of ours has answered.
@@ -178,35 +178,39 @@ impl<'r> Evidence<'r> {
         // whatever it writes, so it must be sure of its end.
         let may_have_lost_only_copy = self.is_alone() && !self.own.has_end;
         let is_complete = self.covers_commit(reach) && !may_have_lost_only_copy;
-        let least_log = if is_complete { reach } else { Position::start_of(term.next()) };
-        Some(Rejoin { abstain_through, least_log })
+        let least_log = if is_complete { reach } else { LogPosition::start_of(term.next()) };
+        Some(RejoinConditions { abstain_through, least_log })
     }
 
-    /// Returns how the recovery goes on after [`Evidence::rejoin`]. `lacks_log` says whether the replica's own log is
-    /// still behind the least one that it votes for.
+    /// Returns how the recovery goes on after [`RecoveryEvidence::rejoin`]. `lacks_log` says whether the replica's own
+    /// log is still behind the least one that it votes for.
     #[must_use]
-    pub fn verdict(&self, lacks_log: bool) -> Verdict {
+    pub fn verdict(&self, lacks_log: bool) -> RecoveryVerdict {
         let best = self.highest(|report| report.end);
 
         // From here on, Raft's own rule for votes is at least as strict as ours.
         if !lacks_log {
             // No later entry was committed if every majority has a member that never had one.
             let had_no_more = self.meets_every_majority(|report| report.has_end && report.reach <= best);
-            return if had_no_more { Verdict::Recovered } else { Verdict::RecoveredUpTo(best) };
+            return if had_no_more {
+                RecoveryVerdict::Recovered
+            } else {
+                RecoveryVerdict::RecoveredUpTo(best)
+            };
         }
 
         // A silent voter may have the missing entries, and a log that still grows may reach them.
         let have_logs_settled = self.other_voters().all(|answer| answer.repeats >= SAME_ANSWERS);
         if !self.have_all_answered() || !have_logs_settled {
-            return Verdict::Wait;
+            return RecoveryVerdict::Wait;
         }
 
         // The rest is behind a hole that nobody can fill. We give it up unless we know that it was committed, as
         // everything of a single voter is.
         if self.covers_commit(best) && !self.is_alone() {
-            Verdict::SettleFor(best)
+            RecoveryVerdict::SettleFor(best)
         } else {
-            Verdict::LostAfter(best)
+            RecoveryVerdict::LostAfter(best)
         }
     }
 
@@ -235,7 +239,7 @@ impl<'r> Evidence<'r> {
         self.reports().filter(|report| such(report)).count() >= self.members.voters.len().div_ceil(2)
     }
 
-    fn covers_commit(&self, end: Position) -> bool {
+    fn covers_commit(&self, end: LogPosition) -> bool {
         end.index >= self.highest(|report| report.commit)
     }
 

@@ -5,7 +5,7 @@
 //! - `voters_outgoing` and `learners_next` are empty except during a joint change.
 
 use raft::prelude::ConfState;
-use z4_types::{Reader, put_len, put_u64};
+use z4_types::{ByteReader, put_len, put_u64};
 
 const VERSION: u8 = 1;
 
@@ -79,7 +79,7 @@ impl Membership {
     /// Decodes what [`Membership::encode`] returned, or returns `None`.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = ByteReader::new(bytes);
         let [version, auto_leave] = reader.array("version and flag").ok()?;
         if version != VERSION || auto_leave > 1 {
             return None;
@@ -146,7 +146,7 @@ pub(crate) fn encode_ids(ids: &[u64], out: &mut Vec<u8>) {
 }
 
 /// Reads what [`encode_ids`] has appended.
-pub(crate) fn decode_ids(reader: &mut Reader<'_>) -> Option<Vec<u64>> {
+pub(crate) fn decode_ids(reader: &mut ByteReader<'_>) -> Option<Vec<u64>> {
     (0..reader.u32("number of ids").ok()?).map(|_| reader.u64("id").ok()).collect()
 }
 

@@ -18,7 +18,7 @@ pub struct Message(pub(crate) RaftMessage);
 
 /// Describes which state a snapshot contains. The data itself is sent separately, and raft-rs does not see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SnapshotMark {
+pub struct SnapshotMeta {
     /// Index of the last log entry whose changes the snapshot contains.
     pub index: Index,
     /// Term of the entry at `index`.
@@ -30,7 +30,7 @@ pub struct SnapshotMark {
 impl Message {
     /// Returns a message as if the first voter of `mark` had sent that snapshot to the replica `to`. For restores.
     #[must_use]
-    pub fn of_snapshot(to: u64, mark: &SnapshotMark) -> Self {
+    pub fn of_snapshot(to: u64, mark: &SnapshotMeta) -> Self {
         let mut message = RaftMessage::default();
         message.set_msg_type(MessageType::MsgSnapshot);
         (message.to, message.from, message.term) = (to, mark.membership.voters[0], mark.term.0);
@@ -86,9 +86,9 @@ impl Message {
     /// If this message announces a snapshot, returns which state that contains. The receiver needs the snapshot's
     /// data before it may pass on this message.
     #[must_use]
-    pub fn snapshot(&self) -> Option<SnapshotMark> {
+    pub fn snapshot(&self) -> Option<SnapshotMeta> {
         (self.0.get_msg_type() == MessageType::MsgSnapshot)
-            .then(|| SnapshotMark::from_raft(self.0.get_snapshot()))
+            .then(|| SnapshotMeta::from_raft(self.0.get_snapshot()))
     }
 
     /// Returns the same message for a newer snapshot. The driver sends its newest state, which may be newer than
@@ -97,7 +97,7 @@ impl Message {
     /// # Panics
     /// Panics if this is not a snapshot, or if `mark` is older than the current one.
     #[must_use]
-    pub fn with_snapshot_mark(mut self, mark: &SnapshotMark) -> Self {
+    pub fn with_snapshot_mark(mut self, mark: &SnapshotMeta) -> Self {
         let before = self.snapshot().expect("only a snapshot has a mark");
         assert!(mark.index >= before.index, "a view is never older than the snapshot it is for");
         self.0.set_snapshot(mark.to_raft());
@@ -105,7 +105,7 @@ impl Message {
     }
 }
 
-impl SnapshotMark {
+impl SnapshotMeta {
     pub(crate) fn from_raft(snapshot: &Snapshot) -> Self {
         let metadata = snapshot.get_metadata();
         Self {

@@ -25,17 +25,17 @@ use bytes::Bytes;
 use raft::ReadOnlyOption::{LeaseBased, Safe};
 use raft::eraftpb::{EntryType, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
-use z4_types::{Entry, EntryKind, HardState, Index, PlantedBug, ShardId, Term};
+use z4_types::{EntryKind, HardState, Index, LogEntry, PlantedBug, ShardId, Term};
 
-use crate::change::{Change, Step};
+use crate::change::{MembershipChange, MembershipStep};
 use crate::codec::is_sent_to_replicas;
 use crate::error::Error;
 use crate::log::{LogTail, from_raft};
-use crate::log_recovery::Position;
+use crate::log_recovery::LogPosition;
 use crate::membership::Membership;
-use crate::message::{Message, SnapshotMark};
+use crate::message::{Message, SnapshotMeta};
 use crate::ready::{Outbox, ReadState, Ready};
-use crate::recovered::{Config, Recovered};
+use crate::recovered::{Config, RecoveredState};
 use crate::votes::{ELECTION_TICKS, election_timeout};
 
 mod early_election;
@@ -86,7 +86,7 @@ pub struct Node {
     pub(crate) installing: VecDeque<(u64, u64)>,
     applied: Index,
     /// See [`Node::set_least_log`].
-    least_log: Position,
+    least_log: LogPosition,
     /// See [`Node::set_reluctant`].
     is_reluctant: bool,
     /// See [`Node::set_impaired`].
@@ -100,7 +100,7 @@ impl Node {
     /// # Errors
     /// `Inconsistent` if the entries do not follow the applied index or the membership is impossible; `Engine` if
     /// raft-rs refuses the state.
-    pub fn open(config: &Config, recovered: Recovered) -> Result<Self, Error> {
+    pub fn open(config: &Config, recovered: RecoveredState) -> Result<Self, Error> {
         let mut node = Self::open_quietly(config, recovered)?;
         if node.is_only_voter() {
             // Nobody else could win the election, so waiting for a timeout would only delay the start.
@@ -113,7 +113,7 @@ impl Node {
     ///
     /// # Errors
     /// As [`Node::open`].
-    pub fn open_quietly(config: &Config, recovered: Recovered) -> Result<Self, Error> {
+    pub fn open_quietly(config: &Config, recovered: RecoveredState) -> Result<Self, Error> {
         let id = config.shard;
         let (applied, _) = recovered.applied;
         let hard_state = opening::check(id, &recovered)?;
@@ -164,7 +164,7 @@ impl Node {
             outbox: Outbox::default(),
             installing: VecDeque::new(),
             applied,
-            least_log: Position::default(),
+            least_log: LogPosition::default(),
             is_reluctant: false,
             is_impaired: false,
             early_election: None,
@@ -358,7 +358,7 @@ impl Node {
     /// - `Refused` if a part of the change does not apply, or if it would remove the leader or the last voter.
     ///
     /// Nothing was proposed in any of these cases.
-    pub fn propose_membership(&mut self, change: &Change) -> Result<(Index, Term), Error> {
+    pub fn propose_membership(&mut self, change: &MembershipChange) -> Result<(Index, Term), Error> {
         self.check_may_propose()?;
         if self.is_changing() {
             return Err(Error::Busy(self.id));
@@ -381,14 +381,14 @@ impl Node {
     /// # Errors
     /// `Inconsistent` if the entry cannot be decoded; `Engine` if it was applied before or the engine gets another
     /// result.
-    pub fn apply_membership(&mut self, entry: &Entry) -> Result<Membership, Error> {
+    pub fn apply_membership(&mut self, entry: &LogEntry) -> Result<Membership, Error> {
         assert_eq!(entry.kind, EntryKind::Membership, "the other kind is the state machine's");
         let mark = self.engine.store().mark();
         if entry.index <= mark.index {
             let what = format!("entry {} is applied again after {}", entry.index, mark.index);
             return Err(Error::Engine(self.id, what));
         }
-        let step = Step::decode(&entry.data).ok_or_else(|| {
+        let step = MembershipStep::decode(&entry.data).ok_or_else(|| {
             let what = format!(
                 "the membership change in entry {} cannot be read: a newer version wrote it?",
                 entry.index
@@ -399,7 +399,7 @@ impl Node {
         // The engine has already moved on to a snapshot that will be handed out next.
         let overtaken = self.engine.raft.snap().is_some();
         // Set the mark first: the engine may ask for a snapshot at once, for a member that has just joined.
-        let mark = SnapshotMark { index: entry.index, term: entry.term, membership: after.clone() };
+        let mark = SnapshotMeta { index: entry.index, term: entry.term, membership: after.clone() };
         self.engine.mut_store().set_mark(mark);
         if overtaken {
             return Ok(after);
@@ -523,7 +523,7 @@ impl Node {
             out.number = Some(number);
             out.hard_state = self.unwritten.take();
             if !ready.snapshot().is_empty() {
-                let mark = SnapshotMark::from_raft(ready.snapshot());
+                let mark = SnapshotMeta::from_raft(ready.snapshot());
                 self.installing.push_back((number, mark.index.0));
                 self.engine.mut_store().install(mark.clone());
                 out.snapshot = Some(mark);

@@ -5,7 +5,7 @@ use z4_types::Index;
 
 /// How a leader sends entries to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replication {
+pub enum ReplicationMode {
     /// The leader searches for the last entry that both logs share, one message at a time.
     Probe,
     /// The leader sends entries without waiting for each answer.
@@ -24,7 +24,7 @@ pub struct PeerProgress {
     /// Index of the next entry to send to the member.
     pub next: Index,
     /// How the leader sends entries to the member.
-    pub state: Replication,
+    pub state: ReplicationMode,
     /// Whether the member answered within the last election timeout. Always true for the leader itself.
     pub recent_active: bool,
     /// Whether the member receives the log but does not vote.
@@ -47,9 +47,9 @@ impl PeerProgress {
             matched: Index(of.matched),
             next: Index(of.next_idx),
             state: match of.state {
-                ProgressState::Probe => Replication::Probe,
-                ProgressState::Replicate => Replication::Replicate,
-                ProgressState::Snapshot => Replication::Snapshot,
+                ProgressState::Probe => ReplicationMode::Probe,
+                ProgressState::Replicate => ReplicationMode::Replicate,
+                ProgressState::Snapshot => ReplicationMode::Snapshot,
             },
             recent_active: own || of.recent_active,
             learner,

@@ -28,9 +28,9 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use z4_types::{Entry, HardState, Index};
+use z4_types::{HardState, Index, LogEntry};
 
-use crate::message::{Message, SnapshotMark};
+use crate::message::{Message, SnapshotMeta};
 
 /// What the driver has to do now, in this order. See the crate's essay.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub struct Ready {
     /// A received snapshot. Install its data, and drop committed entries of earlier `Ready`s that are not applied
     /// yet. The log record of this `Ready` must also remove the log from the snapshot's index on. All of this must
     /// happen before `number` is reported as durable.
-    pub snapshot: Option<SnapshotMark>,
+    pub snapshot: Option<SnapshotMeta>,
     /// Pass this to [`Node::persisted`](crate::Node::persisted) once `snapshot`, `hard_state` and `entries` are
     /// durable. `None` means that there is nothing to write. If you write several at once, report only the newest
     /// number.
@@ -49,11 +49,11 @@ pub struct Ready {
     /// proposed under a new membership must also know durably that the old membership was replaced.
     pub hard_state: Option<HardState>,
     /// Entries to write. They replace existing ones with the same or a higher index.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LogEntry>,
     /// Messages to send once `number` is durable.
     pub after_persist: Vec<Message>,
     /// Entries to apply, in order. A majority has them on disk, and so does this replica.
-    pub committed: Vec<Entry>,
+    pub committed: Vec<LogEntry>,
     /// Reads that can be answered once their index is applied.
     pub reads: Vec<ReadState>,
 }

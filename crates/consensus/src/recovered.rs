@@ -2,11 +2,11 @@
 //!
 //! The base has the state up to the applied index, and the log has the entries after it. Usually they overlap or are
 //! adjacent. But if a crash interrupted the installation of a snapshot, the base may already be ahead of a log with
-//! outdated entries. [`Fit`] decides which entries are still valid.
+//! outdated entries. [`UsableLogSuffix`] decides which entries are still valid.
 
-use z4_types::{Entry, HardState, Index, ShardId, Term};
+use z4_types::{HardState, Index, LogEntry, ShardId, Term};
 
-use crate::log::ReadBack;
+use crate::log::LogReader;
 use crate::membership::Membership;
 
 /// Identifies a replica that is being opened.
@@ -21,7 +21,7 @@ pub struct Config {
 }
 
 /// What a replica finds on its disk.
-pub struct Recovered {
+pub struct RecoveredState {
     /// The hard state from the log, or the default if there is none.
     pub hard_state: HardState,
     /// The membership in the stored state. It is empty for a new replica that still waits for its first snapshot,
@@ -29,24 +29,24 @@ pub struct Recovered {
     pub membership: Membership,
     /// Index and term of the last log entry whose changes are in the stored state on disk.
     pub applied: (Index, Term),
-    /// The entries after `applied`, without gaps: [`Fit::entries`].
-    pub entries: Vec<Entry>,
+    /// The entries after `applied`, without gaps: [`UsableLogSuffix::entries`].
+    pub entries: Vec<LogEntry>,
     /// Reads older entries from the log on disk.
-    pub read_back: Box<dyn ReadBack>,
+    pub read_back: Box<dyn LogReader>,
 }
 
 /// The part of a log that continues the stored state of a shard.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Fit {
-    /// The entries after the applied index, for [`Recovered::entries`].
-    pub entries: Vec<Entry>,
+pub struct UsableLogSuffix {
+    /// The entries after the applied index, for [`RecoveredState::entries`].
+    pub entries: Vec<LogEntry>,
     /// Set if the log contradicts the stored state. The next record written for this shard must then remove
     /// everything from this index on *before* it appends entries. Otherwise the new entries would seem to continue
     /// the outdated ones, and the next restart would drop them although the leader was told that they are safe.
     pub forget_from: Option<Index>,
 }
 
-impl Fit {
+impl UsableLogSuffix {
     /// Selects the valid entries among those `found` in the log, in order and without gaps. `applied` is the last
     /// entry in the stored state.
     ///
@@ -55,7 +55,7 @@ impl Fit {
     /// know about yet, and none of the entries are valid: nothing was written after that snapshot.
     ///
     #[must_use]
-    pub fn new(applied: (Index, Term), found: Vec<Entry>) -> Self {
+    pub fn new(applied: (Index, Term), found: Vec<LogEntry>) -> Self {
         let (index, term) = applied;
         let fits = match found.first() {
             None => true,
@@ -76,8 +76,8 @@ mod tests {
 
     use super::*;
 
-    fn log(entries: &[(u64, u64)]) -> Vec<Entry> {
-        let entry = |&(index, term)| Entry {
+    fn log(entries: &[(u64, u64)]) -> Vec<LogEntry> {
+        let entry = |&(index, term)| LogEntry {
             index: Index(index),
             term: Term(term),
             kind: EntryKind::Normal,
@@ -88,7 +88,7 @@ mod tests {
 
     #[track_caller]
     fn check(applied: (u64, u64), found: &[(u64, u64)], left: &[u64], forget: Option<u64>) {
-        let fit = Fit::new((Index(applied.0), Term(applied.1)), log(found));
+        let fit = UsableLogSuffix::new((Index(applied.0), Term(applied.1)), log(found));
         assert_eq!(fit.entries.iter().map(|e| e.index.0).collect::<Vec<_>>(), left);
         assert_eq!(fit.forget_from, forget.map(Index));
     }

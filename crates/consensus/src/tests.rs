@@ -15,6 +15,6 @@ mod single;
 mod world;
 
 /// Returns the position of the entry `index` of `term`.
-pub(crate) fn at(term: u64, index: u64) -> crate::Position {
-    crate::Position { term: z4_types::Term(term), index: z4_types::Index(index) }
+pub(crate) fn at(term: u64, index: u64) -> crate::LogPosition {
+    crate::LogPosition { term: z4_types::Term(term), index: z4_types::Index(index) }
 }

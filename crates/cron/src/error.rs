@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use crate::field::Field;
 
@@ -17,7 +17,7 @@ pub enum Error {
     #[error(transparent)]
     NeverFires(Box<SyntaxError>),
     /// There is no time zone with this name.
-    #[error("unknown time zone {shown}: {instead}", shown = Shown(.name))]
+    #[error("unknown time zone {shown}: {instead}", shown = QuotedInput(.name))]
     UnknownZone {
         /// The unknown name that the user has given.
         name: String,
@@ -46,8 +46,8 @@ pub struct SyntaxError {
 impl Error {
     /// Returns what the caller should do: correct the request.
     #[must_use]
-    pub fn kind(&self) -> Kind {
-        Kind::Invalid
+    pub fn kind(&self) -> ErrorKind {
+        ErrorKind::Invalid
     }
 
     /// Returns the position in the expression, if the error is about an expression.
@@ -103,9 +103,9 @@ impl fmt::Display for SyntaxError {
 impl std::error::Error for SyntaxError {}
 
 /// Quotes what a person wrote, on one line and shortened if it is long.
-pub(crate) struct Shown<'a>(pub(crate) &'a str);
+pub(crate) struct QuotedInput<'a>(pub(crate) &'a str);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for QuotedInput<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const CHARACTERS: usize = 40;
         let short: String = self.0.chars().take(CHARACTERS).collect();
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn what_was_written_is_shown_on_one_line_and_cut() {
-        assert_eq!(Shown("a\nb").to_string(), "`a\\nb`");
-        assert_eq!(Shown(&"ä".repeat(50)).to_string(), format!("`{}…`", "ä".repeat(40)));
+        assert_eq!(QuotedInput("a\nb").to_string(), "`a\\nb`");
+        assert_eq!(QuotedInput(&"ä".repeat(50)).to_string(), format!("`{}…`", "ä".repeat(40)));
     }
 }

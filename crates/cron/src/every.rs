@@ -1,14 +1,14 @@
 //! Reads the period of `@every`: `90s`, `1h30m`, `1w`.
 
-use z4_types::{Duration, InvalidDuration};
+use z4_types::{DurationMs, InvalidDuration};
 
-use crate::error::{Error, Shown};
+use crate::error::{Error, QuotedInput};
 
 /// Shortest period of `@every`. Each run of a schedule writes to disk, and schedules are not meant to generate load.
-const PERIOD_MIN: Duration = Duration::from_secs(1);
+const PERIOD_MIN: DurationMs = DurationMs::from_secs(1);
 
 /// Longest period of `@every`, ten years. Anything longer is most likely a typing error.
-const PERIOD_MAX: Duration = Duration::from_secs(3_650 * 86_400);
+const PERIOD_MAX: DurationMs = DurationMs::from_secs(3_650 * 86_400);
 
 const INSTEAD: &str = "write a period such as 90s, 15m, 1h30m or 2d";
 
@@ -16,13 +16,13 @@ const INSTEAD: &str = "write a period such as 90s, 15m, 1h30m or 2d";
 ///
 /// # Errors
 /// [`Error::Syntax`] if it is not a duration in whole seconds, or is too short or too long.
-pub(crate) fn period(text: &str, at: usize) -> Result<Duration, Error> {
+pub(crate) fn period(text: &str, at: usize) -> Result<DurationMs, Error> {
     if text.is_empty() {
         return Err(Error::syntax(at, None, "@every needs a period", INSTEAD));
     }
 
     // Case matters nowhere in a cron expression.
-    let problem = match text.to_ascii_lowercase().parse::<Duration>() {
+    let problem = match text.to_ascii_lowercase().parse::<DurationMs>() {
         Err(InvalidDuration::Malformed) => "is not a duration",
         Err(InvalidDuration::NoUnit(_)) => "has no unit",
         Ok(period) if period < PERIOD_MIN => "is shorter than 1s",
@@ -30,7 +30,7 @@ pub(crate) fn period(text: &str, at: usize) -> Result<Duration, Error> {
         Ok(period) if period <= PERIOD_MAX => return Ok(period),
         Ok(_) | Err(InvalidDuration::TooLong) => "is longer than 3650d",
     };
-    Err(Error::syntax(at, None, format!("{} {problem}", Shown(text)), INSTEAD))
+    Err(Error::syntax(at, None, format!("{} {problem}", QuotedInput(text)), INSTEAD))
 }
 
 /// Returns whether release 0.1.0 can read a valid period. It knows whole numbers with the units d, h, m and s, each at

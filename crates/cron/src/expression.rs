@@ -3,13 +3,13 @@
 use std::fmt;
 use std::str::FromStr;
 
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 use crate::calendar::Calendar;
-use crate::error::{Error, Shown, SyntaxError};
+use crate::error::{Error, QuotedInput, SyntaxError};
 use crate::every;
 use crate::field::Field;
-use crate::items::{self, Piece};
+use crate::items::{self, ExpressionPart};
 
 /// Longest cron expression in bytes. The longest useful one lists every minute and has 170 bytes.
 pub const EXPRESSION_BYTES_MAX: usize = 256;
@@ -64,7 +64,7 @@ pub(crate) enum Rule {
     /// Dates and times in a time zone. Invariant: some date matches.
     Calendar(Calendar),
     /// A period of elapsed time, counted from the schedule's start. Invariant: at least a second.
-    Every(Duration),
+    Every(DurationMs),
 }
 
 impl Expression {
@@ -86,7 +86,7 @@ impl Expression {
 
     /// Returns the period of an `@every`, which does not depend on the time zone; `None` for all other expressions.
     #[must_use]
-    pub fn period(&self) -> Option<Duration> {
+    pub fn period(&self) -> Option<DurationMs> {
         match self.rule {
             Rule::Every(period) => Some(period),
             Rule::Calendar(_) => None,
@@ -128,7 +128,7 @@ fn rule(text: &str) -> Result<Rule, Error> {
         }
         [(at, word), rest @ ..] if word.starts_with('@') => nickname(*at, word, rest),
         [(at, word), ..] if is_zone_prefix(word) => {
-            let problem = format!("{} is not part of an expression", Shown(word));
+            let problem = format!("{} is not part of an expression", QuotedInput(word));
             Err(Error::syntax(*at, None, problem, "use the schedule's setting for its time zone"))
         }
         _ => calendar(text, &words).map(Rule::Calendar),
@@ -156,10 +156,15 @@ fn nickname(at: usize, word: &str, rest: &[(usize, &str)]) -> Result<Rule, Error
     let Some((_, fields)) = NICKNAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(word)) else {
         let instead =
             if word.eq_ignore_ascii_case("@reboot") { "push a task at startup instead" } else { OFFERS };
-        return Err(Error::syntax(at, None, format!("there is no {}", Shown(word)), instead));
+        return Err(Error::syntax(at, None, format!("there is no {}", QuotedInput(word)), instead));
     };
     if let Some((at, more)) = rest.first() {
-        return Err(Error::syntax(*at, None, format!("{} is one word too many", Shown(more)), "remove it"));
+        return Err(Error::syntax(
+            *at,
+            None,
+            format!("{} is one word too many", QuotedInput(more)),
+            "remove it",
+        ));
     }
     rule(fields)
 }
@@ -179,8 +184,11 @@ fn calendar(text: &str, words: &[(usize, &str)]) -> Result<Calendar, Error> {
             return Err(Error::syntax(at, None, problem, OFFERS));
         }
     };
-    let pieces: Vec<Piece<'_>> =
-        fields.iter().zip(words).map(|(field, (at, text))| Piece { text, at: *at, field: *field }).collect();
+    let pieces: Vec<ExpressionPart<'_>> = fields
+        .iter()
+        .zip(words)
+        .map(|(field, (at, text))| ExpressionPart { text, at: *at, field: *field })
+        .collect();
     let [clock @ .., minutes, hours, of_month, month, of_week] = pieces.as_slice() else {
         unreachable!("five or six fields were counted")
     };
@@ -202,7 +210,11 @@ fn calendar(text: &str, words: &[(usize, &str)]) -> Result<Calendar, Error> {
     Err(Error::NeverFires(SyntaxError::new(
         of_month.at,
         Some(Field::DayOfMonth),
-        format!("it never fires: no month of {} has the days {}", Shown(month.text), Shown(of_month.text)),
+        format!(
+            "it never fires: no month of {} has the days {}",
+            QuotedInput(month.text),
+            QuotedInput(of_month.text)
+        ),
         "write days that exist in these months, or L for the last day",
     )))
 }

@@ -4,12 +4,12 @@
 //! runs backward or a step that leaves only one value. Guessing would lead to a schedule that runs at the wrong times.
 
 use crate::days::{DaysOfMonth, DaysOfWeek};
-use crate::error::{Error, Shown};
+use crate::error::{Error, QuotedInput};
 use crate::field::Field;
 
 /// A part of an expression, and where it begins.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Piece<'a> {
+pub(crate) struct ExpressionPart<'a> {
     pub(crate) text: &'a str,
     /// Byte offset in the whole expression.
     pub(crate) at: usize,
@@ -27,7 +27,7 @@ pub(crate) struct Values {
     pub(crate) open: bool,
 }
 
-impl<'a> Piece<'a> {
+impl<'a> ExpressionPart<'a> {
     fn refuse(self, problem: impl Into<String>, instead: impl Into<String>) -> Error {
         Error::syntax(self.at, Some(self.field), problem, instead)
     }
@@ -71,15 +71,16 @@ impl<'a> Piece<'a> {
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
             let (min, max) = (field.range().0, field.written_max());
             let value = text.parse().ok().filter(|value| (min..=max).contains(value));
-            return value
-                .ok_or_else(|| self.refuse(format!("{} is out of range", Shown(text)), field.offers()));
+            return value.ok_or_else(|| {
+                self.refuse(format!("{} is out of range", QuotedInput(text)), field.offers())
+            });
         }
         field.named(text).ok_or_else(|| {
             let instead = match field.name_within(text) {
                 Some(name) => format!("write {name}"),
                 None => field.offers().to_owned(),
             };
-            self.refuse(format!("{} is not a valid value", Shown(text)), instead)
+            self.refuse(format!("{} is not a valid value", QuotedInput(text)), instead)
         })
     }
 
@@ -87,9 +88,9 @@ impl<'a> Piece<'a> {
     fn count(self, what: &str) -> Result<u32, Error> {
         let digits = !self.text.is_empty() && self.text.bytes().all(|byte| byte.is_ascii_digit());
         let count = if digits { Some(self.text.parse().unwrap_or(u32::MAX)) } else { None };
-        count
-            .filter(|count| *count > 0)
-            .ok_or_else(|| self.refuse(format!("{} is not {what}", Shown(self.text)), "write 1 or more"))
+        count.filter(|count| *count > 0).ok_or_else(|| {
+            self.refuse(format!("{} is not {what}", QuotedInput(self.text)), "write 1 or more")
+        })
     }
 
     /// Returns the values that `*`, `?`, a value or a range stand for, with or without a step.
@@ -147,7 +148,7 @@ impl<'a> Piece<'a> {
             let part =
                 |from: u32, to: u32| if from == to { from.to_string() } else { format!("{from}-{to}") };
             return Err(first.refuse(
-                format!("the range {} runs backward", Shown(&format!("{}-{}", first.text, last.text))),
+                format!("the range {} runs backward", QuotedInput(&format!("{}-{}", first.text, last.text))),
                 format!("write {},{}", part(begin, max), part(again, end)),
             ));
         }
@@ -192,7 +193,7 @@ pub(crate) fn small(bits: u64) -> u32 {
 ///
 /// # Errors
 /// [`Error::Syntax`] at the first item that cannot be read.
-pub(crate) fn plain(field: Piece<'_>) -> Result<Values, Error> {
+pub(crate) fn plain(field: ExpressionPart<'_>) -> Result<Values, Error> {
     let mut all = Values::default();
     for item in field.items() {
         add(&mut all, item?.values()?);
@@ -210,7 +211,7 @@ fn add(all: &mut Values, item: Values) {
 ///
 /// # Errors
 /// [`Error::Syntax`] at the first item that cannot be read.
-pub(crate) fn days_of_month(field: Piece<'_>) -> Result<DaysOfMonth, Error> {
+pub(crate) fn days_of_month(field: ExpressionPart<'_>) -> Result<DaysOfMonth, Error> {
     let mut plain = Values::default();
     let (mut before_last, mut near, mut last_working) = (0, 0, false);
     for item in field.items() {
@@ -242,7 +243,7 @@ pub(crate) fn days_of_month(field: Piece<'_>) -> Result<DaysOfMonth, Error> {
 ///
 /// # Errors
 /// [`Error::Syntax`] at the first item that cannot be read.
-pub(crate) fn days_of_week(field: Piece<'_>) -> Result<DaysOfWeek, Error> {
+pub(crate) fn days_of_week(field: ExpressionPart<'_>) -> Result<DaysOfWeek, Error> {
     let mut plain = Values::default();
     let (mut last, mut nth) = (0, [0; 7]);
     for item in field.items() {

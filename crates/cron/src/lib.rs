@@ -82,5 +82,5 @@ pub use error::{Error, SyntaxError};
 pub use expression::{EXPRESSION_BYTES_MAX, Expression, portable_expression};
 pub use field::Field;
 pub use jitter::jitter;
-pub use schedule::{Between, SEGMENTS_MAX, Schedule, Slots};
+pub use schedule::{SEGMENTS_MAX, Schedule, SlotIter, SlotsInRange};
 pub use zone::Zone;

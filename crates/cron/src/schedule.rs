@@ -10,7 +10,7 @@
 //! So the first rule needs no special case for clock changes. In spring the clock jumps past a time, and that runs it.
 //! In autumn the clock shows nothing later than it already has, so nothing runs twice.
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use crate::calendar::Calendar;
 use crate::expression::{Expression, Rule};
@@ -41,7 +41,7 @@ pub struct Schedule {
 
 /// The result of [`Schedule::slots_between`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Between {
+pub struct SlotsInRange {
     /// The first slots (times at which the schedule runs) of the period, in order, at most as many as were asked for.
     pub slots: Vec<Millis>,
     /// Whether there are more slots in the period.
@@ -50,7 +50,7 @@ pub struct Between {
 
 /// Iterates over the slots of a schedule: the times at which it runs. There is no end unless the schedule has one.
 #[derive(Debug, Clone)]
-pub struct Slots<'a> {
+pub struct SlotIter<'a> {
     schedule: &'a Schedule,
     last: Millis,
 }
@@ -110,21 +110,21 @@ impl Schedule {
 
     /// Returns the slots after `instant`. Each one costs as much as [`Schedule::next_after`].
     #[must_use]
-    pub fn after(&self, instant: Millis) -> Slots<'_> {
-        Slots { schedule: self, last: instant }
+    pub fn after(&self, instant: Millis) -> SlotIter<'_> {
+        SlotIter { schedule: self, last: instant }
     }
 
     /// Returns the slots after `after` up to and including `until`, but only the first `limit` of them. Used to find
     /// the runs that were missed since the last one.
     #[must_use]
-    pub fn slots_between(&self, after: Millis, until: Millis, limit: usize) -> Between {
+    pub fn slots_between(&self, after: Millis, until: Millis, limit: usize) -> SlotsInRange {
         let mut window = self.after(after).take_while(|slot| *slot <= until);
         let slots = window.by_ref().take(limit).collect();
-        Between { slots, more: window.next().is_some() }
+        SlotsInRange { slots, more: window.next().is_some() }
     }
 }
 
-impl Iterator for Slots<'_> {
+impl Iterator for SlotIter<'_> {
     type Item = Millis;
     fn next(&mut self) -> Option<Millis> {
         let slot = self.schedule.next_after(self.last)?;
@@ -134,7 +134,7 @@ impl Iterator for Slots<'_> {
 }
 
 /// Returns the first time after `after` that is one or more whole periods after `start`.
-fn next_period(start: Millis, period: Duration, after: Millis) -> Option<Millis> {
+fn next_period(start: Millis, period: DurationMs, after: Millis) -> Option<Millis> {
     let periods = after.since(start).0 / period.0 + 1;
     start.0.checked_add(periods.checked_mul(period.0)?).map(Millis)
 }

@@ -33,7 +33,7 @@ pub struct Zone {
 
 /// A period of time in which a zone has the same offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Segment {
+pub(crate) struct OffsetSegment {
     /// Local time minus UTC, seconds.
     pub(crate) offset: i64,
     /// When the period ends, seconds since 1970; `None` if it never does.
@@ -98,14 +98,14 @@ impl Zone {
     }
 
     /// Returns the offset at `second`, and until when it applies.
-    pub(crate) fn segment(&self, second: i64) -> Segment {
+    pub(crate) fn segment(&self, second: i64) -> OffsetSegment {
         // Schedules never ask for anything outside the years 1969 to 9999. The clamp avoids a panic if they do.
         let clamped = second.clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second());
         let at = Timestamp::from_second(clamped).expect("clamped to what a timestamp holds");
         let offset = i64::from(self.tables.to_offset(at).seconds());
         let until = self.tables.following(at).next().map(|change| change.timestamp().as_second());
         debug_assert!(until.is_none_or(|until| until > second), "a change at or before {second}");
-        Segment { offset, until: until.filter(|until| *until > second) }
+        OffsetSegment { offset, until: until.filter(|until| *until > second) }
     }
 }
 

@@ -4,9 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use z4_embed::{At, Bytes, Files, InMemory, Index, Outcome, Time, Value};
+use z4_embed::{
+    ApplyOutcome, Bytes, FileMachine, InMemoryMachine, Index, LogPosition, ShardTime, ValueMachine,
+};
 use z4_embed::{Config, Host, Json, Machines, Placement, RequestId, TypedShard};
-use z4_embed::{Context, Duration, Fault, Lead, Millis, Table, Typed, TypedStream};
+use z4_embed::{Context, DurationMs, LeaderTime, Millis, ReplicaFault, Table, Typed, TypedStream};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -32,14 +34,18 @@ impl Typed for Seats {
     type Reply = Vec<(String, Hold)>;
     type Event = String;
 
-    fn apply(&self, context: &mut Context<'_, String>, command: Command) -> Result<Self::Answer, Fault> {
+    fn apply(
+        &self,
+        context: &mut Context<'_, String>,
+        command: Command,
+    ) -> Result<Self::Answer, ReplicaFault> {
         let now = context.at.time.elapsed;
         match command {
             Command::Hold { seat, name, ms } => {
                 if let Some(hold) = context.get::<Hold>(format!("seat/{seat}"))? {
                     return Ok(Err(format!("{} has this seat", hold.name)));
                 }
-                let Millis(until) = now + Duration(ms);
+                let Millis(until) = now + DurationMs(ms);
                 context.put(format!("seat/{seat}"), &Hold { name, until })?;
                 // Keys are sorted as bytes, so the number needs a fixed width.
                 context.put(format!("until/{until:020}/{seat}"), &(until, &seat))?;
@@ -58,7 +64,7 @@ impl Typed for Seats {
         Ok(Ok(()))
     }
 
-    fn query(&self, table: &Table<'_>, first: String) -> Result<Self::Reply, Fault> {
+    fn query(&self, table: &Table<'_>, first: String) -> Result<Self::Reply, ReplicaFault> {
         // `0` is the character after `/`, so "seat0" is the end of all keys that begin with "seat/".
         let rows = table.range::<Hold>(format!("seat/{first}").as_bytes(), Some(b"seat0"), 100)?;
         let seat = |key: &[u8]| String::from_utf8_lossy(&key["seat/".len()..]).into_owned();
@@ -73,7 +79,7 @@ impl Typed for Seats {
         }))
     }
 
-    fn alarm(&self, table: &Table<'_>, _: &Lead) -> Result<Option<(Millis, Command)>, Fault> {
+    fn alarm(&self, table: &Table<'_>, _: &LeaderTime) -> Result<Option<(Millis, Command)>, ReplicaFault> {
         let first = table.range::<(u64, String)>(b"until/", Some(b"until0"), 1)?.pop();
         Ok(first.map(|(_, (until, _))| (Millis(until), Command::FreeExpired)))
     }
@@ -84,7 +90,7 @@ async fn main() -> Result<(), AnyError> {
     let dir = std::env::args().nth(1).ok_or("name a directory for the data")?;
     let machines = Machines::new()
         .with("seats", |_shard| Json(Seats))
-        .with("sum", |_shard| InMemory::new(Sum::default))
+        .with("sum", |_shard| InMemoryMachine::new(Sum::default))
         .with_files("sum-file", |_shard| SumFile::default());
     let config = Config::new("a", dir, "127.0.0.1:0").with_tags([("zone", "east")]).with_machines(machines);
     let host = Host::start(config).await?;
@@ -135,17 +141,17 @@ fn number(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
-impl Value for Sum {
+impl ValueMachine for Sum {
     fn check(command: &Bytes) -> Result<(), String> {
         number(command).map(drop).ok_or_else(|| "it is not a number".to_owned())
     }
 
-    fn apply(&mut self, _: &At, command: &Bytes) -> Outcome {
+    fn apply(&mut self, _: &LogPosition, command: &Bytes) -> ApplyOutcome {
         self.0 = self.0.saturating_add(number(command).expect("it was checked"));
-        Outcome::from(self.0.to_string()).with_event(command.clone())
+        ApplyOutcome::from(self.0.to_string()).with_event(command.clone())
     }
 
-    fn query(&self, _: Time, _question: &Bytes) -> Bytes {
+    fn query(&self, _: ShardTime, _question: &Bytes) -> Bytes {
         self.0.to_string().into()
     }
 
@@ -174,7 +180,7 @@ struct SumFile {
     dir: PathBuf,
 }
 
-impl Files for SumFile {
+impl FileMachine for SumFile {
     /// Returns to the last `sync`, and says which index that had. z4 runs the later commands again.
     fn open(&mut self, dir: &Path) -> io::Result<Index> {
         self.dir = dir.into();
@@ -199,11 +205,11 @@ impl Files for SumFile {
         Sum::check(command)
     }
 
-    fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome> {
+    fn apply(&mut self, at: &LogPosition, command: &Bytes) -> io::Result<ApplyOutcome> {
         Ok(self.sum.apply(at, command))
     }
 
-    fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes> {
+    fn query(&self, now: ShardTime, question: &Bytes) -> io::Result<Bytes> {
         Ok(self.sum.query(now, question))
     }
 

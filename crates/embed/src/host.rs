@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use z4_host::{BootError, Config, Error, Registry};
-use z4_types::{Fault, HostId};
+use z4_types::{HostId, ReplicaFault};
 
 /// One member of a cluster, which runs in this process. It has all methods of its [`Handle`].
 pub struct Host {
@@ -47,7 +47,7 @@ impl Host {
     }
 
     /// Waits until the host has ended by itself, for example because its disk has failed, and returns the reason.
-    pub async fn failed(&self) -> Fault {
+    pub async fn failed(&self) -> ReplicaFault {
         self.running.failed().await
     }
 
@@ -55,7 +55,7 @@ impl Host {
     ///
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
-    pub async fn shutdown(self) -> Result<(), Fault> {
+    pub async fn shutdown(self) -> Result<(), ReplicaFault> {
         self.running.shutdown().await
     }
 }

@@ -11,7 +11,7 @@
 //!
 //! # A whole program
 //! ```
-//! use z4_embed::{Config, Context, Fault, Host, Index, Json, Machines, Placement, Table, Typed};
+//! use z4_embed::{Config, Context, ReplicaFault, Host, Index, Json, Machines, Placement, Table, Typed};
 //!
 //! /// Hands out ticket numbers for each desk.
 //! struct Tickets;
@@ -23,14 +23,14 @@
 //!     type Reply = Option<u64>;
 //!     type Event = (String, u64);
 //!
-//!     fn apply(&self, context: &mut Context<'_, Self::Event>, desk: String) -> Result<u64, Fault> {
+//!     fn apply(&self, context: &mut Context<'_, Self::Event>, desk: String) -> Result<u64, ReplicaFault> {
 //!         let number = context.get(&desk)?.unwrap_or(0) + 1;
 //!         context.put(&desk, &number)?;
 //!         context.emit((desk, number));
 //!         Ok(number)
 //!     }
 //!
-//!     fn query(&self, table: &Table<'_>, desk: String) -> Result<Option<u64>, Fault> {
+//!     fn query(&self, table: &Table<'_>, desk: String) -> Result<Option<u64>, ReplicaFault> {
 //!         table.get(desk)
 //!     }
 //! }
@@ -55,15 +55,16 @@
 //!
 //! # Writing a machine
 //! There is one rule: **the result of a command depends only on the state and the command.** Do not read a clock (the
-//! time is in [`At`]), draw random numbers, iterate over a hash map or call another service. And refuse a bad command
-//! with an answer. A [`Fault`] or a panic stops the replica, and the other replicas will run the same command.
+//! time is in [`LogPosition`]), draw random numbers, iterate over a hash map or call another service. And refuse a bad
+//! command with an answer. A [`ReplicaFault`] or a panic stops the replica, and the other replicas will run the same
+//! command.
 //!
 //! | To keep the state in | implement | and register it with |
 //! |---|---|---|
 //! | rows, with serde types | [`Typed`] | [`Machines::with`] and [`Json`] |
-//! | rows, as bytes | [`Apply`] | [`Machines::with`] |
-//! | a value in memory | [`Value`] | [`Machines::with`] and [`InMemory`] |
-//! | files of your own | [`Files`] | [`Machines::with_files`] |
+//! | rows, as bytes | [`RowMachine`] | [`Machines::with`] |
+//! | a value in memory | [`ValueMachine`] | [`Machines::with`] and [`InMemoryMachine`] |
+//! | files of your own | [`FileMachine`] | [`Machines::with_files`] |
 //!
 //! Machines run on threads of their own, so a slow one delays only its shard. [`MemoryStore`] tests one without a host.
 //!
@@ -106,9 +107,21 @@ pub use stream::ShardStream;
 pub use typed::{Context, Json, Table, Typed, TypedStream};
 pub use typed_shard::{Indexed, TypedShard};
 pub use watch::{Events, ShardWatch};
-pub use z4_host::{Answer, BootError, Config, Error, Machines, Placement, Registry, Request};
+pub use z4_host::{BootError, Config, Error, MachineResponse, Machines, Placement, Registry, Request};
 pub use z4_machine::{
-    Alarm, Apply, At, Files, InMemory, Lead, LongQuery, MemoryStore, Outcome, Read, Sink, Store, StreamQuery,
-    Value,
+    ApplyOutcome, FileMachine, InMemoryMachine, LeaderTime, LogPosition, LongQuery, MemoryStore, RowMachine,
+    RowReader, RowStore, ScheduledCommand, StreamQuery, StreamSink, ValueMachine,
 };
-pub use z4_types::{Duration, Fault, HostId, Index, Kind, Millis, Renewal, RequestId, ShardId, Time};
+pub use z4_types::{
+    CounterFloor, DurationMs, ErrorKind, HostId, Index, Millis, ReplicaFault, RequestId, ShardId, ShardTime,
+};
+
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::{
+    ApplyOutcome as Outcome, CounterFloor as Renewal, DurationMs as Duration, ErrorKind as Kind,
+    FileMachine as Files, InMemoryMachine as InMemory, LeaderTime as Lead, LogPosition as At,
+    MachineResponse as Answer, ReplicaFault as Fault, RowMachine as Apply, RowReader as Read,
+    RowStore as Store, ScheduledCommand as Alarm, ShardTime as Time, StreamSink as Sink,
+    ValueMachine as Value,
+};

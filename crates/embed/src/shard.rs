@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use z4_multiraft::{Answer, Mode, pack, unpack};
+use z4_multiraft::{MachineResponse, ProposalMode, pack, unpack};
 use z4_registry::{Placement, Registry};
-use z4_types::{HostId, Index, Kind, RequestId, ShardId, ShardKind};
+use z4_types::{ErrorKind, HostId, Index, RequestId, ShardId, ShardKind};
 
 use crate::host::Handle;
 use crate::stream::ShardStream;
@@ -105,13 +105,13 @@ impl Shard {
 
     /// Runs a command, and returns the answer of the state machine. The command is then on the disks of a majority. It
     /// takes effect once, even if the leader dies during the call. Dropping the future does not cancel it.
-    pub async fn propose(&self, request: impl Into<Request>) -> Result<Answer, Error> {
-        self.send(Mode::default(), request.into()).await
+    pub async fn propose(&self, request: impl Into<Request>) -> Result<MachineResponse, Error> {
+        self.send(ProposalMode::default(), request.into()).await
     }
 
     /// Runs many commands for about the price of one, and returns their answers.
     pub async fn propose_batch(&self, batch: impl Into<Batch>) -> Result<Answers, Error> {
-        Answers::read(self.send(Mode { batch: true, at_commit: false }, batch.into().0).await?)
+        Answers::read(self.send(ProposalMode { batch: true, at_commit: false }, batch.into().0).await?)
     }
 
     /// Puts a command on the disks of a majority, and returns its index without waiting for the state machine. The
@@ -120,18 +120,18 @@ impl Shard {
     /// With a request id of your own it does wait, because only the machine knows whether the id is new.
     pub async fn commit(&self, request: impl Into<Request>) -> Result<Index, Error> {
         let request = request.into();
-        Ok(self.send(Mode { batch: false, at_commit: request.id.is_none() }, request).await?.index)
+        Ok(self.send(ProposalMode { batch: false, at_commit: request.id.is_none() }, request).await?.index)
     }
 
     /// Does the same as [`Shard::commit`] for many commands.
     pub async fn commit_batch(&self, batch: impl Into<Batch>) -> Result<Index, Error> {
         let Batch(request) = batch.into();
-        Ok(self.send(Mode { batch: true, at_commit: request.id.is_none() }, request).await?.index)
+        Ok(self.send(ProposalMode { batch: true, at_commit: request.id.is_none() }, request).await?.index)
     }
 
     /// Asks the state machine on the leader. The read is linearizable: the answer includes every command that was
     /// confirmed to anybody before this call.
-    pub async fn query(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+    pub async fn query(&self, question: impl AsRef<[u8]>) -> Result<MachineResponse, Error> {
         self.query_batch([question]).await?.into_only()
     }
 
@@ -145,7 +145,7 @@ impl Shard {
 
     /// Asks the nearest healthy replica. This works without a leader, but the answer can be old, even older than the
     /// one before. Its index says how old, and [`Shard::wait_for`] sets a limit.
-    pub async fn query_stale(&self, question: impl AsRef<[u8]>) -> Result<Answer, Error> {
+    pub async fn query_stale(&self, question: impl AsRef<[u8]>) -> Result<MachineResponse, Error> {
         self.query_stale_batch([question]).await?.into_only()
     }
 
@@ -157,8 +157,9 @@ impl Shard {
         self.ask(Some(Index(self.waited_for.load(Relaxed))), questions).await
     }
 
-    /// Asks the leader for an answer of any size, which [`Apply::stream_query`](crate::Apply::stream_query) sends item
-    /// by item, as fast as you read. All items show the same state, which is as new as that of [`Shard::query`].
+    /// Asks the leader for an answer of any size, which [`RowMachine::stream_query`](crate::RowMachine::stream_query)
+    /// sends item by item, as fast as you read. All items show the same state, which is as new as that of
+    /// [`Shard::query`].
     pub async fn stream(&self, question: impl AsRef<[u8]>) -> Result<ShardStream, Error> {
         self.open_stream(None, Bytes::copy_from_slice(question.as_ref())).await
     }
@@ -199,7 +200,7 @@ impl Shard {
         opened.map(ShardStream::new).map_err(|error| self.handle.simplified(error, self.id))
     }
 
-    async fn send(&self, mode: Mode, request: Request) -> Result<Answer, Error> {
+    async fn send(&self, mode: ProposalMode, request: Request) -> Result<MachineResponse, Error> {
         check_size(request.command.len())?;
         let answered = self.handle.0.router().propose(Route::new(self.id, Repeat::Safe), request, mode).await;
         answered.map_err(|error| self.handle.simplified(error, self.id))?.into_only()
@@ -242,7 +243,7 @@ impl Handle {
         let why = match (stop, error) {
             (_, Error::Unanswered(_)) => return Error::Unknown,
             (_, error @ (Error::Stopping | Error::Removed | Error::Machine(..))) => return error,
-            (_, error) if error != Error::Expired && error.kind() != Kind::Unavailable => return error,
+            (_, error) if error != Error::Expired && error.kind() != ErrorKind::Unavailable => return error,
             (Some((host, stop)), _) => {
                 format!("its replica on host {host} has stopped at entry {}: {}", stop.index, stop.text)
             }
@@ -282,12 +283,12 @@ impl<C: IntoIterator<Item: AsRef<[u8]>>> From<C> for Batch {
 }
 
 impl Answers {
-    fn read(Answer { index, bytes }: Answer) -> Result<Self, Error> {
+    fn read(MachineResponse { index, bytes }: MachineResponse) -> Result<Self, Error> {
         Ok(Self { index, items: unpack(bytes).ok_or_else(Error::unreadable)? })
     }
 
-    fn into_only(mut self) -> Result<Answer, Error> {
-        Ok(Answer { index: self.index, bytes: self.items.pop().ok_or_else(Error::unreadable)? })
+    fn into_only(mut self) -> Result<MachineResponse, Error> {
+        Ok(MachineResponse { index: self.index, bytes: self.items.pop().ok_or_else(Error::unreadable)? })
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The encoding is JSON. A binary format would be faster, but commands stay in the log and rows on disk while the
 //! program changes, and JSON still reads after a field was added or the variants of an enum were reordered. A machine
-//! that needs the speed implements [`Apply`] with an encoding of its own.
+//! that needs the speed implements [`RowMachine`] with an encoding of its own.
 //!
 //! # Invariants
 //! - A command that the leader cannot decode never gets into the log, so no later build can run it. Its caller gets the
@@ -12,13 +12,16 @@
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Sink, Store, StreamQuery};
-use z4_types::{Fault, Kind, Millis, Time};
+use z4_machine::{
+    ApplyOutcome, LeaderTime, LogPosition, RowMachine, RowReader, RowStore, ScheduledCommand, StreamQuery,
+    StreamSink,
+};
+use z4_types::{ErrorKind, Millis, ReplicaFault, ShardTime};
 
 /// A state machine with serde types. Give it to a host as [`Json`], and call it through
 /// [`Shard::typed`](crate::Shard::typed). The documentation of the crate has an example.
 ///
-/// The rules of [`Apply`] hold here too. In particular, equal values must have equal JSON on every replica: use
+/// The rules of [`RowMachine`] hold here too. In particular, equal values must have equal JSON on every replica: use
 /// `BTreeMap` instead of `HashMap`. And raise [`Typed::version`] when you add a command, or a field of one.
 pub trait Typed: Send + 'static {
     /// What callers propose.
@@ -32,7 +35,7 @@ pub trait Typed: Send + 'static {
     /// What watchers receive. Use `()` if there are no events.
     type Event: Serialize + DeserializeOwned;
 
-    /// Runs a command. See [`Apply::apply`].
+    /// Runs a command. See [`RowMachine::apply`].
     ///
     /// # Errors
     /// Only pass on the faults of `context`. A fault stops the replica.
@@ -40,33 +43,37 @@ pub trait Typed: Send + 'static {
         &self,
         context: &mut Context<'_, Self::Event>,
         command: Self::Command,
-    ) -> Result<Self::Answer, Fault>;
+    ) -> Result<Self::Answer, ReplicaFault>;
 
-    /// Answers a query. See [`Apply::query`].
+    /// Answers a query. See [`RowMachine::query`].
     ///
     /// # Errors
     /// Only pass on the faults of `table`.
-    fn query(&self, table: &Table<'_>, query: Self::Query) -> Result<Self::Reply, Fault>;
+    fn query(&self, table: &Table<'_>, query: Self::Query) -> Result<Self::Reply, ReplicaFault>;
 
-    /// Returns a function that answers a query with any number of replies. See [`Apply::stream_query`].
+    /// Returns a function that answers a query with any number of replies. See [`RowMachine::stream_query`].
     fn stream_query(&self, _query: Self::Query) -> Option<TypedStream<Self::Reply>> {
         None
     }
 
-    /// Returns the next command that the machine itself wants to run, and its elapsed time. See [`Apply::alarm`].
+    /// Returns the next command that the machine itself wants to run, and its elapsed time. See [`RowMachine::alarm`].
     ///
     /// # Errors
     /// Only pass on the faults of `table`.
-    fn alarm(&self, _table: &Table<'_>, _lead: &Lead) -> Result<Option<(Millis, Self::Command)>, Fault> {
+    fn alarm(
+        &self,
+        _table: &Table<'_>,
+        _lead: &LeaderTime,
+    ) -> Result<Option<(Millis, Self::Command)>, ReplicaFault> {
         Ok(None)
     }
 
-    /// Returns the newest version of the machine that this build can run. See [`Apply::version`].
+    /// Returns the newest version of the machine that this build can run. See [`RowMachine::version`].
     fn version() -> u32 {
         1
     }
 
-    /// Returns the version that has introduced `command`. See [`Apply::since`].
+    /// Returns the version that has introduced `command`. See [`RowMachine::since`].
     fn since(_command: &Self::Command) -> u32 {
         1
     }
@@ -78,7 +85,8 @@ pub trait Typed: Send + 'static {
 }
 
 /// Sends the replies to a query, from a frozen table. See [`Typed::stream_query`].
-pub type TypedStream<Reply> = Box<dyn FnOnce(&Table<'_>, &mut Sink<'_, Reply>) -> Result<(), Fault> + Send>;
+pub type TypedStream<Reply> =
+    Box<dyn FnOnce(&Table<'_>, &mut StreamSink<'_, Reply>) -> Result<(), ReplicaFault> + Send>;
 
 /// Turns a [`Typed`] machine into one that a host can run: `Machines::new().with("locks", |_| Json(Locks))`.
 #[derive(Debug, Clone, Copy, Default)]
@@ -86,28 +94,28 @@ pub struct Json<M>(pub M);
 
 /// Reads the rows of a [`Typed`] machine. Its methods fail if storage fails or a row has another type.
 pub struct Table<'a> {
-    rows: &'a dyn Read,
+    rows: &'a dyn RowReader,
     /// The current time of the shard.
-    pub now: Time,
+    pub now: ShardTime,
 }
 
 /// What a command of a [`Typed`] machine works with: the rows, its place in the log, and its events.
 pub struct Context<'a, E> {
-    rows: &'a mut dyn Store,
+    rows: &'a mut dyn RowStore,
     /// The index and the time of the command. Use this time and never a clock.
-    pub at: At,
+    pub at: LogPosition,
     /// The events of the command so far.
     pub events: Vec<E>,
 }
 
 impl<'a> Table<'a> {
     /// Returns a table over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
-    pub fn new(rows: &'a dyn Read, now: Time) -> Self {
+    pub fn new(rows: &'a dyn RowReader, now: ShardTime) -> Self {
         Self { rows, now }
     }
 
     /// Returns the value of `key`.
-    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, Fault> {
+    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicaFault> {
         self.rows.get(key.as_ref())?.map(|row| decode_row(key.as_ref(), &row)).transpose()
     }
 
@@ -117,7 +125,7 @@ impl<'a> Table<'a> {
         from: &[u8],
         to: Option<&[u8]>,
         limit: usize,
-    ) -> Result<Vec<(Vec<u8>, V)>, Fault> {
+    ) -> Result<Vec<(Vec<u8>, V)>, ReplicaFault> {
         let mut found = Vec::new();
         self.rows.scan(from, to, &mut |key, row| {
             found.push(decode_row(key, row).map(|value| (key.to_vec(), value)));
@@ -132,8 +140,8 @@ impl<'a> Table<'a> {
         &self,
         from: &[u8],
         to: Option<&[u8]>,
-        mut visit: impl FnMut(&[u8], V) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut visit: impl FnMut(&[u8], V) -> Result<(), ReplicaFault>,
+    ) -> Result<(), ReplicaFault> {
         let mut result = Ok(());
         self.rows.scan(from, to, &mut |key, row| {
             result = decode_row(key, row).and_then(|value| visit(key, value));
@@ -145,7 +153,7 @@ impl<'a> Table<'a> {
 
 impl<'a, E> Context<'a, E> {
     /// Returns a context over `rows`, for example over a [`MemoryStore`](crate::MemoryStore) in a test.
-    pub fn new(rows: &'a mut dyn Store, at: At) -> Self {
+    pub fn new(rows: &'a mut dyn RowStore, at: LogPosition) -> Self {
         Self { rows, at, events: Vec::new() }
     }
 
@@ -156,12 +164,12 @@ impl<'a, E> Context<'a, E> {
     }
 
     /// Returns the value of `key`. See [`Table::get`].
-    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, Fault> {
+    pub fn get<V: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicaFault> {
         self.table().get(key)
     }
 
     /// Adds or replaces a row. Fails if `value` cannot be written as JSON.
-    pub fn put(&mut self, key: impl AsRef<[u8]>, value: &impl Serialize) -> Result<(), Fault> {
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: &impl Serialize) -> Result<(), ReplicaFault> {
         self.rows.put(key.as_ref(), &encode(value)?);
         Ok(())
     }
@@ -177,7 +185,7 @@ impl<'a, E> Context<'a, E> {
     }
 }
 
-impl<M: Typed> Apply for Json<M> {
+impl<M: Typed> RowMachine for Json<M> {
     fn check(command: &Bytes) -> Result<(), String> {
         decode::<M::Command>(command).map(drop)
     }
@@ -190,33 +198,42 @@ impl<M: Typed> Apply for Json<M> {
         decode(command).map_or(1, |command| M::since(&command))
     }
 
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
-        let command = decode(command).map_err(|why| Fault {
-            kind: Kind::Unsupported,
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        let command = decode(command).map_err(|why| ReplicaFault {
+            kind: ErrorKind::Unsupported,
             what: format!(
                 "the log has a command of another build: {why}; start a build that knows the command"
             ),
         })?;
         let mut context = Context::new(rows, *at);
         let answer = encode(&Ok::<_, ()>(self.0.apply(&mut context, command)?))?;
-        Ok(Outcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
+        Ok(ApplyOutcome { answer, events: context.events.iter().map(encode).collect::<Result<_, _>>()? })
     }
 
-    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         encode(&match decode(question) {
             Ok(query) => Ok(self.0.query(&Table::new(rows, now), query)?),
             Err(why) => Err(why),
         })
     }
 
-    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, now: ShardTime, question: &Bytes) -> Option<StreamQuery> {
         let query = self.0.stream_query(decode(question).ok()?)?;
         Some(Box::new(move |rows, send| query(&Table::new(rows, now), &mut |reply| send(encode(&reply)?))))
     }
 
-    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(
+        &self,
+        rows: &dyn RowReader,
+        lead: &LeaderTime,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         let Some((at, command)) = self.0.alarm(&Table::new(rows, lead.now), lead)? else { return Ok(None) };
-        Ok(Some(Alarm { at, command: encode(&command)?, grows: M::grows(&command) }))
+        Ok(Some(ScheduledCommand { at, command: encode(&command)?, grows: M::grows(&command) }))
     }
 }
 
@@ -226,16 +243,16 @@ fn decode<T: DeserializeOwned>(call: &[u8]) -> Result<T, String> {
     })
 }
 
-fn encode(value: &impl Serialize) -> Result<Bytes, Fault> {
-    serde_json::to_vec(value).map(Bytes::from).map_err(|error| Fault {
-        kind: Kind::Internal,
+fn encode(value: &impl Serialize) -> Result<Bytes, ReplicaFault> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(|error| ReplicaFault {
+        kind: ErrorKind::Internal,
         what: format!("a value of a state machine cannot be written as JSON: {error}"),
     })
 }
 
-fn decode_row<V: DeserializeOwned>(key: &[u8], row: &[u8]) -> Result<V, Fault> {
+fn decode_row<V: DeserializeOwned>(key: &[u8], row: &[u8]) -> Result<V, ReplicaFault> {
     serde_json::from_slice(row).map_err(|error| {
         let (key, expected) = (key.escape_ascii(), std::any::type_name::<V>());
-        Fault::corrupt(format!("the row \"{key}\" cannot be read as {expected}: {error}"))
+        ReplicaFault::corrupt(format!("the row \"{key}\" cannot be read as {expected}: {error}"))
     })
 }

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use z4_multiraft::Answer;
+use z4_multiraft::MachineResponse;
 use z4_types::{Index, RequestId};
 
 use crate::shard::{Answers, Batch, Shard};
@@ -131,7 +131,7 @@ impl<M> Deref for TypedShard<M> {
     }
 }
 
-fn one<T: DeserializeOwned>(Answer { index, bytes }: Answer) -> Result<Indexed<T>, Error> {
+fn one<T: DeserializeOwned>(MachineResponse { index, bytes }: MachineResponse) -> Result<Indexed<T>, Error> {
     Ok(Indexed { index, value: decode_answer(&bytes)? })
 }
 

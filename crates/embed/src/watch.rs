@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 
 use bytes::Bytes;
-use z4_multiraft::News;
+use z4_multiraft::FeedUpdate;
 use z4_types::{Index, ShardId};
 
 use crate::host::Handle;
 
 use z4_host::Error;
 
-type Asking = Pin<Box<dyn Future<Output = Result<(Index, Vec<News>), Error>> + Send>>;
+type Asking = Pin<Box<dyn Future<Output = Result<(Index, Vec<FeedUpdate>), Error>> + Send>>;
 
 /// Receives the events of a shard, whichever hosts fail. See [`Shard::watch`](crate::Shard::watch).
 ///
@@ -42,7 +42,7 @@ pub struct ShardWatch<E = Bytes> {
     shard: ShardId,
     /// Invariant: the events up to this entry were returned or are in `received`.
     after: Index,
-    received: VecDeque<News>,
+    received: VecDeque<FeedUpdate>,
     /// The call in progress. It is kept here so that a `select!` loop does not start it again and again.
     asking: Option<Asking>,
     decode: fn(&Bytes) -> Result<E, Error>,
@@ -77,10 +77,10 @@ impl<E> ShardWatch<E> {
         loop {
             match self.received.front() {
                 None => self.receive().await?,
-                Some(News::Missed(gone)) => {
+                Some(FeedUpdate::Missed(gone)) => {
                     return Err(Error::EventsGone { shard: self.shard, up_to: *gone });
                 }
-                Some(News::Events { index, events }) => {
+                Some(FeedUpdate::Events { index, events }) => {
                     let items = events.iter().map(self.decode).collect::<Result<_, _>>()?;
                     let events = Events { index: *index, items };
                     self.received.pop_front();

@@ -6,8 +6,8 @@
 //! be able to hurry a checkpoint when memory fills up.
 //!
 //! So background threads offer their core to others, about every [`SLICE`]. If nobody wants it, they go on at once.
-//! They do this only while their disk priority is [`crate::Urgency::Last`], so one switch hurries them on both the disk
-//! and the CPU.
+//! They do this only while their disk priority is [`crate::IoPriority::Last`], so one switch hurries them on both the
+//! disk and the CPU.
 //!
 //! # Not here
 //! - Sharing the disk: [`crate::File::give_way`].
@@ -15,7 +15,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use crate::DiskTurn;
+use crate::IoPriorityHandle;
 
 /// How long a background thread works before it offers its core. Waking an idle core takes about as long.
 const SLICE: Duration = Duration::from_micros(50);
@@ -27,10 +27,10 @@ const SLICE_MAX: Duration = Duration::from_millis(3);
 
 thread_local! {
     /// This thread, and when it offers its core next. None if it is not a background thread.
-    static NEXT: Cell<Option<(DiskTurn, Instant)>> = const { Cell::new(None) };
+    static NEXT: Cell<Option<(IoPriorityHandle, Instant)>> = const { Cell::new(None) };
 }
 
-/// Lets other threads run first, if the calling thread has asked for [`crate::Urgency::Last`], still has it, and has
+/// Lets other threads run first, if the calling thread has asked for [`crate::IoPriority::Last`], still has it, and has
 /// worked for a while. Call it often in long loops, but not with a lock that requests need. It usually only reads the
 /// clock, and on other threads it does nothing.
 pub fn share_cpu() {
@@ -48,7 +48,7 @@ pub fn share_cpu() {
 
 /// Makes the calling thread a background thread.
 pub(crate) fn begin_sharing() {
-    NEXT.set(Some((DiskTurn::of_this_thread(), now())));
+    NEXT.set(Some((IoPriorityHandle::of_this_thread(), now())));
 }
 
 #[expect(clippy::disallowed_methods, reason = "it only decides when a real thread yields")]
@@ -59,15 +59,15 @@ fn now() -> Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Urgency;
+    use crate::IoPriority;
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's disk priorities")]
     fn a_thread_that_slows_down_another_one_keeps_its_own_core() {
         let background = std::thread::spawn(|| {
-            let turn = DiskTurn::of_this_thread();
+            let turn = IoPriorityHandle::of_this_thread();
             let ask =
-                move || turn.ask(Urgency::Last).map(|()| NEXT.get().is_some()).expect("needs no rights");
+                move || turn.ask(IoPriority::Last).map(|()| NEXT.get().is_some()).expect("needs no rights");
             (std::thread::spawn(ask).join().expect("no panic"), ask())
         });
         assert_eq!(background.join().expect("no panic"), (false, true));

@@ -13,10 +13,10 @@ mod memory;
 mod real;
 mod urgency;
 mod waits;
-pub use memory::{Counters, Faults, Injected, MemoryDisk, Op, Rot};
+pub use memory::{BitRot, DiskCounters, DiskFaults, DiskOp, InjectedFault, MemoryDisk};
 pub use real::RealDisk;
-pub use urgency::{DiskTurn, Urgency};
-pub use waits::DiskWaits;
+pub use urgency::{IoPriority, IoPriorityHandle};
+pub use waits::DiskWaitTime;
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub enum OpenMode {
 
 /// The size of a filesystem, and how much of it is free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Space {
+pub struct FilesystemSpace {
     /// Free space for ordinary users, bytes.
     pub free: u64,
     /// Total size, bytes.
@@ -68,8 +68,8 @@ pub trait File: Send + Sync {
     /// Any error of the system. The caller must treat unsynced data as lost.
     fn sync_data(&self) -> io::Result<()>;
     /// Keeps a large write from slowing down others. If the calling thread has the lowest disk priority
-    /// ([`Urgency::Last`]), this waits until everything written so far is on the disk, and then pauses for twice that
-    /// time. Other threads only wait for what they had written before their last call. It does not replace a sync.
+    /// ([`IoPriority::Last`]), this waits until everything written so far is on the disk, and then pauses for twice
+    /// that time. Other threads only wait for what they had written before their last call. It does not replace a sync.
     ///
     /// # Errors
     /// As [`File::sync_data`], and just as final: the next sync may not report this error again.
@@ -158,7 +158,7 @@ pub trait Disk: Send + Sync {
     ///
     /// # Errors
     /// Any error of the system.
-    fn space(&self, path: &Path) -> io::Result<Space>;
+    fn space(&self, path: &Path) -> io::Result<FilesystemSpace>;
     /// Locks the directory `dir` exclusively, through its file `LOCK`. The lock also ends when the process ends, in
     /// whatever way.
     ///

@@ -22,8 +22,11 @@ mod rng;
 
 pub use clock::{Clock, MovableClock, RealClock};
 pub use cpu::share_cpu;
-pub use disk::{DirLock, Disk, DiskTurn, DiskWaits, File, MemoryDisk, OpenMode, RealDisk, Space, Urgency};
+pub use disk::{
+    DirLock, Disk, DiskWaitTime, File, FilesystemSpace, IoPriority, IoPriorityHandle, MemoryDisk, OpenMode,
+    RealDisk,
+};
 pub use log_limiter::LogLimiter;
-pub use net::{Frame, Net};
+pub use net::{Frame, PeerNetwork};
 pub use platform::{CpuClock, ThreadState};
 pub use rng::{Rng, SeededRng, entropy};

@@ -15,7 +15,7 @@ pub struct Frame {
 
 /// Sends messages between hosts. Raft can cope with lost messages, so a full queue drops them instead of making the
 /// caller wait.
-pub trait Net: Send {
+pub trait PeerNetwork: Send {
     /// Queues `frame` for the host `to`. Returns false if the queue was full and the message was dropped.
     fn send(&mut self, to: &HostId, frame: Frame) -> bool;
 }

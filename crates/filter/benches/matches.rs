@@ -4,7 +4,7 @@
 use std::hint::black_box;
 
 use z4_env::{Clock, RealClock};
-use z4_filter::{Fields, Filter};
+use z4_filter::{Filter, TaskFields};
 use z4_types::{Millis, Priority, TaskId, TaskState};
 
 const NOW: Millis = Millis(1_767_268_800_000);
@@ -17,7 +17,7 @@ struct Task {
     last_error: String,
 }
 
-impl Fields for Task {
+impl TaskFields for Task {
     fn id(&self) -> TaskId {
         TaskId::new(NOW, 1, self.number)
     }

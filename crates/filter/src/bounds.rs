@@ -6,28 +6,28 @@
 //! reads the waiting tasks up to now and all dead ones, but no leased ones.
 //!
 //! # Invariants
-//! - If a task matches, `Bounds::window` for its state contains it. Tested in `tests/properties.rs`.
+//! - If a task matches, `ScanBounds::window` for its state contains it. Tested in `tests/properties.rs`.
 //! - A window is never empty: a state without matching tasks has no window.
 
 use z4_types::{Millis, Priority, TaskState, TaskStates};
 
 use crate::field::Field;
 use crate::filter::Node;
-use crate::term::{NumberField, Order, StateName, Term, Test, TimeField};
+use crate::term::{ComparisonOp, FieldPredicate, NumberField, StateName, Term, TimeField};
 
 /// The part of the stored tasks that a scan has to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct ScanBounds {
     /// The window of values that can match, for each state in the order of `TaskState::ALL`. None if no task in
     /// that state can match.
-    windows: [Option<Window>; TaskState::ALL.len()],
-    needs: Needs,
+    windows: [Option<ScanWindow>; TaskState::ALL.len()],
+    needs: UsedFields,
 }
 
 /// Limits for three values of a task: its `deliver_at`, the time of its next try, and its priority. Both ends of
 /// each range are included, and no range is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Window {
+pub struct ScanWindow {
     /// The earliest `deliver_at` in the window.
     pub from: Millis,
     /// The latest `deliver_at` in the window, included.
@@ -45,9 +45,9 @@ pub struct Window {
 /// A set of fields that a filter uses. State, `deliver_at`, `created_at` and id are known as soon as a task is
 /// found; other fields may have to be loaded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Needs(u16);
+pub struct UsedFields(u16);
 
-impl Bounds {
+impl ScanBounds {
     pub(crate) fn of(node: &Node, now: Millis) -> Self {
         match node {
             Node::Term(term) => Self::of_term(term, now),
@@ -64,7 +64,7 @@ impl Bounds {
 
     /// Returns the window of values within which tasks in this state can match, or `None` if none can.
     #[must_use]
-    pub fn window(&self, state: TaskState) -> Option<Window> {
+    pub fn window(&self, state: TaskState) -> Option<ScanWindow> {
         let position = TaskState::ALL.iter().position(|known| *known == state);
         position.and_then(|position| self.windows[position])
     }
@@ -80,13 +80,13 @@ impl Bounds {
     /// Returns the smallest window that contains the windows of all states. None if no task can match, so that
     /// nothing has to be read.
     #[must_use]
-    pub fn hull(&self) -> Option<Window> {
-        self.windows.into_iter().flatten().reduce(Window::unite)
+    pub fn hull(&self) -> Option<ScanWindow> {
+        self.windows.into_iter().flatten().reduce(ScanWindow::unite)
     }
 
     /// Returns the fields that the filter uses.
     #[must_use]
-    pub fn needs(&self) -> Needs {
+    pub fn needs(&self) -> UsedFields {
         self.needs
     }
 
@@ -97,7 +97,7 @@ impl Bounds {
         for (window, other) in both.windows.iter_mut().zip(&other.windows) {
             *window = window.zip(*other).and_then(|(one, other)| one.intersect(other));
         }
-        both.needs = Needs(self.needs.0 | other.needs.0);
+        both.needs = UsedFields(self.needs.0 | other.needs.0);
         both
     }
 
@@ -106,55 +106,60 @@ impl Bounds {
     pub fn unite(&self, other: &Self) -> Self {
         let mut both = *self;
         for (window, other) in both.windows.iter_mut().zip(&other.windows) {
-            *window = [*window, *other].into_iter().flatten().reduce(Window::unite);
+            *window = [*window, *other].into_iter().flatten().reduce(ScanWindow::unite);
         }
-        both.needs = Needs(self.needs.0 | other.needs.0);
+        both.needs = UsedFields(self.needs.0 | other.needs.0);
         both
     }
 
     fn everything() -> Self {
-        Self::each(|_| Some(Window::ALL))
+        Self::each(|_| Some(ScanWindow::ALL))
     }
 
     fn nothing() -> Self {
         Self::each(|_| None)
     }
 
-    fn each(window: impl Fn(TaskState) -> Option<Window>) -> Self {
-        Self { windows: TaskState::ALL.map(window), needs: Needs::default() }
+    fn each(window: impl Fn(TaskState) -> Option<ScanWindow>) -> Self {
+        Self { windows: TaskState::ALL.map(window), needs: UsedFields::default() }
     }
 
     fn of_term(term: &Term, now: Millis) -> Self {
         let mut bounds = match &term.test {
-            Test::State(name) => Self::each(|state| name.window(state, term.negated, now)),
+            FieldPredicate::State(name) => Self::each(|state| name.window(state, term.negated, now)),
             // `!=` excludes a single value in the middle, which does not narrow the range.
             _ if term.negated => Self::everything(),
-            Test::Time(TimeField::DeliverAt, order, value) => {
+            FieldPredicate::Time(TimeField::DeliverAt, order, value) => {
                 let range = order.range(value.0, u64::MAX);
-                let window =
-                    |(from, until)| Window { from: Millis(from), until: Millis(until), ..Window::ALL };
-                Self::each(|_| range.map(window))
-            }
-            Test::Number(NumberField::Priority, order, value) => {
-                let range = order.range(u64::from(*value), u64::from(u8::MAX));
-                let priority = |number| Priority(u8::try_from(number).expect("a range ends at u8::MAX"));
-                let window = |(from, until)| Window {
-                    priority_from: priority(from),
-                    priority_until: priority(until),
-                    ..Window::ALL
+                let window = |(from, until)| ScanWindow {
+                    from: Millis(from),
+                    until: Millis(until),
+                    ..ScanWindow::ALL
                 };
                 Self::each(|_| range.map(window))
             }
-            Test::Time(..) | Test::Number(..) | Test::Id(..) | Test::IdStart { .. } | Test::Text(..) => {
-                Self::everything()
+            FieldPredicate::Number(NumberField::Priority, order, value) => {
+                let range = order.range(u64::from(*value), u64::from(u8::MAX));
+                let priority = |number| Priority(u8::try_from(number).expect("a range ends at u8::MAX"));
+                let window = |(from, until)| ScanWindow {
+                    priority_from: priority(from),
+                    priority_until: priority(until),
+                    ..ScanWindow::ALL
+                };
+                Self::each(|_| range.map(window))
             }
+            FieldPredicate::Time(..)
+            | FieldPredicate::Number(..)
+            | FieldPredicate::Id(..)
+            | FieldPredicate::IdStart { .. }
+            | FieldPredicate::Text(..) => Self::everything(),
         };
-        bounds.needs = Needs(1 << term.test.field() as u16);
+        bounds.needs = UsedFields(1 << term.test.field() as u16);
         bounds
     }
 }
 
-impl Window {
+impl ScanWindow {
     /// The window that contains all tasks.
     pub const ALL: Self = Self {
         from: Millis(0),
@@ -202,7 +207,7 @@ impl Window {
     }
 }
 
-impl Needs {
+impl UsedFields {
     /// Returns whether the filter uses this field.
     #[must_use]
     pub fn has(self, field: Field) -> bool {
@@ -210,7 +215,7 @@ impl Needs {
     }
 
     /// Returns whether the filter uses a field from the state row of a task. The priority is in that row too, but for a
-    /// waiting task it is also part of the key; so ask [`Needs::has`] for it.
+    /// waiting task it is also part of the key; so ask [`UsedFields::has`] for it.
     #[must_use]
     pub fn state(self) -> bool {
         [Field::Deliveries, Field::Failures, Field::Consumer, Field::LastError, Field::Cause]
@@ -230,20 +235,20 @@ impl Needs {
 impl StateName {
     /// Returns the window of the tasks stored as `stored` that match this state name. With `negated`, returns the
     /// window of those that do not match.
-    fn window(self, stored: TaskState, negated: bool, now: Millis) -> Option<Window> {
+    fn window(self, stored: TaskState, negated: bool, now: Millis) -> Option<ScanWindow> {
         let waiting = stored == TaskState::Waiting;
-        let past = || Some(Window { tried_until: now, ..Window::ALL });
-        let future = || Some(Window { tried_from: Millis(now.0 + 1), ..Window::ALL });
+        let past = || Some(ScanWindow { tried_until: now, ..ScanWindow::ALL });
+        let future = || Some(ScanWindow { tried_from: Millis(now.0 + 1), ..ScanWindow::ALL });
         match (self, negated) {
             (Self::Due, false) | (Self::Scheduled, true) if waiting => past(),
             (Self::Scheduled, false) | (Self::Due, true) if waiting => future(),
-            (Self::Due | Self::Scheduled, _) => negated.then_some(Window::ALL),
-            (Self::Is(state), _) => ((stored == state) != negated).then_some(Window::ALL),
+            (Self::Due | Self::Scheduled, _) => negated.then_some(ScanWindow::ALL),
+            (Self::Is(state), _) => ((stored == state) != negated).then_some(ScanWindow::ALL),
         }
     }
 }
 
-impl Order {
+impl ComparisonOp {
     /// Returns the smallest and the largest number, up to `max`, for which this comparison with `value` is true.
     fn range(self, value: u64, max: u64) -> Option<(u64, u64)> {
         let (from, until) = match self {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use z4_types::{Kind, edit_distance};
+use z4_types::{ErrorKind, edit_distance};
 
 /// How many characters of a long line an error message shows: before the error, and from the error on.
 const SHOWN: (usize, usize) = (60, 40);
@@ -84,8 +84,8 @@ impl ParseError {
 
     /// Returns what the caller should do: correct the text.
     #[must_use]
-    pub fn kind(&self) -> Kind {
-        Kind::Invalid
+    pub fn kind(&self) -> ErrorKind {
+        ErrorKind::Invalid
     }
 }
 

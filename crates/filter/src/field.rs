@@ -40,8 +40,8 @@ pub enum Field {
 }
 
 /// Gives a filter access to a task. Each method is called only if the filter uses that field, so it may load data when
-/// it is called. [`crate::Bounds::needs`] tells which ones the filter uses.
-pub trait Fields {
+/// it is called. [`crate::ScanBounds::needs`] tells which ones the filter uses.
+pub trait TaskFields {
     /// Returns the task's id.
     fn id(&self) -> TaskId;
     /// Returns the state of the task.

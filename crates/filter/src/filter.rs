@@ -9,10 +9,10 @@
 use z4_types::{Millis, TaskState};
 
 use crate::ParseError;
-use crate::bounds::Bounds;
-use crate::field::Fields;
+use crate::bounds::ScanBounds;
+use crate::field::TaskFields;
 use crate::parse;
-use crate::term::{StateName, Term, Test};
+use crate::term::{FieldPredicate, StateName, Term};
 
 /// Selects tasks. Its printed form can be parsed again and gives an equal filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,14 +45,14 @@ impl Filter {
 
     /// Returns whether the task matches.
     #[must_use]
-    pub fn matches(&self, task: &impl Fields) -> bool {
+    pub fn matches(&self, task: &impl TaskFields) -> bool {
         self.root.matches(task, self.now)
     }
 
     /// Returns where matching tasks can be stored, and which fields the filter uses.
     #[must_use]
-    pub fn bounds(&self) -> Bounds {
-        Bounds::of(&self.root, self.now)
+    pub fn bounds(&self) -> ScanBounds {
+        ScanBounds::of(&self.root, self.now)
     }
 
     /// Returns whether the filter names this state explicitly, as `state = done` or `NOT state != done` do.
@@ -88,12 +88,12 @@ impl Node {
 
     fn names(&self, state: TaskState) -> bool {
         match self {
-            Self::Term(term) => !term.negated && term.test == Test::State(StateName::Is(state)),
+            Self::Term(term) => !term.negated && term.test == FieldPredicate::State(StateName::Is(state)),
             Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(|node| node.names(state)),
         }
     }
 
-    fn matches(&self, task: &impl Fields, now: Millis) -> bool {
+    fn matches(&self, task: &impl TaskFields, now: Millis) -> bool {
         match self {
             Self::Term(term) => term.matches(task, now),
             Self::All(nodes) => nodes.iter().all(|node| node.matches(task, now)),

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use crate::ParseError;
 use crate::field::Field;
-use crate::term::Order;
+use crate::term::ComparisonOp;
 
 /// If an unknown word is longer than this many characters, an error only points at its beginning.
 const ODD_MAX: usize = 40;
@@ -20,7 +20,7 @@ pub(crate) struct Lexer<'t> {
 
 /// A word that can come at the beginning of a term or at the end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Start<'t> {
+pub(crate) enum LeadingToken<'t> {
     End,
     Open,
     Close,
@@ -35,7 +35,7 @@ pub(crate) enum Start<'t> {
 /// An operator, as it is written in the filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operator {
-    Order(Order),
+    Order(ComparisonOp),
     NotEqual,
     Has,
 }
@@ -71,27 +71,27 @@ impl<'t> Lexer<'t> {
     }
 
     /// Looks at the next word without taking it.
-    pub(crate) fn start(&mut self) -> (Start<'t>, Range<usize>) {
+    pub(crate) fn start(&mut self) -> (LeadingToken<'t>, Range<usize>) {
         self.skip_spaces();
         let rest = self.rest();
         let span = |len: usize| self.at..self.at + len;
-        let Some(first) = rest.chars().next() else { return (Start::End, span(0)) };
+        let Some(first) = rest.chars().next() else { return (LeadingToken::End, span(0)) };
         match first {
-            '(' => (Start::Open, span(1)),
-            ')' => (Start::Close, span(1)),
+            '(' => (LeadingToken::Open, span(1)),
+            ')' => (LeadingToken::Close, span(1)),
             'a'..='z' | 'A'..='Z' | '_' => {
                 let name = &rest[..run(rest, |letter| letter.is_ascii_alphanumeric() || letter == '_')];
                 let start = match name {
-                    "AND" => Start::And,
-                    "OR" => Start::Or,
-                    "NOT" => Start::Not,
-                    _ => Start::Name(name),
+                    "AND" => LeadingToken::And,
+                    "OR" => LeadingToken::Or,
+                    "NOT" => LeadingToken::Not,
+                    _ => LeadingToken::Name(name),
                 };
                 (start, span(name.len()))
             }
             _ => {
                 let word = self.odd(self.at);
-                (Start::Odd(&self.text[word.clone()]), word)
+                (LeadingToken::Odd(&self.text[word.clone()]), word)
             }
         }
     }
@@ -133,11 +133,11 @@ impl<'t> Lexer<'t> {
     pub(crate) fn operator(&mut self, field: Field) -> Result<(Operator, Range<usize>), ParseError> {
         const OPERATORS: [(&str, Operator); 7] = [
             ("!=", Operator::NotEqual),
-            ("<=", Operator::Order(Order::AtMost)),
-            (">=", Operator::Order(Order::AtLeast)),
-            ("=", Operator::Order(Order::Equal)),
-            ("<", Operator::Order(Order::Less)),
-            (">", Operator::Order(Order::More)),
+            ("<=", Operator::Order(ComparisonOp::AtMost)),
+            (">=", Operator::Order(ComparisonOp::AtLeast)),
+            ("=", Operator::Order(ComparisonOp::Equal)),
+            ("<", Operator::Order(ComparisonOp::Less)),
+            (">", Operator::Order(ComparisonOp::More)),
             (":", Operator::Has),
         ];
         const FOREIGN: [(&str, &str); 7] =

@@ -1,8 +1,8 @@
 //! The filter language for tasks. A filter selects which tasks to list, and which to cancel, update or redrive.
 //!
 //! The language is a subset of Google's AIP-160. [`Filter::parse`] reads the text once and reports any mistake with its
-//! column. The [`Filter`] then checks tasks one by one, through the trait [`Fields`]. It also has [`Bounds`], which
-//! tell in advance where matching tasks can be stored, so that a scan can skip everything else.
+//! column. The [`Filter`] then checks tasks one by one, through the trait [`TaskFields`]. It also has [`ScanBounds`],
+//! which tell in advance where matching tasks can be stored, so that a scan can skip everything else.
 //!
 //! ```text
 //! filter   = [ term-list ]                                   nothing: every task matches
@@ -67,10 +67,10 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use bounds::{Bounds, Needs, Window};
+pub use bounds::{ScanBounds, ScanWindow, UsedFields};
 pub use error::ParseError;
-pub use field::{Field, Fields};
+pub use field::{Field, TaskFields};
 pub use filter::Filter;
 pub use parse::{DEPTH_MAX, TERMS_MAX, TEXT_BYTES_MAX};
 pub use print::quote;
-pub use required::Required;
+pub use required::RequiredValues;

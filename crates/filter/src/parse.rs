@@ -11,7 +11,7 @@ use crate::ParseError;
 use crate::error::did_you_mean;
 use crate::field::Field;
 use crate::filter::Node;
-use crate::lexer::{Lexer, Operator, Start};
+use crate::lexer::{LeadingToken, Lexer, Operator};
 use crate::term::{NumberField, Term, TextField, TimeField};
 use crate::value;
 
@@ -49,12 +49,12 @@ impl<'t> Parser<'t> {
 
     /// Parses the whole text.
     fn whole(&mut self) -> Result<Node, ParseError> {
-        if self.lexer.start().0 == Start::End {
+        if self.lexer.start().0 == LeadingToken::End {
             return Ok(Node::All(Vec::new()));
         }
         let node = self.list(false, 0)?;
         match self.lexer.start() {
-            (Start::End, _) => Ok(node),
+            (LeadingToken::End, _) => Ok(node),
             (_, span) => Err(self.lexer.error(span, "this parenthesis was never opened")),
         }
     }
@@ -66,18 +66,18 @@ impl<'t> Parser<'t> {
         loop {
             let (start, span) = self.lexer.start();
             let or = match start {
-                Start::End | Start::Close => break,
-                Start::Or => true,
-                Start::And | Start::Open | Start::Not | Start::Name(_) => false,
-                Start::Odd(word) => return Err(self.lexer.error(span, odd_after_term(word))),
+                LeadingToken::End | LeadingToken::Close => break,
+                LeadingToken::Or => true,
+                LeadingToken::And | LeadingToken::Open | LeadingToken::Not | LeadingToken::Name(_) => false,
+                LeadingToken::Odd(word) => return Err(self.lexer.error(span, odd_after_term(word))),
             };
-            if let Start::Name(word) = start
+            if let LeadingToken::Name(word) = start
                 && let Some(hint) = lower_case(word)
             {
                 return Err(self.lexer.error(span, hint));
             }
             if *joined_by_or.get_or_insert(or) != or {
-                let here = if matches!(start, Start::And | Start::Or) {
+                let here = if matches!(start, LeadingToken::And | LeadingToken::Or) {
                     ""
                 } else {
                     " (terms side by side mean AND)"
@@ -87,7 +87,7 @@ impl<'t> Parser<'t> {
                 );
                 return Err(self.lexer.error(span, problem));
             }
-            if matches!(start, Start::And | Start::Or) {
+            if matches!(start, LeadingToken::And | LeadingToken::Or) {
                 self.lexer.skip(&span);
             }
             nodes.push(self.unit(negated, depth)?);
@@ -99,7 +99,7 @@ impl<'t> Parser<'t> {
     /// Parses a term, a list in parentheses, or what comes after NOT.
     fn unit(&mut self, negated: bool, depth: usize) -> Result<Node, ParseError> {
         let (start, span) = self.lexer.start();
-        if matches!(start, Start::Not | Start::Open) {
+        if matches!(start, LeadingToken::Not | LeadingToken::Open) {
             if depth == DEPTH_MAX {
                 let problem = format!("parentheses and NOTs nest at most {DEPTH_MAX} deep");
                 return Err(self.lexer.error(span, problem));
@@ -107,17 +107,17 @@ impl<'t> Parser<'t> {
             self.lexer.skip(&span);
         }
         match start {
-            Start::Not => self.unit(!negated, depth + 1),
-            Start::Open => {
+            LeadingToken::Not => self.unit(!negated, depth + 1),
+            LeadingToken::Open => {
                 let node = self.list(negated, depth + 1)?;
                 let (end, closing) = self.lexer.start();
-                if end != Start::Close {
+                if end != LeadingToken::Close {
                     return Err(self.lexer.error(span, "this parenthesis is not closed"));
                 }
                 self.lexer.skip(&closing);
                 Ok(node)
             }
-            Start::Name(name) => {
+            LeadingToken::Name(name) => {
                 if self.terms == TERMS_MAX {
                     return Err(self.lexer.error(span, format!("a filter has at most {TERMS_MAX} terms")));
                 }
@@ -125,15 +125,17 @@ impl<'t> Parser<'t> {
                 self.lexer.skip(&span);
                 self.term(name, span, negated).map(Node::Term)
             }
-            Start::End => Err(self.lexer.error(span, format!("a term is missing at the end; {EXAMPLE}"))),
-            Start::Close => {
+            LeadingToken::End => {
+                Err(self.lexer.error(span, format!("a term is missing at the end; {EXAMPLE}")))
+            }
+            LeadingToken::Close => {
                 Err(self.lexer.error(span, format!("a term is missing before this parenthesis; {EXAMPLE}")))
             }
-            Start::And | Start::Or => {
+            LeadingToken::And | LeadingToken::Or => {
                 let word = self.lexer.written(span.clone());
                 Err(self.lexer.error(span, format!("{word} must be between two terms; {EXAMPLE}")))
             }
-            Start::Odd(word) => Err(self.lexer.error(span, odd_at_term(word))),
+            LeadingToken::Odd(word) => Err(self.lexer.error(span, odd_at_term(word))),
         }
     }
 

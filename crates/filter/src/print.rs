@@ -4,7 +4,7 @@ use std::fmt::{self, Formatter, Write as _};
 
 use crate::filter::{Filter, Node};
 use crate::lexer::is_name_letter;
-use crate::term::{ID_LETTERS, Order, Term, Test, TextField, TextTest};
+use crate::term::{ComparisonOp, FieldPredicate, ID_LETTERS, Term, TextField, TextTest};
 
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -47,49 +47,51 @@ fn node(shown: &Node, f: &mut Formatter<'_>) -> fmt::Result {
 
 fn term(shown: &Term, f: &mut Formatter<'_>) -> fmt::Result {
     let equality = match &shown.test {
-        Test::State(_) | Test::IdStart { .. } | Test::Text(_, TextTest::Like { .. }) => true,
-        Test::Number(_, order, _)
-        | Test::Time(_, order, _)
-        | Test::Id(order, _)
-        | Test::Text(_, TextTest::Compare(order, _)) => *order == Order::Equal,
-        Test::Text(_, TextTest::Contains(_) | TextTest::Present) => false,
+        FieldPredicate::State(_)
+        | FieldPredicate::IdStart { .. }
+        | FieldPredicate::Text(_, TextTest::Like { .. }) => true,
+        FieldPredicate::Number(_, order, _)
+        | FieldPredicate::Time(_, order, _)
+        | FieldPredicate::Id(order, _)
+        | FieldPredicate::Text(_, TextTest::Compare(order, _)) => *order == ComparisonOp::Equal,
+        FieldPredicate::Text(_, TextTest::Contains(_) | TextTest::Present) => false,
     };
     if shown.negated && !equality {
         f.write_str("NOT ")?;
     }
     match &shown.test {
-        Test::Text(TextField::Metadata(name), _) if is_plain(name) => write!(f, "metadata.{name}")?,
-        Test::Text(TextField::Metadata(name), _) => {
+        FieldPredicate::Text(TextField::Metadata(name), _) if is_plain(name) => write!(f, "metadata.{name}")?,
+        FieldPredicate::Text(TextField::Metadata(name), _) => {
             f.write_str("metadata[")?;
             quoted(name, false, false, f)?;
             f.write_char(']')?;
         }
         test => f.write_str(test.field().name())?,
     }
-    let sign = |order: Order| if shown.negated && equality { "!=" } else { order.symbol() };
+    let sign = |order: ComparisonOp| if shown.negated && equality { "!=" } else { order.symbol() };
     match &shown.test {
-        Test::State(name) => write!(f, " {} {}", sign(Order::Equal), name.name()),
-        Test::Number(_, order, value) => write!(f, " {} {value}", sign(*order)),
-        Test::Time(_, order, value) => write!(f, " {} {}", sign(*order), value.rfc3339()),
-        Test::Id(order, value) => write!(f, " {} {value}", sign(*order)),
-        Test::IdStart { low, letters } => {
+        FieldPredicate::State(name) => write!(f, " {} {}", sign(ComparisonOp::Equal), name.name()),
+        FieldPredicate::Number(_, order, value) => write!(f, " {} {value}", sign(*order)),
+        FieldPredicate::Time(_, order, value) => write!(f, " {} {}", sign(*order), value.rfc3339()),
+        FieldPredicate::Id(order, value) => write!(f, " {} {value}", sign(*order)),
+        FieldPredicate::IdStart { low, letters } => {
             let text = low.to_string();
             debug_assert_eq!(text.len(), ID_LETTERS, "ids are printed in full");
-            write!(f, " {} {}*", sign(Order::Equal), &text[..*letters])
+            write!(f, " {} {}*", sign(ComparisonOp::Equal), &text[..*letters])
         }
-        Test::Text(_, TextTest::Compare(order, value)) => {
+        FieldPredicate::Text(_, TextTest::Compare(order, value)) => {
             write!(f, " {} ", sign(*order))?;
             quoted(value, false, false, f)
         }
-        Test::Text(_, TextTest::Like { core, open_start, open_end }) => {
-            write!(f, " {} ", sign(Order::Equal))?;
+        FieldPredicate::Text(_, TextTest::Like { core, open_start, open_end }) => {
+            write!(f, " {} ", sign(ComparisonOp::Equal))?;
             quoted(core, *open_start, *open_end, f)
         }
-        Test::Text(_, TextTest::Contains(value)) => {
+        FieldPredicate::Text(_, TextTest::Contains(value)) => {
             f.write_char(':')?;
             quoted(value, false, false, f)
         }
-        Test::Text(_, TextTest::Present) => f.write_str(":*"),
+        FieldPredicate::Text(_, TextTest::Present) => f.write_str(":*"),
     }
 }
 

@@ -8,11 +8,11 @@
 use z4_types::{TYPE_LABEL, TaskId};
 
 use crate::filter::{Filter, Node};
-use crate::term::{Order, Term, Test, TextField, TextTest};
+use crate::term::{ComparisonOp, FieldPredicate, Term, TextField, TextTest};
 
 /// Values that all tasks have that match a filter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Required<'a> {
+pub struct RequiredValues<'a> {
     /// Their id.
     pub id: Option<TaskId>,
     /// Their key. It is not empty.
@@ -24,24 +24,31 @@ pub struct Required<'a> {
 impl Filter {
     /// Returns the values that a task must have to match.
     #[must_use]
-    pub fn required(&self) -> Required<'_> {
+    pub fn required(&self) -> RequiredValues<'_> {
         let nodes = match &self.root {
             Node::All(nodes) => nodes.as_slice(),
             node => std::slice::from_ref(node),
         };
-        let mut required = Required::default();
+        let mut required = RequiredValues::default();
         for node in nodes {
             let Node::Term(Term { negated: false, test }) = node else { continue };
             match test {
-                Test::Id(Order::Equal, id) => required.id = Some(*id),
+                FieldPredicate::Id(ComparisonOp::Equal, id) => required.id = Some(*id),
                 // `key = ""` matches the tasks without a key.
-                Test::Text(TextField::Key, TextTest::Compare(Order::Equal, key)) if !key.is_empty() => {
+                FieldPredicate::Text(TextField::Key, TextTest::Compare(ComparisonOp::Equal, key))
+                    if !key.is_empty() =>
+                {
                     required.key = Some(key);
                 }
-                Test::Text(TextField::Metadata(name), TextTest::Compare(Order::Equal, value)) => {
+                FieldPredicate::Text(
+                    TextField::Metadata(name),
+                    TextTest::Compare(ComparisonOp::Equal, value),
+                ) => {
                     required.metadata.push((name, value));
                 }
-                Test::Text(TextField::Type, TextTest::Compare(Order::Equal, name)) if !name.is_empty() => {
+                FieldPredicate::Text(TextField::Type, TextTest::Compare(ComparisonOp::Equal, name))
+                    if !name.is_empty() =>
+                {
                     required.metadata.push((TYPE_LABEL, name));
                 }
                 _ => {}
@@ -62,11 +69,14 @@ mod tests {
         let parse = |text: &str| Filter::parse(text, Millis(0)).expect("valid");
         let id = TaskId::new(Millis(5), 1, 2);
         let all = parse(&format!("key = k (metadata.a = b AND id = {id}) (metadata.c = d OR failures > 0)"));
-        assert_eq!(all.required(), Required { id: Some(id), key: Some("k"), metadata: vec![("a", "b")] });
+        assert_eq!(
+            all.required(),
+            RequiredValues { id: Some(id), key: Some("k"), metadata: vec![("a", "b")] }
+        );
         for text in
             ["key = k OR key = l", "key != k", "NOT metadata.a = b", "key = k*", "key = \"\"", "key > k"]
         {
-            assert_eq!(parse(text).required(), Required::default(), "{text}");
+            assert_eq!(parse(text).required(), RequiredValues::default(), "{text}");
         }
     }
 }

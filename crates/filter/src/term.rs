@@ -6,7 +6,7 @@
 
 use z4_types::{Millis, TYPE_LABEL, TaskId, TaskState};
 
-use crate::field::{Field, Fields};
+use crate::field::{Field, TaskFields};
 
 /// How many letters a task id has as text.
 pub(crate) const ID_LETTERS: usize = 26;
@@ -19,16 +19,16 @@ pub(crate) struct Term {
     /// Whether the term matches when the test fails. Invariant: this is never set for a comparison that has an
     /// opposite operator.
     pub(crate) negated: bool,
-    pub(crate) test: Test,
+    pub(crate) test: FieldPredicate,
 }
 
 /// Which field is compared, and with what.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Test {
+pub(crate) enum FieldPredicate {
     State(StateName),
-    Number(NumberField, Order, u32),
-    Time(TimeField, Order, Millis),
-    Id(Order, TaskId),
+    Number(NumberField, ComparisonOp, u32),
+    Time(TimeField, ComparisonOp, Millis),
+    Id(ComparisonOp, TaskId),
     /// Matches ids that begin with the first `letters` letters of `low`. Invariant: `letters` is 1 to `ID_LETTERS`,
     /// and the other letters of `low` are zeros.
     IdStart {
@@ -41,7 +41,7 @@ pub(crate) enum Test {
 /// How a text is compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum TextTest {
-    Compare(Order, String),
+    Compare(ComparisonOp, String),
     /// The text begins with `core`, ends with it, or contains it, depending on which ends are open. Invariant: at
     /// least one end is open.
     Like {
@@ -56,7 +56,7 @@ pub(crate) enum TextTest {
 
 /// The comparison operators. `:` is not one of them, and `!=` is a negated `=`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum ComparisonOp {
     Equal,
     Less,
     AtMost,
@@ -103,15 +103,17 @@ pub(crate) enum TextField {
 
 impl Term {
     /// Creates a term. Instead of negating a comparison, it uses the opposite operator if there is one.
-    pub(crate) fn new(negated: bool, mut test: Test) -> Self {
+    pub(crate) fn new(negated: bool, mut test: FieldPredicate) -> Self {
         if !negated {
             return Self { negated, test };
         }
         let order = match &mut test {
-            Test::Number(_, order, _) | Test::Time(_, order, _) | Test::Id(order, _) => Some(order),
-            Test::Text(TextField::Metadata(_) | TextField::Label, _) => None,
-            Test::Text(_, TextTest::Compare(order, _)) => Some(order),
-            Test::State(_) | Test::IdStart { .. } | Test::Text(..) => None,
+            FieldPredicate::Number(_, order, _)
+            | FieldPredicate::Time(_, order, _)
+            | FieldPredicate::Id(order, _) => Some(order),
+            FieldPredicate::Text(TextField::Metadata(_) | TextField::Label, _) => None,
+            FieldPredicate::Text(_, TextTest::Compare(order, _)) => Some(order),
+            FieldPredicate::State(_) | FieldPredicate::IdStart { .. } | FieldPredicate::Text(..) => None,
         };
         match order.and_then(|order| order.opposite().map(|opposite| *order = opposite)) {
             Some(()) => Self { negated: false, test },
@@ -119,12 +121,12 @@ impl Term {
         }
     }
 
-    pub(crate) fn matches(&self, task: &impl Fields, now: Millis) -> bool {
+    pub(crate) fn matches(&self, task: &impl TaskFields, now: Millis) -> bool {
         self.negated != self.test.holds(task, now)
     }
 }
 
-impl Test {
+impl FieldPredicate {
     /// Returns the field that is compared.
     pub(crate) fn field(&self) -> Field {
         match self {
@@ -136,7 +138,7 @@ impl Test {
         }
     }
 
-    fn holds(&self, task: &impl Fields, now: Millis) -> bool {
+    fn holds(&self, task: &impl TaskFields, now: Millis) -> bool {
         match self {
             Self::State(name) => name.holds(task, now),
             Self::Number(field, order, value) => {
@@ -208,7 +210,7 @@ impl StateName {
         }
     }
 
-    fn holds(self, task: &impl Fields, now: Millis) -> bool {
+    fn holds(self, task: &impl TaskFields, now: Millis) -> bool {
         match self {
             Self::Due => task.state() == TaskState::Waiting && task.next_try() <= now,
             Self::Scheduled => task.state() == TaskState::Waiting && task.next_try() > now,
@@ -217,7 +219,7 @@ impl StateName {
     }
 }
 
-impl Order {
+impl ComparisonOp {
     fn holds<T: Ord + ?Sized>(self, found: &T, value: &T) -> bool {
         match self {
             Self::Equal => found == value,

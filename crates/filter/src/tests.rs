@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use z4_types::{Millis, Priority, TaskId, TaskState};
 
-use crate::Fields;
+use crate::TaskFields;
 
 /// The current time in these tests: 2026-01-01T12:00:00Z.
 const NOW: Millis = Millis(1_767_268_800_000);
@@ -30,7 +30,7 @@ struct Task {
     metadata: BTreeMap<String, String>,
 }
 
-impl Fields for Task {
+impl TaskFields for Task {
     fn id(&self) -> TaskId {
         self.id
     }

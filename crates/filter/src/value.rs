@@ -10,11 +10,13 @@ use crate::ParseError;
 use crate::error::did_you_mean;
 use crate::field::Field;
 use crate::lexer::{Lexer, Operator, Value};
-use crate::term::{ID_LETTERS, NumberField, Order, StateName, Test, TextField, TextTest, TimeField};
+use crate::term::{
+    ComparisonOp, FieldPredicate, ID_LETTERS, NumberField, StateName, TextField, TextTest, TimeField,
+};
 use crate::time;
 
 /// What was read of a comparison: whether the operator was `!=`, and the test. For `!=`, this is the test for `=`.
-pub(crate) type Read = Result<(bool, Test), ParseError>;
+pub(crate) type ParsedComparison = Result<(bool, FieldPredicate), ParseError>;
 
 /// Returns how an operator compares, and whether it is `!=`. For `!=`, the comparison is the one for `=`. Refuses
 /// the operator `:`.
@@ -23,10 +25,10 @@ pub(crate) fn order(
     field: Field,
     operator: Operator,
     at: Range<usize>,
-) -> Result<(bool, Order), ParseError> {
+) -> Result<(bool, ComparisonOp), ParseError> {
     match operator {
         Operator::Order(order) => Ok((false, order)),
-        Operator::NotEqual => Ok((true, Order::Equal)),
+        Operator::NotEqual => Ok((true, ComparisonOp::Equal)),
         Operator::Has => {
             let name = field.name();
             Err(lexer.error(
@@ -38,9 +40,14 @@ pub(crate) fn order(
 }
 
 /// Reads a state, such as `dead`.
-pub(crate) fn state(lexer: &Lexer<'_>, operator: Operator, at: Range<usize>, value: &Value) -> Read {
+pub(crate) fn state(
+    lexer: &Lexer<'_>,
+    operator: Operator,
+    at: Range<usize>,
+    value: &Value,
+) -> ParsedComparison {
     let is_not = match operator {
-        Operator::Order(Order::Equal) => false,
+        Operator::Order(ComparisonOp::Equal) => false,
         Operator::NotEqual => true,
         Operator::Order(_) | Operator::Has => {
             return Err(lexer.error(at, "a state can only be compared with = or !="));
@@ -48,7 +55,7 @@ pub(crate) fn state(lexer: &Lexer<'_>, operator: Operator, at: Range<usize>, val
     };
     let names = StateName::ALL.map(StateName::name);
     match StateName::ALL.into_iter().find(|state| state.name() == value.text && value.stars.is_empty()) {
-        Some(name) => Ok((is_not, Test::State(name))),
+        Some(name) => Ok((is_not, FieldPredicate::State(name))),
         None => {
             let near = did_you_mean(&value.text, names.into_iter());
             let all = if near.is_empty() {
@@ -66,14 +73,14 @@ pub(crate) fn state(lexer: &Lexer<'_>, operator: Operator, at: Range<usize>, val
 pub(crate) fn number(
     lexer: &Lexer<'_>,
     field: NumberField,
-    (is_not, order): (bool, Order),
+    (is_not, order): (bool, ComparisonOp),
     value: &Value,
-) -> Read {
+) -> ParsedComparison {
     let (name, max) = (field.field().name(), field.max());
     let digits = !value.text.is_empty() && value.text.bytes().all(|byte| byte.is_ascii_digit());
     let number = value.text.parse::<u32>().ok().filter(|number| digits && *number <= max);
     match number {
-        Some(number) if !value.quoted => Ok((is_not, Test::Number(field, order, number))),
+        Some(number) if !value.quoted => Ok((is_not, FieldPredicate::Number(field, order, number))),
         Some(number) => {
             let problem = format!("{name} is a number, not a text; write {number} without quotes");
             Err(lexer.error(value.span.clone(), problem))
@@ -90,28 +97,32 @@ pub(crate) fn number(
 pub(crate) fn time(
     lexer: &Lexer<'_>,
     field: TimeField,
-    (is_not, order): (bool, Order),
+    (is_not, order): (bool, ComparisonOp),
     value: &Value,
     now: Millis,
-) -> Read {
+) -> ParsedComparison {
     let time = time::parse(&value.text, now).map_err(|problem| {
         let name = field.field().name();
         lexer.error(value.span.clone(), format!("{name} must be a time: {problem}"))
     })?;
-    Ok((is_not, Test::Time(field, order, time)))
+    Ok((is_not, FieldPredicate::Time(field, order, time)))
 }
 
 /// Reads a task id, or the beginning of one.
-pub(crate) fn id(lexer: &Lexer<'_>, (is_not, order): (bool, Order), value: &Value) -> Read {
+pub(crate) fn id(
+    lexer: &Lexer<'_>,
+    (is_not, order): (bool, ComparisonOp),
+    value: &Value,
+) -> ParsedComparison {
     let refused = |problem: String| Err(lexer.error(value.span.clone(), problem));
     let Some(&star) = value.stars.first() else {
         return match value.text.parse() {
-            Ok(id) => Ok((is_not, Test::Id(order, id))),
+            Ok(id) => Ok((is_not, FieldPredicate::Id(order, id))),
             Err(error) => refused(format!("{} is not a task id: {error}", shown(lexer, value))),
         };
     };
     let start = &value.text[..star];
-    if order != Order::Equal {
+    if order != ComparisonOp::Equal {
         return refused("* works only with = and !=".to_owned());
     }
     if star + 1 != value.text.len() || start.is_empty() {
@@ -124,13 +135,18 @@ pub(crate) fn id(lexer: &Lexer<'_>, (is_not, order): (bool, Order), value: &Valu
         return refused("an id has only digits and letters from a to z".to_owned());
     }
     match format!("{start:0<ID_LETTERS$}").parse::<TaskId>() {
-        Ok(low) => Ok((is_not, Test::IdStart { low, letters: start.len() })),
+        Ok(low) => Ok((is_not, FieldPredicate::IdStart { low, letters: start.len() })),
         Err(error) => refused(format!("no id begins with {start}: {error}")),
     }
 }
 
 /// Reads a text.
-pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, value: &Value) -> Read {
+pub(crate) fn text(
+    lexer: &Lexer<'_>,
+    field: TextField,
+    operator: Operator,
+    value: &Value,
+) -> ParsedComparison {
     let refused = |problem: String| Err(lexer.error(value.span.clone(), problem));
     let field_name = match &field {
         TextField::Metadata(_) => "metadata.NAME",
@@ -138,7 +154,7 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
     };
     let (is_not, order) = match operator {
         Operator::Has if value.text == "*" && value.stars == [0] => {
-            return Ok((false, Test::Text(field, TextTest::Present)));
+            return Ok((false, FieldPredicate::Text(field, TextTest::Present)));
         }
         Operator::Has if value.text.is_empty() => {
             return refused(format!(
@@ -146,7 +162,7 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
             ));
         }
         Operator::Has if value.stars.is_empty() => {
-            return Ok((false, Test::Text(field, TextTest::Contains(value.text.clone()))));
+            return Ok((false, FieldPredicate::Text(field, TextTest::Contains(value.text.clone()))));
         }
         Operator::Has => {
             return refused(
@@ -154,10 +170,10 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
                     .to_owned(),
             );
         }
-        Operator::NotEqual => (true, Order::Equal),
+        Operator::NotEqual => (true, ComparisonOp::Equal),
         Operator::Order(order) => (false, order),
     };
-    if order != Order::Equal {
+    if order != ComparisonOp::Equal {
         if !value.stars.is_empty() {
             return refused(r#"* works only with = and !=; for a star itself, write "\*""#.to_owned());
         }
@@ -169,10 +185,10 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
             );
             return refused(problem);
         }
-        return Ok((is_not, Test::Text(field, TextTest::Compare(order, value.text.clone()))));
+        return Ok((is_not, FieldPredicate::Text(field, TextTest::Compare(order, value.text.clone()))));
     }
     if value.stars.is_empty() {
-        return Ok((is_not, Test::Text(field, TextTest::Compare(order, value.text.clone()))));
+        return Ok((is_not, FieldPredicate::Text(field, TextTest::Compare(order, value.text.clone()))));
     }
     let last = value.text.len() - 1;
     if value.stars.iter().any(|star| *star != 0 && *star != last) {
@@ -184,9 +200,10 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
     let (open_start, open_end) = (value.stars[0] == 0, value.stars.last() == Some(&last));
     let core = value.text.get(usize::from(open_start)..value.text.len() - usize::from(open_end));
     match core {
-        Some(core) if !core.is_empty() => {
-            Ok((is_not, Test::Text(field, TextTest::Like { core: core.to_owned(), open_start, open_end })))
-        }
+        Some(core) if !core.is_empty() => Ok((
+            is_not,
+            FieldPredicate::Text(field, TextTest::Like { core: core.to_owned(), open_start, open_end }),
+        )),
         _ => refused(format!(
             "* alone matches any text; to find tasks where this is set, write {field_name}:*"
         )),
@@ -194,12 +211,12 @@ pub(crate) fn text(lexer: &Lexer<'_>, field: TextField, operator: Operator, valu
 }
 
 /// Reads the name after `metadata:`.
-pub(crate) fn metadata_name(lexer: &Lexer<'_>, value: &Value) -> Result<Test, ParseError> {
+pub(crate) fn metadata_name(lexer: &Lexer<'_>, value: &Value) -> Result<FieldPredicate, ParseError> {
     if !value.stars.is_empty() {
         let problem = r#"metadata: needs a complete name; for a star itself, write "\*""#;
         return Err(lexer.error(value.span.clone(), problem));
     }
-    Ok(Test::Text(TextField::Metadata(value.text.clone()), TextTest::Present))
+    Ok(FieldPredicate::Text(TextField::Metadata(value.text.clone()), TextTest::Present))
 }
 
 /// Returns the value as it was written, shortened if it is long.

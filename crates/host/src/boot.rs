@@ -22,9 +22,9 @@ use parking_lot::RwLock;
 use z4_env::{Clock, DirLock, Disk, Rng, SeededRng};
 use z4_multiraft::Driver;
 use z4_registry::{Registry, Versions};
-use z4_store::{Meta, Store};
+use z4_store::{ShardMeta, Store};
 use z4_types::{ClusterId, Index, ShardId};
-use z4_wal::{Batch, Recovered, Wal};
+use z4_wal::{RecoveredLog, Wal, WriteBatch};
 
 use crate::config::Config;
 use crate::error::BootError;
@@ -125,7 +125,8 @@ pub(crate) fn boot_as(
     let store = open_store(config, &disk)?;
     store.discard_staging()?;
     let (records, told) = records::read(&store)?;
-    let metas: BTreeMap<ShardId, Meta> = store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
+    let metas: BTreeMap<ShardId, ShardMeta> =
+        store.shards()?.into_iter().filter(|(id, _)| *id != LOCAL).collect();
     let mut driver = Driver::new(config.sizes.driver.clone(), clock, store.clone());
     let (mut wal, mut recovered, salvaged) = open_log(config, &disk, &metas, &mut driver)?;
 
@@ -162,9 +163,9 @@ pub(crate) fn boot_as(
 fn open_log(
     config: &Config,
     disk: &Arc<dyn Disk>,
-    metas: &BTreeMap<ShardId, Meta>,
+    metas: &BTreeMap<ShardId, ShardMeta>,
     driver: &mut Driver<HostMachine>,
-) -> Result<(Wal, Recovered, z4_wal::Salvaged), BootError> {
+) -> Result<(Wal, RecoveredLog, z4_wal::SalvagedLog), BootError> {
     let (floor, dir) =
         (metas.iter().map(|(shard, meta)| (*shard, meta.applied)).collect(), wal_config(config).dir);
     let open = || Wal::open(Arc::clone(disk), wal_config(config), &floor);
@@ -173,7 +174,7 @@ fn open_log(
             "the log in {} was damaged, and the host has stopped before it was rebuilt",
             dir.display()
         ),
-        Some(Err(error)) if error.kind() == z4_types::Kind::Corrupt => error.to_string(),
+        Some(Err(error)) if error.kind() == z4_types::ErrorKind::Corrupt => error.to_string(),
         Some(opened) => return Ok(opened.map(|(wal, recovered)| (wal, recovered, BTreeMap::new()))?),
     };
     let salvaged = Wal::set_aside(
@@ -190,8 +191,8 @@ fn open_replicas(
     config: &Config,
     opener: &Opener,
     records: &ReplicaRecords,
-    metas: &BTreeMap<ShardId, Meta>,
-    (recovered, mut salvaged): (&mut Recovered, z4_wal::Salvaged),
+    metas: &BTreeMap<ShardId, ShardMeta>,
+    (recovered, mut salvaged): (&mut RecoveredLog, z4_wal::SalvagedLog),
     driver: &mut Driver<HostMachine>,
 ) -> Result<usize, BootError> {
     let mut replayed = 0;
@@ -232,8 +233,8 @@ fn delete_removed(
     config: &Config,
     store: &Store,
     records: &ReplicaRecords,
-    metas: &BTreeMap<ShardId, Meta>,
-    recovered: &Recovered,
+    metas: &BTreeMap<ShardId, ShardMeta>,
+    recovered: &RecoveredLog,
     wal: &mut Wal,
 ) -> Result<(), BootError> {
     let is_removed = |shard: &ShardId| records.get(shard).is_some_and(|record| record.replica == 0);
@@ -243,7 +244,7 @@ fn delete_removed(
         removed.iter().for_each(|shard| wal.forget(*shard));
         // The log must have forgotten the replica, on disk, before its rows are deleted. Otherwise a new and empty
         // replica of the same shard could find the log of the old one at the next start.
-        wal.append(&Batch::default())?;
+        wal.append(&WriteBatch::default())?;
         wal.sync()?;
     }
     for shard in metas.keys().filter(|shard| is_removed(shard)) {
@@ -271,7 +272,7 @@ fn check_registry(
     config: &Config,
     identity: &Identity,
     records: &ReplicaRecords,
-    metas: &BTreeMap<ShardId, Meta>,
+    metas: &BTreeMap<ShardId, ShardMeta>,
     published: &Published,
 ) -> Result<(), BootError> {
     let registry = Arc::clone(&published.read());
@@ -434,7 +435,7 @@ fn require_files(config: &Config, disk: &dyn Disk) -> Result<(), BootError> {
 
 fn open_store(config: &Config, disk: &Arc<dyn Disk>) -> Result<Store, BootError> {
     Store::open(Arc::clone(disk), config.store()).map_err(|error| match error.kind() {
-        z4_types::Kind::Corrupt => BootError::Corrupt(format!("{error}; {START_EMPTY}")),
+        z4_types::ErrorKind::Corrupt => BootError::Corrupt(format!("{error}; {START_EMPTY}")),
         _ => error.into(),
     })
 }

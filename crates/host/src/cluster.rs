@@ -46,7 +46,7 @@ use z4_env::{Clock, Disk, LogLimiter};
 use z4_multiraft::Runner;
 use z4_registry::Registry;
 use z4_transport::Transport;
-use z4_types::{HostId, Kind, ShardId, ShardKind};
+use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 
 use crate::clocks::Clocks;
 use crate::config::Config;
@@ -324,7 +324,7 @@ impl Cluster {
         expects: Option<&HostId>,
         question: Question,
         timeout: Duration,
-    ) -> Result<(z4_transport::Identity, PeerAnswer), Error> {
+    ) -> Result<(z4_transport::HostIdentity, PeerAnswer), Error> {
         let failed = |error: z4_transport::Error| Error::Peer(error.kind(), error.to_string());
         let name = CallName::of(&question);
         let answer =
@@ -391,7 +391,7 @@ impl Cluster {
             return if self.identity().cluster == registry.cluster {
                 Ok(())
             } else {
-                Err(Error::Peer(Kind::Invalid, "this host belongs to another cluster".into()))
+                Err(Error::Peer(ErrorKind::Invalid, "this host belongs to another cluster".into()))
             };
         }
 
@@ -404,8 +404,9 @@ impl Cluster {
             records::first_replicas(&registry, own)
         } else {
             let placed = registry.replica_on(shard, own).map(|replica| replica.id);
-            let placed = placed
-                .ok_or_else(|| Error::Peer(Kind::Invalid, format!("host {own} is not in the registry")))?;
+            let placed = placed.ok_or_else(|| {
+                Error::Peer(ErrorKind::Invalid, format!("host {own} is not in the registry"))
+            })?;
             let joined = NewReplica {
                 shard,
                 kind: ShardKind::REGISTRY,

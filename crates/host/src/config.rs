@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use z4_env::{Clock, Disk, RealClock, RealDisk};
-use z4_multiraft::{LogMode, Reserve, Settings};
-use z4_net::Tls;
+use z4_multiraft::{DiskReserve, DriverSettings, LogMode};
+use z4_net::HostTls;
 use z4_registry::{Layout, Registry, Tags, voters_for};
 use z4_types::HostId;
 
@@ -63,7 +63,7 @@ pub struct Config {
     /// Tells the time. A test can pass one that it moves.
     pub clock: Arc<dyn Clock>,
     /// If set, every port speaks TLS, and every call needs a user. See [`Config::with_secret`].
-    pub tls: Option<Tls>,
+    pub tls: Option<HostTls>,
     /// Lets the host start without `tls` although it has been secured before.
     pub may_drop_security: bool,
 }
@@ -92,9 +92,9 @@ pub struct Sizes {
     /// The memory for tasks that are being delivered to consumers, bytes.
     pub outbox_bytes: usize,
     /// When the driver starts checkpoints, and when changes have to wait for one.
-    pub driver: Settings,
+    pub driver: DriverSettings,
     /// Disk space that is kept for requests that free space, such as acks.
-    pub reserve: Reserve,
+    pub reserve: DiskReserve,
 }
 
 impl std::fmt::Debug for Config {
@@ -124,8 +124,8 @@ impl Default for Sizes {
             vacuum_interval: Duration::from_secs(12 * 3_600),
             inbox_bytes: 48 << 20,
             outbox_bytes: 48 << 20,
-            driver: Settings::default(),
-            reserve: Reserve { log: 64 << 20, base: 256 << 20 },
+            driver: DriverSettings::default(),
+            reserve: DiskReserve { log: 64 << 20, base: 256 << 20 },
         }
     }
 }

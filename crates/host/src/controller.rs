@@ -24,7 +24,7 @@
 //! - A replica is created only if its id is newer than that of any removed replica of the same shard. It is
 //!   removed only according to a registry that already knows its id. An older registry says nothing about it.
 //! - If this program cannot run the kind of a shard, the shard is left alone: a newer version will be started here.
-//! - The members of a Raft group are changed only when the previous change has ended ([`Members::settled`]).
+//! - The members of a Raft group are changed only when the previous change has ended ([`MembershipStatus::settled`]).
 //! - They are changed only by a leader whose copy of the registry shows its own [`Command::Claim`]. So it knows every
 //!   replica that has left, and never adds one of them again.
 //! # Not here
@@ -37,8 +37,8 @@ mod reports;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_consensus::{Change, Error};
-use z4_multiraft::{Driver, Impairment, Members};
+use z4_consensus::{Error, MembershipChange};
+use z4_multiraft::{Driver, HostImpairment, MembershipStatus};
 use z4_registry::{Command, Registry, Step, Stop, Tags, departed, next_step, observed};
 use z4_types::{HostId, Index, ShardId, Term};
 
@@ -92,14 +92,14 @@ pub enum Errand {
 pub trait Replicas {
     /// Returns what the replica on this host knows about the members of its Raft group. None if there is no replica of
     /// the shard.
-    fn members(&self, shard: ShardId) -> Option<Members>;
+    fn members(&self, shard: ShardId) -> Option<MembershipStatus>;
     /// Sets on which hosts the replicas of a shard are.
     fn set_routes(&mut self, shard: ShardId, routes: &BTreeMap<u64, HostId>);
     /// Proposes to change the members of a Raft group.
     ///
     /// # Errors
     /// If this is not possible now.
-    fn change_members(&mut self, shard: ShardId, change: &Change) -> Result<(), Error>;
+    fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error>;
     /// Hands over leadership to another replica.
     ///
     /// # Errors
@@ -186,7 +186,7 @@ impl Controller {
     }
 
     /// Sets the impaired hosts. One that stays an outlier is reported as missing.
-    pub fn set_impaired_hosts(&mut self, hosts: BTreeMap<HostId, Impairment>) {
+    pub fn set_impaired_hosts(&mut self, hosts: BTreeMap<HostId, HostImpairment>) {
         self.outliers =
             hosts.into_iter().filter_map(|(host, known)| known.is_outlier.then_some(host)).collect();
     }
@@ -331,7 +331,7 @@ fn lead(
     replicas: &mut dyn Replicas,
     registry: &Registry,
     shard: &z4_registry::Shard,
-    members: &Members,
+    members: &MembershipStatus,
     quiet: &mut u32,
     unfit: &BTreeSet<HostId>,
     passed_over: &BTreeSet<HostId>,
@@ -398,11 +398,11 @@ fn lead(
             }
         }
         Step::AddLearner(id) => {
-            let change = Change { add_learners: vec![id], ..Change::default() };
+            let change = MembershipChange { add_learners: vec![id], ..MembershipChange::default() };
             replicas.change_members(shard.id, &change)
         }
         Step::Change { promote, demote, remove } => {
-            let change = Change { promote, demote, remove, ..Change::default() };
+            let change = MembershipChange { promote, demote, remove, ..MembershipChange::default() };
             replicas.change_members(shard.id, &change)
         }
         Step::TransferTo(to) => replicas.transfer_leader(shard.id, to),
@@ -440,7 +440,7 @@ fn is_on(shard: &z4_registry::Shard, replica: u64, hosts: &BTreeSet<HostId>) -> 
 }
 
 impl Replicas for Driver<HostMachine> {
-    fn members(&self, shard: ShardId) -> Option<Members> {
+    fn members(&self, shard: ShardId) -> Option<MembershipStatus> {
         self.members(shard)
     }
 
@@ -448,7 +448,7 @@ impl Replicas for Driver<HostMachine> {
         self.set_routes(shard, routes);
     }
 
-    fn change_members(&mut self, shard: ShardId, change: &Change) -> Result<(), Error> {
+    fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error> {
         self.change_members(shard, change)
     }
 

@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_multiraft::{Admission, Fullness, Metrics};
+use z4_multiraft::{DiskFullness, Metrics, WriteAdmission};
 use z4_registry::Registry;
 use z4_types::{HostId, ShardId};
 
@@ -35,7 +35,7 @@ pub(crate) type Hanging = Vec<(ShardId, u64)>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostDisk {
     /// How full the disk is, as one of a few levels.
-    pub fullness: Fullness,
+    pub fullness: DiskFullness,
     /// How many bytes new tasks can still use. The reserve is not included.
     pub left: u64,
 }
@@ -87,12 +87,16 @@ impl Disks {
 
 /// Returns the hosts that refuse new tasks because their disks are full.
 pub(crate) fn full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
-    disks.iter().filter(|(_, disk)| disk.fullness >= Fullness::Full).map(|(host, _)| host.clone()).collect()
+    disks
+        .iter()
+        .filter(|(_, disk)| disk.fullness >= DiskFullness::Full)
+        .map(|(host, _)| host.clone())
+        .collect()
 }
 
 /// Returns the hosts that should not lead because their disks are full. None if all others are almost as full.
 pub(crate) fn too_full(disks: &BTreeMap<HostId, HostDisk>) -> BTreeSet<HostId> {
-    let is_full = |disk: &HostDisk| disk.fullness >= Fullness::Full;
+    let is_full = |disk: &HostDisk| disk.fullness >= DiskFullness::Full;
     let most = |full: bool| disks.values().filter(|disk| is_full(disk) == full).map(|disk| disk.left).max();
     match (most(false), most(true)) {
         (Some(roomy), Some(tight)) if roomy >= tight + CLEARLY_BYTES => full(disks),
@@ -108,7 +112,7 @@ pub(crate) fn will_hand_over(
     disks: &BTreeMap<HostId, HostDisk>,
 ) -> bool {
     let others = voters.iter().filter(|voter| **voter != leader).filter_map(|voter| disks.get(*voter));
-    let roomy: Vec<_> = others.filter(|disk| disk.fullness < Fullness::Full).collect();
+    let roomy: Vec<_> = others.filter(|disk| disk.fullness < DiskFullness::Full).collect();
     roomy.len() > voters.len() / 2 && roomy.iter().any(|disk| disk.left >= CLEARLY_BYTES)
 }
 
@@ -118,18 +122,18 @@ pub(crate) fn for_most(
     registry: &Registry,
     disks: &BTreeMap<HostId, HostDisk>,
     silent: impl FnOnce() -> BTreeSet<HostId>,
-) -> BTreeMap<ShardId, Admission> {
-    if disks.values().all(|disk| disk.fullness.admission() == Admission::All) {
+) -> BTreeMap<ShardId, WriteAdmission> {
+    if disks.values().all(|disk| disk.fullness.admission() == WriteAdmission::All) {
         return BTreeMap::new();
     }
-    let of = |host: &HostId| disks.get(host).map_or(Admission::All, |disk| disk.fullness.admission());
+    let of = |host: &HostId| disks.get(host).map_or(WriteAdmission::All, |disk| disk.fullness.admission());
     let silent = silent();
     let shards = registry.shards.iter().filter_map(|shard| {
         let answering = shard.voters().filter(|voter| !silent.contains(&voter.host));
-        let mut voters: Vec<Admission> = answering.map(|voter| of(&voter.host)).collect();
+        let mut voters: Vec<WriteAdmission> = answering.map(|voter| of(&voter.host)).collect();
         voters.sort_unstable();
         let admission = *voters.get(shard.voters().count() / 2).or(voters.last())?;
-        (admission != Admission::All).then_some((shard.id, admission))
+        (admission != WriteAdmission::All).then_some((shard.id, admission))
     });
     shards.collect()
 }
@@ -138,8 +142,8 @@ pub(crate) fn for_most(
 mod tests {
     use super::*;
 
-    fn disks(all: &[(&str, Fullness, u64)]) -> BTreeMap<HostId, HostDisk> {
-        let disk = |(host, fullness, left): &(&str, Fullness, u64)| {
+    fn disks(all: &[(&str, DiskFullness, u64)]) -> BTreeMap<HostId, HostDisk> {
+        let disk = |(host, fullness, left): &(&str, DiskFullness, u64)| {
             (HostId((*host).into()), HostDisk { fullness: *fullness, left: *left })
         };
         all.iter().map(disk).collect()
@@ -154,7 +158,7 @@ mod tests {
         let [a, b] = ["a", "b"].map(|name| HostId(name.into()));
         let mut disks = Disks::default();
         disks.asking([&a, &b].into_iter(), 0);
-        disks.heard(a.clone(), HostDisk { fullness: Fullness::Ample, left: 1 }, FRESH_NS);
+        disks.heard(a.clone(), HostDisk { fullness: DiskFullness::Ample, left: 1 }, FRESH_NS);
         assert!(disks.silent(FRESH_NS).is_empty());
         assert_eq!(disks.silent(FRESH_NS + 1), BTreeSet::from([b.clone()]));
         disks.asking([&a, &b].into_iter(), 2 * FRESH_NS + 1);
@@ -165,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_full_host_does_not_lead_while_another_has_clearly_more_room() {
-        use Fullness::{Ample, Full, NearlyFull, Spent};
+        use DiskFullness::{Ample, Full, NearlyFull, Spent};
         let too_full = |all: &[_]| names(&super::too_full(&disks(all))).join(" ");
         let much = 9 << 30;
         assert_eq!(too_full(&[("a", Full, 2), ("b", Ample, much), ("c", Spent, 0)]), "a c");
@@ -184,19 +188,19 @@ mod tests {
         let registry =
             Registry::form_many("z4", peers.to_vec(), &z4_registry::Layout::of_tasks(1)).expect("forms");
         let taken = |all: &[_]| for_most(&registry, &disks(all), BTreeSet::new).get(&ShardId(1)).copied();
-        use Fullness::{Ample, Full, Spent};
+        use DiskFullness::{Ample, Full, Spent};
         assert_eq!(taken(&[("a", Ample, 9), ("b", Full, 1), ("c", Ample, 9)]), None);
-        assert_eq!(taken(&[("b", Full, 1), ("c", Spent, 1)]), Some(Admission::FreeingOnly));
-        assert_eq!(taken(&[("a", Spent, 1), ("c", Spent, 1)]), Some(Admission::BareOnly));
+        assert_eq!(taken(&[("b", Full, 1), ("c", Spent, 1)]), Some(WriteAdmission::FreeingOnly));
+        assert_eq!(taken(&[("a", Spent, 1), ("c", Spent, 1)]), Some(WriteAdmission::BareOnly));
         assert_eq!(taken(&[("c", Spent, 1)]), None, "a disk that is not known counts as having space");
         let without_b = for_most(&registry, &disks(&[("c", Spent, 1)]), || [HostId("b".into())].into());
-        assert_eq!(without_b.get(&ShardId(1)), Some(&Admission::BareOnly), "the majority needs c");
+        assert_eq!(without_b.get(&ShardId(1)), Some(&WriteAdmission::BareOnly), "the majority needs c");
     }
 
     #[test]
     fn old_answers_about_disks_are_ignored() {
         let mut disks = Disks::default();
-        disks.heard(HostId("a".into()), HostDisk { fullness: Fullness::Full, left: 1 }, 5);
+        disks.heard(HostId("a".into()), HostDisk { fullness: DiskFullness::Full, left: 1 }, 5);
         assert_eq!(disks.known(5 + FRESH_NS).len(), 1);
         assert_eq!(disks.known(6 + FRESH_NS).len(), 0);
     }

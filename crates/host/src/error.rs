@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use z4_multiraft::{Fault, Refused, Unanswered, Unasked};
-use z4_types::{BucketId, Duration, Failure, HostId, Index, Kind, ShardId};
+use z4_multiraft::{ProposalError, QueryError, RefusalReason, ReplicaFault};
+use z4_types::{BucketId, DurationMs, ErrorKind, Failure, HostId, Index, ShardId};
 
 /// How long a caller should wait before it tries again, if the host has too many requests.
-pub const RETRY_AFTER: Duration = Duration(100);
+pub const RETRY_AFTER: DurationMs = DurationMs(100);
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,7 +71,7 @@ pub enum Error {
     BadCall(String),
     /// There are too many requests at the moment. Nothing was done.
     #[error("the host has too many requests; retry after {0}")]
-    Overloaded(Duration),
+    Overloaded(DurationMs),
     /// The disk is full, except for its reserve. Nothing was done.
     #[error(
         "the disk is full: everything that needs space, such as new tasks, is refused until there is some; acks, cancels and purges \
@@ -129,16 +129,16 @@ pub enum Error {
     Removed,
     /// Another host was asked, and has failed. The kind says what the caller should do, and the text what has happened.
     #[error("{1}")]
-    Peer(Kind, String),
+    Peer(ErrorKind, String),
     /// Reading from the disk has failed. The kind says what the caller should do, and the text what has happened.
     #[error("storage failed: {1}; see `z4t status`")]
-    Storage(Kind, String),
+    Storage(ErrorKind, String),
 }
 
 impl Error {
     /// Returns what the caller should do next.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
             Self::NotLeader(_)
             | Self::BucketMoved(_)
@@ -149,17 +149,17 @@ impl Error {
             | Self::Unreachable(..)
             | Self::Stopping
             | Self::NotJoined
-            | Self::Removed => Kind::Unavailable,
-            Self::NoSuchShard(_) | Self::NoShardNamed(_) | Self::EventsGone { .. } => Kind::NotFound,
-            Self::BadCall(_) => Kind::Invalid,
+            | Self::Removed => ErrorKind::Unavailable,
+            Self::NoSuchShard(_) | Self::NoShardNamed(_) | Self::EventsGone { .. } => ErrorKind::NotFound,
+            Self::BadCall(_) => ErrorKind::Invalid,
             Self::Failed(failure) => failure.kind,
-            Self::Overloaded(_) | Self::DiskFull => Kind::Overloaded,
-            Self::Machine(..) => Kind::Internal,
-            Self::Unknown | Self::Unanswered(_) | Self::Expired => Kind::OutcomeUnknown,
-            Self::AnswerNotKept => Kind::AlreadyExists,
+            Self::Overloaded(_) | Self::DiskFull => ErrorKind::Overloaded,
+            Self::Machine(..) => ErrorKind::Internal,
+            Self::Unknown | Self::Unanswered(_) | Self::Expired => ErrorKind::OutcomeUnknown,
+            Self::AnswerNotKept => ErrorKind::AlreadyExists,
 
             Self::Registry(refusal) => refusal.kind(),
-            Self::NoPeerPort | Self::NoTaskShards => Kind::Unsupported,
+            Self::NoPeerPort | Self::NoTaskShards => ErrorKind::Unsupported,
             Self::Storage(kind, _) | Self::Peer(kind, _) => *kind,
         }
     }
@@ -168,36 +168,36 @@ impl Error {
     #[must_use]
     pub fn unreadable() -> Self {
         let text = "the message of another host cannot be read; do both hosts run versions of z4 that work together?";
-        Self::Peer(Kind::Unsupported, text.to_owned())
+        Self::Peer(ErrorKind::Unsupported, text.to_owned())
     }
 
     /// Returns the error for a request that the driver has refused.
     #[must_use]
-    pub fn from_refused(why: Refused, shard: ShardId) -> Self {
+    pub fn from_refused(why: RefusalReason, shard: ShardId) -> Self {
         match why {
-            Refused::NotLeader => Self::NotLeader(shard),
-            Refused::NoSuchShard => Self::NoSuchShard(shard),
-            Refused::Stopping => Self::Stopping,
-            Refused::Stopped => Self::ReplicaStopped(shard),
-            Refused::DiskFull => Self::DiskFull,
-            Refused::Overloaded => Self::Overloaded(RETRY_AFTER),
+            RefusalReason::NotLeader => Self::NotLeader(shard),
+            RefusalReason::NoSuchShard => Self::NoSuchShard(shard),
+            RefusalReason::Stopping => Self::Stopping,
+            RefusalReason::Stopped => Self::ReplicaStopped(shard),
+            RefusalReason::DiskFull => Self::DiskFull,
+            RefusalReason::Overloaded => Self::Overloaded(RETRY_AFTER),
         }
     }
 
-    pub(crate) fn from_unasked(why: Unasked, shard: ShardId) -> Self {
+    pub(crate) fn from_unasked(why: QueryError, shard: ShardId) -> Self {
         match why {
-            Unasked::Refused(why) => Self::from_refused(why, shard),
-            Unasked::Failed(why) => Self::Machine(shard, why),
+            QueryError::Refused(why) => Self::from_refused(why, shard),
+            QueryError::Failed(why) => Self::Machine(shard, why),
         }
     }
 
-    pub(crate) fn from_unanswered(why: Unanswered, shard: ShardId) -> Self {
+    pub(crate) fn from_unanswered(why: ProposalError, shard: ShardId) -> Self {
         match why {
-            Unanswered::Refused(why) => Self::from_refused(why, shard),
-            Unanswered::Unknown => Self::Unknown,
-            Unanswered::AnswerNotKept => Self::AnswerNotKept,
-            Unanswered::Rejected => Self::rejected(shard),
-            Unanswered::IdReused => Self::BadCall(
+            ProposalError::Refused(why) => Self::from_refused(why, shard),
+            ProposalError::Unknown => Self::Unknown,
+            ProposalError::AnswerNotKept => Self::AnswerNotKept,
+            ProposalError::Rejected => Self::rejected(shard),
+            ProposalError::IdReused => Self::BadCall(
                 "this request id was used before for another command, so this one was not run; give each command an id \
                  of its own"
                     .into(),
@@ -212,8 +212,8 @@ impl From<Failure> for Error {
     }
 }
 
-impl From<Fault> for Error {
-    fn from(Fault { kind, what }: Fault) -> Self {
+impl From<ReplicaFault> for Error {
+    fn from(ReplicaFault { kind, what }: ReplicaFault) -> Self {
         Self::Storage(kind, what)
     }
 }
@@ -232,7 +232,7 @@ pub(crate) const UPGRADE_PATH: &str = "First run z4 0.2.0 on all hosts and compl
 pub enum BootError {
     /// The cluster secret cannot be used.
     #[error(transparent)]
-    Secret(#[from] z4_net::Invalid),
+    Secret(#[from] z4_net::InvalidCredential),
     /// The host has been secured before, and now has neither a secret nor a certificate.
     #[error(
         "{} has the data of a secured host, and without the cluster secret everybody could read it; set \
@@ -324,7 +324,7 @@ pub enum BootError {
     Store(#[from] z4_store::Error),
     /// A replica cannot be opened.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fault(#[from] ReplicaFault),
     /// The directories do not fit together, or their data is damaged.
     #[error("{0}")]
     Corrupt(String),

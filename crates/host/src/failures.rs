@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use z4_types::{CaughtFault, Failure, Kind, Leader, ShardId, reason};
+use z4_types::{CaughtFault, ErrorKind, Failure, LeaderHint, ShardId, reason};
 
 use crate::error::Error;
 
@@ -44,14 +44,14 @@ impl From<Error> for Failure {
                 let reason = Some(refusal.reason()).filter(|name| *name != "INVALID");
                 (
                     reason.unwrap_or(reason::FIELD_INVALID),
-                    (error.kind() == Kind::Unavailable).then_some(MEMBERS_WAIT),
+                    (error.kind() == ErrorKind::Unavailable).then_some(MEMBERS_WAIT),
                 )
             }
             Error::Peer(kind, _) => {
-                (reason::PEER_FAILED, (*kind == Kind::Unavailable).then_some(MEMBERS_WAIT))
+                (reason::PEER_FAILED, (*kind == ErrorKind::Unavailable).then_some(MEMBERS_WAIT))
             }
             // The base was opened again during the read, and this happened twice.
-            Error::Storage(Kind::Unavailable, _) => (reason::INTERNAL, Some(ELECTION_WAIT)),
+            Error::Storage(ErrorKind::Unavailable, _) => (reason::INTERNAL, Some(ELECTION_WAIT)),
             _ => (reason::INTERNAL, None),
         };
         Self { retry_after: wait, ..Self::new(error.kind(), reason.to_owned(), error.to_string()) }
@@ -60,18 +60,18 @@ impl From<Error> for Failure {
 
 /// Returns the failure of a call for `shard` that has not reached its `leader`.
 #[must_use]
-pub fn not_leader(shard: ShardId, leader: Option<Leader>) -> Failure {
+pub fn not_leader(shard: ShardId, leader: Option<LeaderHint>) -> Failure {
     let failure = match leader {
-        Some(Leader { host, address }) => {
+        Some(LeaderHint { host, address }) => {
             let what = format!("host {host} leads shard {shard}; call it at {address}");
-            Failure::new(Kind::Unavailable, reason::NOT_LEADER, what).with_leader(host, address)
+            Failure::new(ErrorKind::Unavailable, reason::NOT_LEADER, what).with_leader(host, address)
         }
         None => {
             let what = format!(
                 "shard {shard} has no leader, so nothing was done. An election takes a second or two. If this does not end, most \
                  of the hosts that hold the shard are down or cannot reach each other; see `z4t status`"
             );
-            Failure::new(Kind::Unavailable, reason::NO_LEADER, what)
+            Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what)
         }
     };
     failure.with_retry_after(ELECTION_WAIT)
@@ -85,14 +85,14 @@ impl Error {
             "this attempt was rejected because of a bug in z4, and had no effect. Do not repeat it as it is; ask \
              your operator to look at `z4t status` for shard {shard}"
         );
-        Failure::new(Kind::Internal, reason::INTERNAL, text).into()
+        Failure::new(ErrorKind::Internal, reason::INTERNAL, text).into()
     }
 
     /// Logs that a read has hit a bug, and returns its error.
     pub(crate) fn failed_read(shard: ShardId, CaughtFault { fault, location }: &CaughtFault) -> Self {
         tracing::error!(%shard, location, cause = fault.what, "a read has hit a bug in z4; please report it");
         let text = format!("a read of shard {shard} has hit a bug in z4 at {location}; please report it");
-        Failure::new(Kind::Internal, reason::INTERNAL, text).into()
+        Failure::new(ErrorKind::Internal, reason::INTERNAL, text).into()
     }
 
     /// Returns the error of a call that needs damaged rows of `shard`. `detail` is what the store has said.
@@ -102,6 +102,6 @@ impl Error {
             "shard {shard} has rows that cannot be read; try again in a moment, or if `z4t status` says that they have \
              no good copy, run `z4t shard salvage {shard}` ({detail})"
         );
-        Self::Failed(Box::new(Failure::new(Kind::Corrupt, reason::INTERNAL, text)))
+        Self::Failed(Box::new(Failure::new(ErrorKind::Corrupt, reason::INTERNAL, text)))
     }
 }

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use z4_multiraft::{Metrics, ReplicaStatus};
-use z4_net::Tls;
+use z4_net::HostTls;
 use z4_registry::{Command, Registry};
 use z4_types::{HostId, Millis, ThreadSafe};
 
@@ -61,7 +61,7 @@ struct Shared {
     warnings: RwLock<Vec<(&'static str, String)>>,
     /// The part that connects this host to its cluster. None if the host has no port for other hosts.
     cluster: Option<Arc<Cluster>>,
-    tls: Option<Tls>,
+    tls: Option<HostTls>,
 }
 
 impl Handle {
@@ -70,7 +70,7 @@ impl Handle {
         opener: Opener,
         identity: Identity,
         cluster: Option<Arc<Cluster>>,
-        tls: Option<Tls>,
+        tls: Option<HostTls>,
     ) -> Self {
         let (calls, warnings, watchers) =
             (CallCounts::default(), RwLock::default(), Arc::new(Semaphore::new(WATCHERS_MAX)));
@@ -97,7 +97,7 @@ impl Handle {
 
     /// Returns the TLS of this host, if it is secured.
     #[must_use]
-    pub fn tls(&self) -> Option<&Tls> {
+    pub fn tls(&self) -> Option<&HostTls> {
         self.shared.tls.as_ref()
     }
 

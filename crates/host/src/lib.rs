@@ -73,16 +73,16 @@ pub use routing::{
     AnswerStream, Answered, Attempt, Destination, Pauses, Repeat, Retries, Route, Router, WaitingRoom,
 };
 pub use running::{Host, Network};
-pub use z4_consensus::Takeover;
+pub use z4_consensus::ForcedMembership;
 #[doc(hidden)]
 pub use z4_machine::{bug_log, failpoint};
 pub use z4_multiraft::wake_afterwards;
 pub use z4_multiraft::{
-    Answer, Cause, Fault, Fullness, Impairment, MachineRows, Mode, News, ReplicaStatus, SalvageOrder,
-    SalvageStatus, SalvagedRows,
+    DiskFullness, FeedUpdate, HostImpairment, ImpairmentCause, MachineResponse, MachineRows, ProposalMode,
+    ReplicaFault, ReplicaStatus, SalvageRequest, SalvageStatus, SalvagedRows,
 };
 pub use z4_registry::{
     BucketProgress, Change, FOR_CLIENTS, Host as Member, HostStatus, Learners, Liveness, Placement, Refusal,
     Registry, Replica, Role, Shard as ShardRecord, Stop, Tags, parse_tags,
 };
-pub use z4_store::{Loader, Pinned, Salvage, SnapshotReader, Staged, View};
+pub use z4_store::{PinnedRows, ReadView, ShardSalvage, SnapshotLoader, SnapshotReader, StagedSnapshot};

@@ -21,12 +21,12 @@ use tokio::sync::oneshot;
 use z4_env::Clock;
 use z4_machine::LongQuery;
 use z4_multiraft::{
-    Answer, Applied, Cause, Driver, Fault, Impairment, Input, MachineRows, Mode, Proposal, Replicated,
-    Runner, unpack,
+    AppliedState, Driver, HostImpairment, ImpairmentCause, MachineResponse, MachineRows, Proposal,
+    ProposalMode, ReplicaFault, ReplicatedMachine, Runner, ShardRequest, unpack,
 };
 use z4_registry::Registry;
-use z4_store::{ShardStore, View};
-use z4_types::{Index, Kind, RequestId, ShardId, ThreadSafe, Time};
+use z4_store::{ReadView, ShardStore};
+use z4_types::{ErrorKind, Index, RequestId, ShardId, ShardTime, ThreadSafe};
 
 use crate::config::Config;
 use crate::error::{Error, RETRY_AFTER};
@@ -66,7 +66,7 @@ enum Looked {
     View {
         index: Index,
         reads: Vec<LongQuery>,
-        view: View,
+        view: ReadView,
         permit: Held,
     },
 }
@@ -117,7 +117,7 @@ impl LocalReplicas {
             .filter(|id| *id > 0 && !self.has_outdated_leaders())
     }
 
-    pub(crate) fn impairment(&self) -> Option<Impairment> {
+    pub(crate) fn impairment(&self) -> Option<HostImpairment> {
         self.runner.health().own()
     }
 
@@ -126,12 +126,12 @@ impl LocalReplicas {
     }
 
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.impairment().is_some_and(|own| own.is_outlier && own.cause == Cause::Network)
+        self.impairment().is_some_and(|own| own.is_outlier && own.cause == ImpairmentCause::Network)
     }
 
     /// While the driver's thread hangs, the other hosts elect new leaders, and our replicas do not hear of them.
     pub(crate) fn has_outdated_leaders(&self) -> bool {
-        self.impairment().is_some_and(|own| own.is_outlier && own.cause == Cause::Driver)
+        self.impairment().is_some_and(|own| own.is_outlier && own.cause == ImpairmentCause::Driver)
     }
 
     /// Reserves memory for a request with `bytes` of payload. It belongs to the request and not to its caller: keep it
@@ -155,12 +155,12 @@ impl LocalReplicas {
 
     /// Sends a write to a replica. It is refused unless the replica leads.
     pub fn write(&self, shard: ShardId, write: impl Into<HostWrite>) {
-        self.runner.send(Input::Write(shard, write.into()));
+        self.runner.send(ShardRequest::Write(shard, write.into()));
     }
 
     /// Sends a read to a replica. It runs when a majority has confirmed that the replica leads.
     pub fn read(&self, shard: ShardId, read: HostRead) {
-        self.runner.send(Input::Read(shard, read));
+        self.runner.send(ShardRequest::Read(shard, read));
     }
 
     /// Runs `look` on the driver's thread, so it must be quick.
@@ -205,11 +205,11 @@ impl LocalReplicas {
     /// nobody waits for it any more.
     pub(crate) async fn propose(
         &self,
-        mode: Mode,
+        mode: ProposalMode,
         shard: ShardId,
         request: Request,
         held: Option<Arc<Held>>,
-    ) -> Result<Answer, Error> {
+    ) -> Result<MachineResponse, Error> {
         self.check(shard, &request.command, mode.batch)?;
         let user = held.as_ref().map_or(0, |held| held.claim().user);
         let (sender, answer) = oneshot::channel();
@@ -219,7 +219,7 @@ impl LocalReplicas {
         });
         let Request { command, grows, id } = request;
         let proposal = Proposal { command, grows, request: id, mode, user, reply };
-        self.runner.send(Input::Write(shard, HostWrite::Other(proposal)));
+        self.runner.send(ShardRequest::Write(shard, HostWrite::Other(proposal)));
         // A host that stops drops the reply. The command may have been proposed before.
         let answer = answer.await.map_err(|_| Error::Unknown)?;
         answer.map_err(|why| Error::from_unanswered(why, shard))
@@ -243,7 +243,7 @@ impl LocalReplicas {
             "the command needs version {needed} of {kind}, and the cluster has {current}; upgrade all hosts, and finish the upgrade"
         );
         let comes_soon = registry.upgrade.wanted.machines.get(&kind).is_none_or(|wanted| *wanted >= needed);
-        Err(if comes_soon { Error::Peer(Kind::Unavailable, why) } else { Error::BadCall(why) })
+        Err(if comes_soon { Error::Peer(ErrorKind::Unavailable, why) } else { Error::BadCall(why) })
     }
 
     /// Keeps a command that this build does not understand out of the log. One such command refuses its whole batch.
@@ -302,8 +302,10 @@ impl LocalReplicas {
                 self.send_stale(shard, at_least, move |shown| drop(asking.ask(shown)));
             } else {
                 let refused = move |why| Error::from_refused(why, shard);
-                self.runner
-                    .send(Input::Read(shard, Box::new(move |shown| asking.ask(shown.map_err(refused)))));
+                self.runner.send(ShardRequest::Read(
+                    shard,
+                    Box::new(move |shown| asking.ask(shown.map_err(refused))),
+                ));
             }
 
             // Short questions are answered at once. Long ones need a view, and the driver cannot wait for a free one.
@@ -328,7 +330,7 @@ impl LocalReplicas {
             });
             match answer.await.map_err(|_| Error::Stopping)? {
                 // The base was reopened, and the view with it.
-                Err(Fault { kind: Kind::Unavailable, .. }) if !is_retry => is_retry = true,
+                Err(ReplicaFault { kind: ErrorKind::Unavailable, .. }) if !is_retry => is_retry = true,
                 answer => return answer.map(|answers| (index, answers)).map_err(Error::from),
             }
         }
@@ -348,12 +350,12 @@ struct Asking {
 
 impl Asking {
     /// Answers the questions, prepares a view for them, or leaves them for a machine on another thread.
-    fn ask(self, shown: Result<Applied<'_, HostMachine>, Error>) -> Result<(), Fault> {
+    fn ask(self, shown: Result<AppliedState<'_, HostMachine>, Error>) -> Result<(), ReplicaFault> {
         let Self { shard, questions, permit, views, claim, caller, reply } = self;
         if reply.is_closed() {
             return Ok(());
         }
-        let Ok(Applied { machine: HostMachine::Other(machine), store, now }) = shown else {
+        let Ok(AppliedState { machine: HostMachine::Other(machine), store, now }) = shown else {
             drop(reply.send(Err(shown.err().unwrap_or(Error::NoSuchShard(shard)))));
             return Ok(());
         };
@@ -376,12 +378,12 @@ impl Asking {
 
 /// Asks a machine on the driver's thread, or prepares a view if any of the questions takes long.
 fn find(
-    machine: &Replicated,
+    machine: &ReplicatedMachine,
     store: &mut ShardStore,
-    now: Time,
+    now: ShardTime,
     questions: &[Bytes],
     permit: impl FnOnce() -> Option<Held>,
-) -> Result<Looked, Fault> {
+) -> Result<Looked, ReplicaFault> {
     let index = store.meta().applied;
     if let [question] = questions
         && let Some(answer) = machine.short_query(store, question)?

@@ -1,18 +1,19 @@
 //! What the shards of a host run. This module passes calls on to the right machine, and prepares reads.
 //!
-//! Most machines have the trait [`z4_machine::Apply`], and the host does the rest for them. A *native* machine builds
-//! its own log entries, and has writes of its own type. Task shards are native. The host does not know their types, so
-//! whoever sends a write or reads such a machine converts it.
+//! Most machines have the trait [`z4_machine::RowMachine`], and the host does the rest for them. A *native* machine
+//! builds its own log entries, and has writes of its own type. Task shards are native. The host does not know their
+//! types, so whoever sends a write or reads such a machine converts it.
 
 use std::any::Any;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use z4_multiraft::{
-    Admission, Applied, Containable, Fault, Proposal, Refuse, Refused, Replicated, StateMachine,
+    AppliedState, BugContainment, Proposal, RefusableWrite, RefusalReason, ReplicaFault, ReplicatedMachine,
+    StateMachine, WriteAdmission,
 };
-use z4_store::{ShardStore, View};
-use z4_types::{CaughtFault, Entry, Index, Millis, ShardId, Term, Time, VersionGate};
+use z4_store::{ReadView, ShardStore};
+use z4_types::{CaughtFault, Index, LogEntry, Millis, ShardId, ShardTime, Term, VersionGate};
 
 use crate::error::Error;
 
@@ -20,14 +21,14 @@ use crate::error::Error;
 pub enum HostMachine {
     /// A machine that builds its own log entries.
     Native(Box<dyn NativeMachine>),
-    /// A machine with the trait [`z4_machine::Apply`].
-    Other(Box<Replicated>),
+    /// A machine with the trait [`z4_machine::RowMachine`].
+    Other(Box<ReplicatedMachine>),
 }
 
 /// A write to any shard.
 pub enum HostWrite {
     /// A write to a native machine, and the function that refuses it. See [`HostWrite::native`].
-    Native(AnyWrite, fn(AnyWrite, ShardId, Refused)),
+    Native(AnyWrite, fn(AnyWrite, ShardId, RefusalReason)),
     /// A write to any other machine.
     Other(Proposal),
 }
@@ -43,11 +44,11 @@ pub trait NativeKind: Any + Send + Sync {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, Fault>;
+    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, ReplicaFault>;
 }
 
 /// A read of any shard.
-pub type HostRead = z4_multiraft::Read<HostMachine>;
+pub type HostRead = z4_multiraft::LinearizableRead<HostMachine>;
 
 /// Receives the answer to a request. Called exactly once, on the driver's thread, so it must not block. It is a
 /// function and not a channel, because the simulator has no channels.
@@ -71,7 +72,7 @@ impl HostMachine {
 
 impl HostWrite {
     /// Returns a write for a native machine.
-    pub fn native<W: Refuse + 'static>(write: W) -> Self {
+    pub fn native<W: RefusableWrite + 'static>(write: W) -> Self {
         Self::Native(Box::new(write), |write, shard, why| {
             write.downcast::<W>().expect("this function was made for the write").refuse(shard, why);
         })
@@ -90,7 +91,7 @@ impl HostWrite {
 /// Returns a read that takes a frozen view of a shard of any kind, and the current wall time.
 pub fn read_view(
     shard: ShardId,
-    reply: impl FnOnce(Result<(Millis, View), Error>) + Send + 'static,
+    reply: impl FnOnce(Result<(Millis, ReadView), Error>) + Send + 'static,
 ) -> HostRead {
     read(shard, reply, |shown| Ok(Ok((shown.now.wall, shown.store.view()?))))
 }
@@ -99,15 +100,17 @@ pub fn read_view(
 pub fn read<T>(
     shard: ShardId,
     reply: impl FnOnce(Result<T, Error>) + Send + 'static,
-    look: impl FnOnce(Applied<'_, HostMachine>) -> Result<Result<T, Error>, Fault> + Send + 'static,
+    look: impl FnOnce(AppliedState<'_, HostMachine>) -> Result<Result<T, Error>, ReplicaFault> + Send + 'static,
 ) -> HostRead {
     Box::new(move |shown| {
         reply(match shown {
             // A read changes nothing, so the replica can go on.
-            Ok(Applied { machine, store, now }) => {
-                match CaughtFault::catch(|| look(Applied { machine, store, now })) {
+            Ok(AppliedState { machine, store, now }) => {
+                match CaughtFault::catch(|| look(AppliedState { machine, store, now })) {
                     Ok(found) => found,
-                    Err(caught) if caught.fault.kind != z4_types::Kind::Corrupt => return Err(caught.fault),
+                    Err(caught) if caught.fault.kind != z4_types::ErrorKind::Corrupt => {
+                        return Err(caught.fault);
+                    }
                     Err(caught) if store.is_damaged() => Err(caught.fault.into()),
                     Err(caught) => Err(Error::failed_read(shard, &caught)),
                 }
@@ -118,8 +121,8 @@ pub fn read<T>(
     })
 }
 
-impl Refuse for HostWrite {
-    fn refuse(self, shard: ShardId, why: Refused) {
+impl RefusableWrite for HostWrite {
+    fn refuse(self, shard: ShardId, why: RefusalReason) {
         match self {
             Self::Native(write, refuse) => refuse(write, shard, why),
             Self::Other(proposal) => proposal.refuse(shard, why),
@@ -135,18 +138,18 @@ impl StateMachine for HostMachine {
             (Self::Native(shard), write) => shard.write(write),
             (Self::Other(shard), HostWrite::Other(proposal)) => shard.write(proposal),
 
-            (Self::Other(shard), write) => write.refuse(shard.id(), Refused::NoSuchShard),
+            (Self::Other(shard), write) => write.refuse(shard.id(), RefusalReason::NoSuchShard),
         }
     }
 
-    fn admit(&mut self, admission: Admission) {
+    fn admit(&mut self, admission: WriteAdmission) {
         match self {
             Self::Native(shard) => shard.admit(admission),
             Self::Other(shard) => shard.admit(admission),
         }
     }
 
-    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Bytes>, ReplicaFault> {
         match self {
             Self::Native(shard) => shard.entry(store, now),
             Self::Other(shard) => shard.entry(store, now),
@@ -177,35 +180,35 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &LogEntry, leading: bool) -> Result<(), ReplicaFault> {
         match self {
             Self::Native(shard) => shard.apply(store, entry, leading),
             Self::Other(shard) => shard.apply(store, entry, leading),
         }
     }
 
-    fn containable(&mut self) -> Option<&mut dyn Containable> {
+    fn containable(&mut self) -> Option<&mut dyn BugContainment> {
         match self {
             Self::Native(shard) => shard.containable(),
             Self::Other(shard) => shard.containable(),
         }
     }
 
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
         match self {
             Self::Native(shard) => shard.reload(store),
             Self::Other(shard) => shard.reload(store),
         }
     }
 
-    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::CounterFloor) -> Result<(), ReplicaFault> {
         match self {
             Self::Native(shard) => shard.renew(store, renewal),
             Self::Other(shard) => shard.renew(store, renewal),
         }
     }
 
-    fn describe(&self, keys: &[z4_store::Keys]) -> String {
+    fn describe(&self, keys: &[z4_store::KeyRange]) -> String {
         match self {
             Self::Native(shard) => shard.describe(keys),
             Self::Other(shard) => shard.describe(keys),
@@ -226,7 +229,7 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn clock_moved(&mut self, by: z4_types::Duration) {
+    fn clock_moved(&mut self, by: z4_types::DurationMs) {
         match self {
             Self::Native(shard) => shard.clock_moved(by),
             Self::Other(shard) => shard.clock_moved(by),
@@ -247,7 +250,7 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
         match self {
             Self::Native(shard) => shard.deadline(store, now),
             Self::Other(shard) => shard.deadline(store, now),
@@ -262,7 +265,7 @@ impl StateMachine for HostMachine {
         }
     }
 
-    fn time(&self) -> Time {
+    fn time(&self) -> ShardTime {
         match self {
             Self::Native(shard) => shard.time(),
             Self::Other(shard) => shard.time(),

@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_machine::{Apply, Files};
-use z4_multiraft::Factory;
+use z4_machine::{FileMachine, RowMachine};
+use z4_multiraft::MachineFactory;
 use z4_registry::Versions;
 use z4_types::{ClusterVersion, ShardId, ShardKind};
 
@@ -15,14 +15,14 @@ use crate::machine::NativeKind;
 /// Creates the state machines of one kind, and says where they run.
 #[derive(Clone)]
 pub(crate) enum Open {
-    Inline(Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>),
-    Threaded(Factory),
+    Inline(Arc<dyn Fn(ShardId) -> Box<dyn RowMachine> + Send + Sync>),
+    Threaded(MachineFactory),
 }
 
 /// Creates what the native machines of one kind share. It gets the memory that they may use for deliveries, bytes.
 type NewKind = fn(usize) -> Arc<dyn NativeKind>;
 
-/// What the leader must know about a machine before it proposes a command. [`Apply`] explains the fields.
+/// What the leader must know about a machine before it proposes a command. [`RowMachine`] explains the fields.
 #[derive(Clone, Copy)]
 pub(crate) struct Check {
     pub(crate) check: fn(&Bytes) -> Result<(), String>,
@@ -31,7 +31,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    pub(crate) fn of<M: Apply>() -> Self {
+    pub(crate) fn of<M: RowMachine>() -> Self {
         Self { check: M::check, version: M::version(), since: M::since }
     }
 }
@@ -61,7 +61,7 @@ impl Machines {
     /// # Panics
     /// If `kind` is not a valid kind (see [`ShardKind`]), or there is a machine for it already.
     #[must_use]
-    pub fn with<M: Apply>(
+    pub fn with<M: RowMachine>(
         self,
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
@@ -69,7 +69,7 @@ impl Machines {
         self.add(
             kind,
             Check::of::<M>(),
-            Open::Threaded(Factory::Rows(Arc::new(move |shard| Box::new(new(shard))))),
+            Open::Threaded(MachineFactory::Rows(Arc::new(move |shard| Box::new(new(shard))))),
         )
     }
 
@@ -78,13 +78,17 @@ impl Machines {
     /// # Panics
     /// As [`Machines::with`].
     #[must_use]
-    pub fn with_files<M: Files>(
+    pub fn with_files<M: FileMachine>(
         self,
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
     ) -> Self {
         let check = Check { check: M::check, version: M::version(), since: M::since };
-        self.add(kind, check, Open::Threaded(Factory::Files(Arc::new(move |shard| Box::new(new(shard))))))
+        self.add(
+            kind,
+            check,
+            Open::Threaded(MachineFactory::Files(Arc::new(move |shard| Box::new(new(shard))))),
+        )
     }
 
     /// Adds a state machine that runs on the thread that all shards share, as z4's key-value store does. This saves two
@@ -96,7 +100,7 @@ impl Machines {
     /// # Panics
     /// As [`Machines::with`].
     #[must_use]
-    pub fn with_inline<M: Apply>(
+    pub fn with_inline<M: RowMachine>(
         self,
         kind: &'static str,
         new: impl Fn(ShardId) -> M + Send + Sync + 'static,
@@ -169,7 +173,7 @@ impl Machines {
     /// Returns how to create the state machine for a shard of `kind`.
     pub(crate) fn open(&self, kind: ShardKind) -> Open {
         self.kinds.get(&kind).map(|(open, _)| open.clone()).unwrap_or_else(|| {
-            Open::Threaded(Factory::Missing(format!(
+            Open::Threaded(MachineFactory::Missing(format!(
                 "the program on this host has no state machine for the kind {kind}; the data is kept, so start a \
                  program that adds it with Machines::with"
             )))

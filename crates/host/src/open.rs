@@ -7,10 +7,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use z4_consensus::{Fit, ReadBack};
-use z4_multiraft::{Fault, MachineSetup, Replica, ReplicaConfig, Replicated};
-use z4_store::{Meta, Store};
-use z4_types::{Entry, EntryKind, Index, Kind, ShardId, ShardKind, Term, VersionGate};
+use z4_consensus::{LogReader, UsableLogSuffix};
+use z4_multiraft::{MachineSetup, Replica, ReplicaConfig, ReplicaFault, ReplicatedMachine};
+use z4_store::{ShardMeta, Store};
+use z4_types::{EntryKind, ErrorKind, Index, LogEntry, ShardId, ShardKind, Term, VersionGate};
 use z4_wal::{Reader, ShardLog};
 
 use crate::machine::{HostMachine, NativeKind};
@@ -50,9 +50,9 @@ impl Opener {
         &self,
         shard: ShardId,
         record: ReplicaRecord,
-        meta: &Meta,
-        (found, remains): (ShardLog, Option<z4_wal::Remains>),
-    ) -> Result<(Replica<HostMachine>, usize), Fault> {
+        meta: &ShardMeta,
+        (found, remains): (ShardLog, Option<z4_wal::SalvagedShardLog>),
+    ) -> Result<(Replica<HostMachine>, usize), ReplicaFault> {
         let fit = self.fit(shard, meta, found.entries);
         if let Some(from) = fit.forget_from {
             tracing::info!(%shard, %from, "the log is older than the snapshot in the base; it begins again after the snapshot");
@@ -68,22 +68,23 @@ impl Opener {
             (registry.version_in_use(), registry.upgrade.current.of(record.kind))
         });
 
-        let other = |machine: Replicated| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));
+        let other =
+            |machine: ReplicatedMachine| HostMachine::Other(Box::new(machine.with_gate(Arc::clone(&gate))));
         let mut open = |store: &z4_store::ShardStore| {
-            Ok::<_, Fault>(match record.kind {
+            Ok::<_, ReplicaFault>(match record.kind {
                 kind if self.native.contains_key(&kind) => {
                     HostMachine::Native(self.native[&kind].open(store, Arc::clone(&gate))?)
                 }
                 ShardKind::REGISTRY => {
                     let machine = Box::new(RegistryMachine::new(&self.published));
-                    other(Replicated::open(machine, store)?)
+                    other(ReplicatedMachine::open(machine, store)?)
                 }
                 kind => other(match self.machines.open(kind) {
-                    Open::Inline(new) => Replicated::open(new(shard), store)?,
+                    Open::Inline(new) => ReplicatedMachine::open(new(shard), store)?,
                     Open::Threaded(factory) => {
                         let dir = self.machines_dir.join(format!("{}-{}", shard.0, record.replica));
                         setup = Some(MachineSetup { factory, store: self.store.clone(), dir });
-                        Replicated::threaded(store)?
+                        ReplicatedMachine::threaded(store)?
                     }
                 }),
             })
@@ -93,7 +94,7 @@ impl Opener {
         // if a task shard fails a check while it opens, so that the other shards can start.
         let (machine, is_blank) = match open(&store) {
             Err(_) if store.is_damaged() => (open(&store.blank())?, true),
-            Err(Fault { kind: Kind::Corrupt, .. }) if self.native.contains_key(&record.kind) => {
+            Err(ReplicaFault { kind: ErrorKind::Corrupt, .. }) if self.native.contains_key(&record.kind) => {
                 (open(&store.blank())?, true)
             }
             machine => (machine?, false),
@@ -149,11 +150,11 @@ impl Opener {
         &self,
         records: &mut ReplicaRecords,
         replicas: &[(ShardId, u64)],
-    ) -> Result<Vec<Replica<HostMachine>>, Fault> {
+    ) -> Result<Vec<Replica<HostMachine>>, ReplicaFault> {
         let registry = Arc::clone(&self.published.read());
         let describe = |&(shard, replica)| {
-            records::new_replica(&registry, shard, replica).ok_or_else(|| Fault {
-                kind: Kind::Internal,
+            records::new_replica(&registry, shard, replica).ok_or_else(|| ReplicaFault {
+                kind: ErrorKind::Internal,
                 what: format!("shard {shard} should get a replica here, but it is not in the registry"),
             })
         };
@@ -171,7 +172,7 @@ impl Opener {
     ///
     /// # Errors
     /// As [`Opener::create`].
-    pub fn remove(&self, records: &mut ReplicaRecords, shard: ShardId) -> Result<(), Fault> {
+    pub fn remove(&self, records: &mut ReplicaRecords, shard: ShardId) -> Result<(), ReplicaFault> {
         Ok(records::remove(&self.store, records, &[shard])?)
     }
 
@@ -192,22 +193,22 @@ impl Opener {
     /// Decides which entries of the log continue the state in the database. After a snapshot, the log may still
     /// have entries of an older term that never became committed. The entry at the index of the database, if the
     /// log still has it, shows whether this is the case.
-    fn fit(&self, shard: ShardId, meta: &Meta, entries: Vec<Entry>) -> Fit {
-        let at = self.log.term(shard, meta.applied).map(|term| Entry {
+    fn fit(&self, shard: ShardId, meta: &ShardMeta, entries: Vec<LogEntry>) -> UsableLogSuffix {
+        let at = self.log.term(shard, meta.applied).map(|term| LogEntry {
             index: meta.applied,
             term,
             kind: EntryKind::Normal,
             data: bytes::Bytes::new(),
         });
-        Fit::new((meta.applied, meta.term), at.into_iter().chain(entries).collect())
+        UsableLogSuffix::new((meta.applied, meta.term), at.into_iter().chain(entries).collect())
     }
 }
 
 /// Lets a Raft group read entries that are no longer in memory from the log of the host.
 struct WalReadBack(Reader);
 
-impl ReadBack for WalReadBack {
-    fn entries(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<Entry>> {
+impl LogReader for WalReadBack {
+    fn entries(&self, shard: ShardId, from: Index, to: Index, bytes_max: usize) -> Option<Vec<LogEntry>> {
         self.0.entries(shard, from, to, bytes_max).ok()
     }
 

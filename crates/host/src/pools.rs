@@ -14,8 +14,8 @@
 use std::ops::Index;
 use std::time::Duration;
 
-use z4_net::Share;
-use z4_types::{Failure, Kind, reason};
+use z4_net::ConnectionClass;
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::config::Sizes;
 use crate::pool::Pool;
@@ -88,7 +88,7 @@ macro_rules! pools {
 
 pools! { sizes =>
     /// Connections to the service port that have made a call
-    Connections("connections", FLEET, sizes.per_gib(2_560).min(places(Share::Service, 20))),
+    Connections("connections", FLEET, sizes.per_gib(2_560).min(places(ConnectionClass::Service, 20))),
     /// Open streams and long polls
     Streams("streams", FLEET, sizes.per_gib(6_144)),
     /// Other open calls
@@ -124,11 +124,11 @@ pools! { sizes =>
     /// Webhook requests and connections. A low limit on open files makes it smaller
     Webhooks("webhook_bytes", MOST, sizes.buffer(128 << 20).min(webhook_bytes_max())),
     /// Connections to the HTTP port that have logged in
-    HttpConnections("http_connections", MOST, 64.min(places(Share::Http, 2))),
+    HttpConnections("http_connections", MOST, 64.min(places(ConnectionClass::Http, 2))),
     /// Pages of the dashboard that are being made
     Pages("dashboard_pages", TURNS, 8),
     /// SQL connections that have logged in
-    SqlConnections("sql_connections", FLEET, 2_000.min(places(Share::Sql, 64))),
+    SqlConnections("sql_connections", FLEET, 2_000.min(places(ConnectionClass::Sql, 64))),
     /// SQL statements that run (`Z4_SQL_THREADS`)
     SqlThreads("sql_threads", TURNS, 4),
     /// Short statements such as `KILL` and `SET`
@@ -147,11 +147,11 @@ pools! { sizes =>
 pub const WEBHOOK_CONNECTION_BYTES: usize = 64 << 10;
 
 fn webhook_bytes_max() -> usize {
-    Share::Webhooks.places().saturating_mul(WEBHOOK_CONNECTION_BYTES)
+    ConnectionClass::Webhooks.places().saturating_mul(WEBHOOK_CONNECTION_BYTES)
 }
 
 /// Returns how many connections there are descriptors for, if one in `parts` is left for reserves and new ones.
-fn places(share: Share, parts: usize) -> usize {
+fn places(share: ConnectionClass, parts: usize) -> usize {
     share.places() - share.places() / parts
 }
 
@@ -172,7 +172,7 @@ impl PoolKind {
             }
             _ => ("try again later, or do less at a time", RETRY_AFTER),
         };
-        Failure::new(Kind::Overloaded, reason, format!("{state}; {advice}")).with_retry_after(wait)
+        Failure::new(ErrorKind::Overloaded, reason, format!("{state}; {advice}")).with_retry_after(wait)
     }
 }
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
-use z4_multiraft::{Cause, Impairment};
+use z4_multiraft::{HostImpairment, ImpairmentCause};
 use z4_registry::Registry;
-use z4_types::{BucketId, Failure, Kind, ShardId, TaskId, reason};
+use z4_types::{BucketId, ErrorKind, Failure, ShardId, TaskId, reason};
 
 use crate::error::Error;
 use crate::pool::Claim;
@@ -53,7 +53,7 @@ pub(crate) enum Question {
     Service(ServiceCall),
 }
 
-/// A call to a state machine with the trait [`z4_machine::Apply`].
+/// A call to a state machine with the trait [`z4_machine::RowMachine`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MachineCall {
     #[prost(uint32, tag = "1")]
@@ -115,7 +115,7 @@ pub(crate) struct StreamPlace {
     pub(crate) received: u64,
 }
 
-/// Proposes a command, or a packed batch of them. See [`crate::Request`] and [`z4_multiraft::Mode`].
+/// Proposes a command, or a packed batch of them. See [`crate::Request`] and [`z4_multiraft::ProposalMode`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Propose {
     #[prost(bytes = "bytes", tag = "1")]
@@ -234,7 +234,7 @@ pub(crate) struct DiskReport {
     pub(crate) is_nearly_full: bool,
 }
 
-/// The fields of an [`Impairment`].
+/// The fields of a [`HostImpairment`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ImpairmentReport {
     #[prost(string, tag = "1")]
@@ -246,14 +246,14 @@ pub(crate) struct ImpairmentReport {
 }
 
 impl ImpairmentReport {
-    pub(crate) fn of(Impairment { cause, delay_ms, is_outlier }: Impairment) -> Self {
+    pub(crate) fn of(HostImpairment { cause, delay_ms, is_outlier }: HostImpairment) -> Self {
         Self { cause: cause.name().into(), delay_ms, is_outlier }
     }
 
     /// Returns None for a cause that only a newer version knows.
-    pub(crate) fn read(self) -> Option<Impairment> {
-        let cause = Cause::ALL.into_iter().find(|cause| cause.name() == self.cause)?;
-        Some(Impairment { cause, delay_ms: self.delay_ms, is_outlier: self.is_outlier })
+    pub(crate) fn read(self) -> Option<HostImpairment> {
+        let cause = ImpairmentCause::ALL.into_iter().find(|cause| cause.name() == self.cause)?;
+        Some(HostImpairment { cause, delay_ms: self.delay_ms, is_outlier: self.is_outlier })
     }
 }
 
@@ -305,7 +305,7 @@ pub(crate) struct EntryEvents {
 /// An error of another host: the fields of a [`Failure`], and what this host needs to act on it.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Failed {
-    /// The position in [`Kind::ALL`].
+    /// The position in [`ErrorKind::ALL`].
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(string, tag = "2")]
@@ -396,7 +396,7 @@ impl PeerAnswer {
         };
         let Failure { kind, reason, message, retry_after, field, task, .. } = error.into();
         Self::Failed(Box::new(Failed {
-            kind: Kind::ALL.iter().position(|each| *each == kind).unwrap_or(0) as u32,
+            kind: ErrorKind::ALL.iter().position(|each| *each == kind).unwrap_or(0) as u32,
             reason: reason.into_owned(),
             message,
             retry_after_ms: retry_after.map(|wait| wait.as_millis() as u64),
@@ -416,12 +416,12 @@ impl Failed {
         if let Some(bucket) = self.moved_bucket.and_then(|number| BucketId::new(number.try_into().ok()?)) {
             return Error::BucketMoved(bucket);
         }
-        let kind = Kind::ALL.get(self.kind as usize).copied().unwrap_or(Kind::Internal);
+        let kind = ErrorKind::ALL.get(self.kind as usize).copied().unwrap_or(ErrorKind::Internal);
         match (kind, &*self.reason) {
             (_, reason::OUTCOME_UNKNOWN) => Error::Unknown,
             (_, reason::DISK_FULL) => Error::DiskFull,
             (_, reason::PEER_FAILED) => Error::Peer(kind, self.message),
-            (Kind::AlreadyExists, reason::INTERNAL) => Error::AnswerNotKept,
+            (ErrorKind::AlreadyExists, reason::INTERNAL) => Error::AnswerNotKept,
             _ => Error::from(Failure {
                 retry_after: self.retry_after_ms.map(Duration::from_millis),
                 field: self.field,

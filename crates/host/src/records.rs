@@ -15,12 +15,12 @@
 use std::collections::BTreeMap;
 
 use z4_consensus::Membership;
-use z4_multiraft::{Fault, machine_key};
+use z4_multiraft::{ReplicaFault, machine_key};
 use z4_registry::{Registry, Role};
 use z4_store::Store;
 use z4_types::{
-    HostId, Index, Malformed, Reader, ShardId, ShardKind, Term, put_len, put_long_bytes, put_long_text,
-    put_u32, put_u64,
+    ByteReader, HostId, Index, MalformedBytes, ShardId, ShardKind, Term, put_len, put_long_bytes,
+    put_long_text, put_u32, put_u64,
 };
 
 /// The records are the metadata of a shard with this id, so they are in both copies of the manifest. No Raft group has
@@ -42,22 +42,22 @@ pub(crate) struct Local {
 
 impl Local {
     pub(crate) fn read(store: &Store) -> Result<Self, z4_store::Error> {
-        let malformed = |Malformed(what)| z4_store::Error::Corrupt {
+        let malformed = |MalformedBytes(what)| z4_store::Error::Corrupt {
             file: "the manifest".into(),
             detail: format!("its {what} cannot be read"),
         };
         Self::decode(&store.shard(LOCAL)?.meta().conf).map_err(malformed)
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (mut this, mut read) = (Self::default(), Reader::new(bytes));
+    fn decode(bytes: &[u8]) -> Result<Self, MalformedBytes> {
+        let (mut this, mut read) = (Self::default(), ByteReader::new(bytes));
         if bytes.is_empty() {
             return Ok(this);
         }
         for _ in 0..read.u32("records")? {
             this.records.insert(
                 ShardId(read.u32("shard")?),
-                decode(read.long_bytes("record")?).ok_or(Malformed("record"))?,
+                decode(read.long_bytes("record")?).ok_or(MalformedBytes("record"))?,
             );
         }
         for _ in 0..read.u32("lost hosts")? {
@@ -69,7 +69,7 @@ impl Local {
     /// Makes a change durable, together with the first states `with`. Only one thread may do this at a time.
     pub(crate) fn change(
         store: &Store,
-        mut with: Vec<z4_store::Frozen>,
+        mut with: Vec<z4_store::FrozenChanges>,
         change: impl FnOnce(&mut Self),
     ) -> Result<(), z4_store::Error> {
         let (mut this, mut out) = (Self::read(store)?, Vec::new());
@@ -138,10 +138,11 @@ pub(crate) enum FirstState {
 ///
 /// # Errors
 /// If storage fails or the rows cannot be understood.
-pub(crate) fn read(store: &Store) -> Result<(ReplicaRecords, Option<Registry>), Fault> {
+pub(crate) fn read(store: &Store) -> Result<(ReplicaRecords, Option<Registry>), ReplicaFault> {
     let Local { records, registry, .. } = Local::read(store)?;
     let told = (!registry.is_empty()).then(|| Registry::decode(&registry)).transpose();
-    let told = told.map_err(|why| Fault::corrupt(format!("the host's copy of the registry: {why}")))?;
+    let told =
+        told.map_err(|why| ReplicaFault::corrupt(format!("the host's copy of the registry: {why}")))?;
     Ok((records, told))
 }
 

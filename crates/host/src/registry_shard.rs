@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use z4_machine::{Apply, At, Outcome, Read, Store, failpoint};
-use z4_multiraft::{Fault, Mode, Proposal};
+use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore, failpoint};
+use z4_multiraft::{Proposal, ProposalMode, ReplicaFault};
 use z4_registry::{Change, Command, Refusal, Registry, Shard};
-use z4_types::{Kind, ShardId, Time};
+use z4_types::{ErrorKind, ShardId, ShardTime};
 
 use crate::error::Error;
 use crate::machine::{HostWrite, Reply};
@@ -94,7 +94,7 @@ impl RegistryMachine {
     }
 
     /// Writes the rows that differ from `before`, and adds the differences to the feed.
-    fn write(&self, rows: &mut dyn Store, before: &Registry, at: &At, user: &str) {
+    fn write(&self, rows: &mut dyn RowStore, before: &Registry, at: &LogPosition, user: &str) {
         rows.put(MAIN_ROW, &self.registry.encode_main());
         if self.registry.access.version != before.access.version {
             rows.put(ACCESS_ROW, &self.registry.encode_access());
@@ -122,7 +122,7 @@ impl RegistryMachine {
         }
     }
 
-    fn changes(&self, rows: &dyn Read, after: u64, limit: u64) -> Result<Vec<u8>, Fault> {
+    fn changes(&self, rows: &dyn RowReader, after: u64, limit: u64) -> Result<Vec<u8>, ReplicaFault> {
         let newest = self.registry.sequence;
         let oldest = newest.saturating_sub(CHANGES_KEPT) + 1;
         if after > newest {
@@ -152,17 +152,22 @@ impl RegistryMachine {
     }
 }
 
-impl Apply for RegistryMachine {
+impl RowMachine for RegistryMachine {
     // An entry that the registry cannot read would be treated as a bug.
     fn check(command: &Bytes) -> Result<(), String> {
         let why = "shard 0 is the registry, and its leader does not know this kind of change";
         Command::decode(command).map(drop).map_err(|_| why.to_owned())
     }
 
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, bytes: &Bytes) -> Result<Outcome, Fault> {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        bytes: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         // The host that proposed the command could read it, so a refusal here would make the replicas differ.
         let command = Command::decode(bytes)
-            .map_err(|error| Fault::corrupt(format!("shard 0, entry {}: {error}", at.index)))?;
+            .map_err(|error| ReplicaFault::corrupt(format!("shard 0, entry {}: {error}", at.index)))?;
         let before = self.registry.clone();
         let changed = self.registry.apply(&command);
         match &changed {
@@ -187,7 +192,7 @@ impl Apply for RegistryMachine {
         }
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(Bytes::from(match Query::decode(question) {
             Some(Query::Whole) => self.registry.encode(),
             Some(Query::Sequence) => self.registry.sequence.to_le_bytes().to_vec(),
@@ -196,20 +201,21 @@ impl Apply for RegistryMachine {
         }))
     }
 
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
-        let row = rows.get(MAIN_ROW)?.ok_or_else(|| Fault::corrupt("shard 0 has no registry row"))?;
-        let mut registry = Registry::decode(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
+        let row = rows.get(MAIN_ROW)?.ok_or_else(|| ReplicaFault::corrupt("shard 0 has no registry row"))?;
+        let mut registry =
+            Registry::decode(&row).map_err(|error| ReplicaFault::corrupt(error.to_string()))?;
         if let Some(row) = rows.get(ACCESS_ROW)? {
-            registry.decode_access(&row).map_err(|error| Fault::corrupt(error.to_string()))?;
+            registry.decode_access(&row).map_err(|error| ReplicaFault::corrupt(error.to_string()))?;
         }
         let mut read = Ok(());
         rows.scan(&[SHARD_ROWS], Some(&[SHARD_ROWS + 1]), &mut |_, row| {
             read = Shard::decode(row).map(|shard| registry.shards.insert(shard));
             read.is_ok()
         })?;
-        read.map_err(|error| Fault::corrupt(error.to_string()))?;
+        read.map_err(|error| ReplicaFault::corrupt(error.to_string()))?;
         let checked = registry.check();
-        checked.map_err(|why| Fault::corrupt(format!("the registry breaks its own rules: {why}")))?;
+        checked.map_err(|why| ReplicaFault::corrupt(format!("the registry breaks its own rules: {why}")))?;
         self.registry = registry;
         self.publish();
         Ok(())
@@ -270,20 +276,20 @@ pub(crate) fn read_changes(answer: &[u8]) -> Result<Vec<Change>, Error> {
 }
 
 fn unreadable() -> Error {
-    Error::Peer(Kind::Unsupported, "the registry's answer is one of a newer version".into())
+    Error::Peer(ErrorKind::Unsupported, "the registry's answer is one of a newer version".into())
 }
 
 /// Returns the write for a change of the registry. For programs that run a driver themselves, such as the simulator.
 #[must_use]
 pub fn change_registry(command: &Command, reply: Reply<()>) -> HostWrite {
     let Request { command, grows, id } = request(command);
-    let reply = Box::new(move |answer: Result<z4_multiraft::Answer, _>| {
+    let reply = Box::new(move |answer: Result<z4_multiraft::MachineResponse, _>| {
         reply(match answer {
             Ok(answer) => read_answer(&answer.bytes),
             Err(why) => Err(Error::from_unanswered(why, SHARD)),
         });
     });
-    HostWrite::Other(Proposal { command, grows, request: id, mode: Mode::default(), user: 0, reply })
+    HostWrite::Other(Proposal { command, grows, request: id, mode: ProposalMode::default(), user: 0, reply })
 }
 
 #[cfg(test)]

@@ -9,10 +9,10 @@
 //! Sources: "loss of quorum recovery" in CockroachDB, and "online unsafe recovery" in TiKV.
 
 use serde::{Deserialize, Serialize};
-use z4_multiraft::{Condition, ReplicaStatus};
+use z4_multiraft::{ReplicaCondition, ReplicaStatus};
 use z4_registry::Survivors;
-use z4_store::History;
-use z4_types::{HostId, Index, Millis, PlantedBug, Reader, ShardId};
+use z4_store::TermHistory;
+use z4_types::{ByteReader, HostId, Index, Millis, PlantedBug, ShardId};
 
 /// A replica on a surviving host.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -80,8 +80,8 @@ impl Survivor {
                 applied: status.applied,
                 voters: [status.membership.voters, status.membership.voters_outgoing],
                 history,
-                is_stuck: status.condition == Condition::Stuck,
-                is_working: status.condition == Condition::Working,
+                is_stuck: status.condition == ReplicaCondition::Stuck,
+                is_working: status.condition == ReplicaCondition::Working,
             }
         };
         driver.status().into_iter().zip(times).map(describe).collect()
@@ -93,8 +93,8 @@ impl Survivor {
         self.applied > Index(0) && self.is_working && self.trouble.is_none()
     }
 
-    fn history(&self) -> History {
-        History::take(&mut Reader::new(&self.history)).unwrap_or_default()
+    fn history(&self) -> TermHistory {
+        TermHistory::take(&mut ByteReader::new(&self.history)).unwrap_or_default()
     }
 }
 

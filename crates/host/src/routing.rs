@@ -33,7 +33,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 use z4_registry::{Host, Liveness, Registry, Replica, Role};
 use z4_transport::Transport;
-use z4_types::{BucketId, Failure, HostId, Kind, ShardId, reason};
+use z4_types::{BucketId, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::disks::{HostDisk, will_hand_over};
 use crate::error::Error;
@@ -241,7 +241,7 @@ impl Router {
 
                 // Another replica may be less busy. But if the caller has chosen the shard, only it can follow a moved
                 // bucket.
-                let is_busy = route.who != Who::Leader && error.kind() == Kind::Overloaded;
+                let is_busy = route.who != Who::Leader && error.kind() == ErrorKind::Overloaded;
                 let has_left = matches!((route.to, &error), (Destination::Shard(_), Error::BucketMoved(_)));
                 let next_leader_has_room =
                     error == Error::DiskFull && began.elapsed() < HAND_OVER_MAX && self.will_hand_over(&at);
@@ -389,11 +389,11 @@ impl Router {
                 let what = format!(
                     "no host with a replica of shard {shard} has answered; the last one asked was {host}"
                 );
-                Failure::new(Kind::Unavailable, reason::NO_REPLICA, what)
+                Failure::new(ErrorKind::Unavailable, reason::NO_REPLICA, what)
                     .with_retry_after(ELECTION_WAIT)
                     .into()
             }
-            (Some(error), _) if error.kind() == Kind::NotFound => Error::NotLeader(shard),
+            (Some(error), _) if error.kind() == ErrorKind::NotFound => Error::NotLeader(shard),
             // Whoever was named as the leader is gone, so do not name it to the caller.
             (Some(Error::Unreachable(..) | Error::Unanswered(_)), _) => not_leader(shard, None).into(),
             (last, _) => last.unwrap_or(Error::NotLeader(shard)),

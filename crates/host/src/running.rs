@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use z4_env::{Clock, Disk, Net, entropy};
-use z4_multiraft::{Disks, Driver, Fault, Input, NoNet, ReplicaStatus, Runner, RunnerConfig};
+use z4_env::{Clock, Disk, PeerNetwork, entropy};
+use z4_multiraft::{
+    Driver, HostDisks, NoNet, ReplicaFault, ReplicaStatus, Runner, RunnerConfig, ShardRequest,
+};
 use z4_net::Listener;
 use z4_registry::Command;
 use z4_transport::Transport;
@@ -47,13 +49,13 @@ pub struct Host {
     /// Ends the background task that connects this host to its cluster. None if the host has no port for other hosts.
     living: Option<tokio::task::AbortHandle>,
     /// Why the host has ended by itself, once it has.
-    fault: watch::Receiver<Option<Fault>>,
+    fault: watch::Receiver<Option<ReplicaFault>>,
     store: z4_store::Store,
     /// Locks of the data directories. Dropped last, when no thread uses the directories any more.
     _locks: Vec<Box<dyn z4_env::DirLock>>,
 }
 
-type EndCallback = Box<dyn FnOnce(&Result<(), Fault>) + Send>;
+type EndCallback = Box<dyn FnOnce(&Result<(), ReplicaFault>) + Send>;
 
 impl Host {
     /// Starts a host without connections to others. If its directories are empty, it forms a cluster alone.
@@ -63,7 +65,7 @@ impl Host {
     /// See [`BootError`].
     pub fn start_alone(
         config: &Config,
-        ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
+        ended: impl FnOnce(&Result<(), ReplicaFault>) + Send + 'static,
     ) -> Result<Self, BootError> {
         let host = Self::run(config, None, Box::new(ended))?;
         announce_address(&host.handle, &host.runner, config);
@@ -78,7 +80,7 @@ impl Host {
     pub fn start_with(
         config: &Config,
         network: Network,
-        ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
+        ended: impl FnOnce(&Result<(), ReplicaFault>) + Send + 'static,
     ) -> Result<Self, BootError> {
         Self::run(config, Some(network), Box::new(ended))
     }
@@ -125,11 +127,11 @@ impl Host {
         // The driver needs the transport, whose calls go to the cluster, which needs the driver. So `answers` begins
         // empty, and gets the cluster below.
         let answers = Arc::new(Answers::default());
-        let mut net: Box<dyn Net> = Box::new(NoNet);
+        let mut net: Box<dyn PeerNetwork> = Box::new(NoNet);
         let mut connected = None;
         if let Some(Network { runtime, listener }) = network {
             let mut speaks = z4_transport::Config::new(
-                z4_transport::Identity {
+                z4_transport::HostIdentity {
                     cluster: boot.identity.cluster,
                     cluster_name: config.cluster_name.clone(),
                     host: config.host.clone(),
@@ -147,7 +149,7 @@ impl Host {
             }
 
             let _inside = runtime.enter();
-            let handler = Arc::clone(&answers) as Arc<dyn z4_transport::Handler>;
+            let handler = Arc::clone(&answers) as Arc<dyn z4_transport::PeerHandler>;
             let transport = Transport::start(speaks.clone(), listener, handler)?;
             net = Box::new(transport.port());
             connected = Some((transport, (runtime, speaks)));
@@ -157,7 +159,7 @@ impl Host {
         let store = boot.opener.store.clone();
         let runner_config = runner_config(config, net);
         let (failed, fault) = watch::channel(None);
-        let ended = move |result: &Result<(), Fault>| {
+        let ended = move |result: &Result<(), ReplicaFault>| {
             failed.send_replace(result.clone().err());
             ended(result);
         };
@@ -197,7 +199,7 @@ impl Host {
 
     /// Waits until the host ends by itself, for example because its disk has failed, and returns the reason. The
     /// program should then exit. A state machine that fails stops only its replica, and not the host.
-    pub async fn failed(&self) -> Fault {
+    pub async fn failed(&self) -> ReplicaFault {
         let fault = self.fault.clone().wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
         match fault {
             Some(fault) => fault,
@@ -272,7 +274,7 @@ impl Host {
     ///
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
-    pub fn stop(&self) -> Result<(), Fault> {
+    pub fn stop(&self) -> Result<(), ReplicaFault> {
         self.handle.router().stopping.store(true, Relaxed);
         self.handle.router().local.streams.close_all();
         let stopped = self.runner.stop();
@@ -323,7 +325,7 @@ fn announce_address(handle: &Handle, runner: &Runner<HostMachine>, config: &Conf
                 tracing::warn!(%error, "the registry still has the old address of this host");
             }
         });
-        runner.send(Input::Write(SHARD, change_registry(&command, reply)));
+        runner.send(ShardRequest::Write(SHARD, change_registry(&command, reply)));
     }
 }
 
@@ -342,7 +344,7 @@ fn fitting(config: &Config, disk: &dyn Disk) -> Config {
     config
 }
 
-fn runner_config(config: &Config, net: Box<dyn Net>) -> RunnerConfig {
+fn runner_config(config: &Config, net: Box<dyn PeerNetwork>) -> RunnerConfig {
     let disk = Arc::clone(&config.disk);
     let log_dir = config.peer_dir.clone();
     let base_dir = config.data_dir.clone();
@@ -352,7 +354,7 @@ fn runner_config(config: &Config, net: Box<dyn Net>) -> RunnerConfig {
         segment_bytes: config.sizes.segment_bytes,
         scrub_bytes_per_second: config.sizes.scrub_rate,
         vacuum_interval: config.sizes.vacuum_interval,
-        disks: Box::new(move || Ok(Disks { log: disk.space(&log_dir)?, base: disk.space(&base_dir)? })),
+        disks: Box::new(move || Ok(HostDisks { log: disk.space(&log_dir)?, base: disk.space(&base_dir)? })),
         reserve: config.sizes.reserve,
         net: Arc::new(net.into()),
     }

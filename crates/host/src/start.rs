@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::task::spawn_blocking;
-use z4_net::{Listener, Source, Tls, TlsConfig, machine};
-use z4_types::{Fault, HostId, Kind};
+use z4_net::{HostTls, Listener, SecretSource, TlsConfig, machine};
+use z4_types::{ErrorKind, HostId, ReplicaFault};
 
 use crate::config::Config;
 use crate::error::BootError;
@@ -78,9 +78,13 @@ impl Config {
     /// If the file has no secret.
     pub fn with_secret(mut self, file: impl AsRef<Path>) -> Result<Self, BootError> {
         let (secrets, names) =
-            (Some(Source::File(file.as_ref().into())), vec![machine(&self.advertise).into()]);
-        self.tls =
-            Some(Tls::open(TlsConfig { host: self.host.0.clone(), secrets, names, ..TlsConfig::default() })?);
+            (Some(SecretSource::File(file.as_ref().into())), vec![machine(&self.advertise).into()]);
+        self.tls = Some(HostTls::open(TlsConfig {
+            host: self.host.0.clone(),
+            secrets,
+            names,
+            ..TlsConfig::default()
+        })?);
         Ok(self)
     }
 
@@ -141,7 +145,7 @@ impl Host {
     ///
     /// # Errors
     /// If the host has ended by itself before, returns the reason.
-    pub async fn shutdown(self) -> Result<(), Fault> {
+    pub async fn shutdown(self) -> Result<(), ReplicaFault> {
         let stop = move || {
             self.hand_over(HAND_OVER_MAX);
             self.stop()
@@ -159,6 +163,9 @@ impl Deref for Host {
     }
 }
 
-fn panicked(error: tokio::task::JoinError) -> Fault {
-    Fault { kind: Kind::Internal, what: format!("the host could not be started or stopped: {error}") }
+fn panicked(error: tokio::task::JoinError) -> ReplicaFault {
+    ReplicaFault {
+        kind: ErrorKind::Internal,
+        what: format!("the host could not be started or stopped: {error}"),
+    }
 }

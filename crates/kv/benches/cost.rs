@@ -11,7 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use z4_env::{Clock, RealClock, RealDisk};
 use z4_kv::{Body, Command, Delete, KeyRange, Machine, Put, Question, Range, decode_answer, range};
-use z4_machine::{Apply, At, Fault, Index, Lead, Millis, Read, Store, Term, Time, Visit};
+use z4_machine::{
+    Index, LeaderTime, LogPosition, Millis, ReplicaFault, RowMachine, RowReader, RowStore, RowVisitor,
+    ShardTime, Term,
+};
 use z4_store::{Config, ShardStore};
 use z4_types::ShardId;
 
@@ -24,16 +27,21 @@ const DELTA_BYTES: usize = 128 << 20;
 /// The rows of the state machine. A host puts a prefix before their keys, which is missing here.
 struct Rows(ShardStore);
 
-fn fault(error: z4_store::Error) -> Fault {
-    Fault { kind: error.kind(), what: error.to_string() }
+fn fault(error: z4_store::Error) -> ReplicaFault {
+    ReplicaFault { kind: error.kind(), what: error.to_string() }
 }
 
-impl Read for Rows {
-    fn get(&self, key: &[u8]) -> std::result::Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Rows {
+    fn get(&self, key: &[u8]) -> std::result::Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.0.get(key).map_err(fault)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> std::result::Result<(), Fault> {
+    fn scan(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut RowVisitor<'_>,
+    ) -> std::result::Result<(), ReplicaFault> {
         self.0.scan(from, to.unwrap_or(&[0xff]), visit).map_err(fault)
     }
 
@@ -41,12 +49,12 @@ impl Read for Rows {
         &self,
         keys: &[&[u8]],
         found: &mut dyn FnMut(usize, &[u8]),
-    ) -> std::result::Result<(), Fault> {
+    ) -> std::result::Result<(), ReplicaFault> {
         self.0.get_many(keys, found).map_err(fault)
     }
 }
 
-impl Store for Rows {
+impl RowStore for Rows {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.0.insert(key, value);
     }
@@ -82,8 +90,14 @@ impl Cost {
 
     fn apply(&mut self, command: &Bytes) -> Result {
         self.index += 1;
-        let time = Time::from(Millis(self.index));
-        let at = At { index: Index(self.index), term: Term(1), time, answered: true, ..At::default() };
+        let time = ShardTime::from(Millis(self.index));
+        let at = LogPosition {
+            index: Index(self.index),
+            term: Term(1),
+            time,
+            answered: true,
+            ..LogPosition::default()
+        };
         drop(self.machine.apply(&mut self.rows, &at, command)?);
         self.rows.0.set_applied(Index(self.index), Term(1));
         if self.rows.0.bytes() > DELTA_BYTES { self.checkpoint() } else { Ok(()) }
@@ -165,7 +179,7 @@ fn main() -> Result {
     cost.apply(&Command::Compact { revision: then + 2 * some.cast_signed() }.encode())?;
     let mut sweeps = 0;
     cost.measure("sweep all, in total", 1, |cost, _| {
-        let lead = Lead { now: Time::from(Millis(cost.index)), since: Millis(0) };
+        let lead = LeaderTime { now: ShardTime::from(Millis(cost.index)), since: Millis(0) };
         while let Some(alarm) =
             cost.machine.alarm(&cost.rows, &lead)?.filter(|alarm| alarm.at.0 < cost.index + 10)
         {
@@ -192,7 +206,7 @@ fn main() -> Result {
     cost.measure("delete 100,000 keys at once", 1, |cost, _| {
         cost.apply(&Command::Delete(places.clone()).encode())
     })?;
-    let status = cost.machine.query(&cost.rows, Time::default(), &Question::Status.encode())?;
+    let status = cost.machine.query(&cost.rows, ShardTime::default(), &Question::Status.encode())?;
     println!("{:?}; on disk {:?}", decode_answer(&status)??.body, cost.store.base_bytes());
     drop(cost);
     std::fs::remove_dir_all(dir)?;

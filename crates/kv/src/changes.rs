@@ -14,8 +14,8 @@
 //! # Not here
 //! - How to find an old version by its key: `past`.
 
-use z4_machine::{Fault, Read, Store};
-use z4_types::{Malformed, Reader, put_long_bytes, put_u32, put_u64};
+use z4_machine::{ReplicaFault, RowReader, RowStore};
+use z4_types::{ByteReader, MalformedBytes, put_long_bytes, put_u32, put_u64};
 
 use crate::codec::{flag, flags};
 use crate::pair::Revision;
@@ -63,7 +63,7 @@ impl<'a> Change<'a> {
         put_long_bytes(part, self.previous);
     }
 
-    fn read(part: &mut Reader<'a>) -> Result<Self, Malformed> {
+    fn read(part: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let (flags, operation, before) =
             (part.u8("flags")?, part.u32("operation")?, Revision(part.u64("revision")?));
         let (key, previous) = (part.long_bytes("key")?, part.long_bytes("version")?);
@@ -72,10 +72,10 @@ impl<'a> Change<'a> {
 }
 
 /// Returns the changes in a part. An error is the last item.
-pub(crate) fn of(mut part: &[u8]) -> impl Iterator<Item = Result<Change<'_>, Fault>> {
+pub(crate) fn of(mut part: &[u8]) -> impl Iterator<Item = Result<Change<'_>, ReplicaFault>> {
     std::iter::from_fn(move || {
         (!part.is_empty()).then(|| {
-            let mut reader = Reader::new(std::mem::take(&mut part));
+            let mut reader = ByteReader::new(std::mem::take(&mut part));
             let change = Change::read(&mut reader).map_err(|_| unreadable("change"))?;
             part = reader.rest();
             Ok(change)
@@ -94,11 +94,11 @@ pub(crate) fn row_key(letter: u8, revision: Revision, part: u32) -> [u8; 13] {
 /// Visits the parts from the row key `from` up to the revision `until`, without it. `visit` gets the revision, the
 /// row key and the part, and returns false to end the scan.
 pub(crate) fn scan(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     from: &[u8],
     until: Revision,
-    mut visit: impl FnMut(Revision, &[u8], &[u8]) -> Result<bool, Fault>,
-) -> Result<(), Fault> {
+    mut visit: impl FnMut(Revision, &[u8], &[u8]) -> Result<bool, ReplicaFault>,
+) -> Result<(), ReplicaFault> {
     rows::scan(rows, from, &row_key(from[0], until, 0), |row, part| {
         let revision = row[1..].first_chunk().ok_or_else(|| unreadable("change"))?;
         visit(Revision(u64::from_be_bytes(*revision)), row, part)
@@ -119,7 +119,7 @@ impl PartWriter {
     }
 
     /// Adds a change, and returns the number of its part.
-    pub(crate) fn add(&mut self, rows: &mut dyn Store, revision: Revision, change: &Change<'_>) -> u32 {
+    pub(crate) fn add(&mut self, rows: &mut dyn RowStore, revision: Revision, change: &Change<'_>) -> u32 {
         let bytes = FIXED_BYTES + change.key.len() + change.previous.len();
         if self.open.len() + bytes > PART_BYTES_MAX {
             self.flush(rows, revision);
@@ -130,7 +130,7 @@ impl PartWriter {
     }
 
     /// Writes the changes so far, so that they can be read.
-    pub(crate) fn flush(&mut self, rows: &mut dyn Store, revision: Revision) {
+    pub(crate) fn flush(&mut self, rows: &mut dyn RowStore, revision: Revision) {
         if !self.open.is_empty() {
             rows.insert(&row_key(self.letter, revision, self.number), &self.open);
             self.open.clear();
@@ -139,7 +139,7 @@ impl PartWriter {
     }
 
     /// Writes the last part of a revision.
-    pub(crate) fn finish(&mut self, rows: &mut dyn Store, revision: Revision) {
+    pub(crate) fn finish(&mut self, rows: &mut dyn RowStore, revision: Revision) {
         self.flush(rows, revision);
         self.number = 0;
     }

@@ -11,8 +11,8 @@ mod answer;
 mod request;
 
 use bytes::Bytes;
-use z4_machine::Fault;
-use z4_types::Reader;
+use z4_machine::ReplicaFault;
+use z4_types::ByteReader;
 
 use crate::pair::{LeaseId, Pair, Revision};
 
@@ -30,13 +30,13 @@ pub(crate) const NUMBERS_BYTES: usize = 24;
 #[error("these bytes are not a {0} of the key-value store: they come from a newer z4, or are damaged")]
 pub struct Malformed(&'static str);
 
-impl From<z4_types::Malformed> for Malformed {
-    fn from(malformed: z4_types::Malformed) -> Self {
+impl From<z4_types::MalformedBytes> for Malformed {
+    fn from(malformed: z4_types::MalformedBytes) -> Self {
         Self(malformed.0)
     }
 }
 
-impl From<Malformed> for Fault {
+impl From<Malformed> for ReplicaFault {
     fn from(malformed: Malformed) -> Self {
         Self::corrupt(malformed.to_string())
     }
@@ -46,13 +46,13 @@ impl From<Malformed> for Fault {
 pub(crate) struct Decoder<'a> {
     /// All bytes. Keys and values share their memory.
     whole: &'a Bytes,
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
     what: &'static str,
 }
 
 impl<'a> Decoder<'a> {
     pub(crate) fn new(whole: &'a Bytes, what: &'static str) -> Self {
-        Self { whole, reader: Reader::new(whole), what }
+        Self { whole, reader: ByteReader::new(whole), what }
     }
 
     pub(crate) fn malformed(&self) -> Malformed {

@@ -23,8 +23,8 @@
 //! # Invariants
 //! - No change row is older than the `swept` revision. All changes of the `compacted` revision and later ones exist.
 
-use z4_machine::{Fault, Millis, Read, Store};
-use z4_types::Duration;
+use z4_machine::{Millis, ReplicaFault, RowReader, RowStore};
+use z4_types::DurationMs;
 
 use crate::Error;
 use crate::answer::Body;
@@ -44,13 +44,13 @@ const SWEPT_PER_CHANGE: u64 = 2;
 const SWEPT_MAX: u64 = if cfg!(test) { 200 } else { 16_384 };
 /// The time between two marks, which record when a revision was current. Because of this gap, history can be kept
 /// this much longer than configured.
-const MARKS_APART: Duration = Duration(10_000);
+const MARKS_APART: DurationMs = DurationMs(10_000);
 /// One sweep reads at most this many marks, which record when a revision was current.
 const MARKS_MAX: usize = 100;
 
 impl State {
     /// Stores a new mark, which records the current time and revision, if the last mark is old enough.
-    pub(crate) fn mark(&mut self, rows: &mut dyn Store, now: Millis) {
+    pub(crate) fn mark(&mut self, rows: &mut dyn RowStore, now: Millis) {
         if self.retention.age_ms > 0 && (self.first_mark.is_none() || now >= self.meta.marked + MARKS_APART) {
             self.meta.marked = now;
             rows.put(&rows::mark(now), &self.meta.revision.0.to_le_bytes());
@@ -64,7 +64,7 @@ impl State {
             return Some(Millis(0));
         }
         let first = self.first_mark.filter(|_| self.retention.age_ms > 0)?;
-        Some(first + Duration(self.retention.age_ms))
+        Some(first + DurationMs(self.retention.age_ms))
     }
 
     /// Returns whether there are clearly more revisions than the retention allows.
@@ -85,7 +85,7 @@ impl Meta {
 }
 
 impl Write<'_> {
-    pub(crate) fn compact(&mut self, revision: i64) -> Result<Result<Body, Error>, Fault> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<Result<Body, Error>, ReplicaFault> {
         let meta = &mut self.state.meta;
         Ok(match u64::try_from(revision) {
             Ok(revision) if revision > meta.revision.0 => Err(Error::FutureRevision),
@@ -113,7 +113,7 @@ impl Write<'_> {
     }
 
     /// Compacts the history as the retention says, and removes some of the rows that cannot be read any more.
-    pub(crate) fn sweep(&mut self) -> Result<(), Fault> {
+    pub(crate) fn sweep(&mut self) -> Result<(), ReplicaFault> {
         self.drop_old()?;
         if self.state.is_too_long() {
             let meta = &mut self.state.meta;
@@ -137,8 +137,8 @@ impl Write<'_> {
 
     /// Compacts the history up to the newest mark that is older than the configured age. A mark records when a
     /// revision was current.
-    fn drop_old(&mut self) -> Result<(), Fault> {
-        let age = Duration(self.state.retention.age_ms);
+    fn drop_old(&mut self) -> Result<(), ReplicaFault> {
+        let age = DurationMs(self.state.retention.age_ms);
         for _ in 0..MARKS_MAX {
             let is_old = |at: Millis| age.0 > 0 && at + age <= self.at.time.elapsed;
             let Some(first) = self.state.first_mark.filter(|first| is_old(*first)) else { break };
@@ -156,7 +156,7 @@ impl Write<'_> {
 
     /// Removes changes of one kind that are older than the compacted revision, and the versions that they have
     /// replaced. Returns the revision of the oldest change that may be left.
-    fn sweep_changes(&mut self, letter: u8, max: u64) -> Result<Revision, Fault> {
+    fn sweep_changes(&mut self, letter: u8, max: u64) -> Result<Revision, ReplicaFault> {
         let (from, compacted) = (self.state.meta.swept, self.state.meta.compacted);
         let step = Step::read(self.rows, &changes::row_key(letter, from, 0), compacted, compacted, max)?;
         step.parts.iter().chain(&step.replaced).for_each(|row| self.rows.delete(row));
@@ -173,7 +173,7 @@ impl Write<'_> {
     ///
     /// They cannot wait for the next compaction. On a full disk, a large delete is the last revision until its space is
     /// free. Its changes stay for watchers, so a row has to remember how far we have come.
-    fn sweep_compacted(&mut self, max: u64) -> Result<bool, Fault> {
+    fn sweep_compacted(&mut self, max: u64) -> Result<bool, ReplicaFault> {
         let compacted = self.state.meta.compacted;
         for letter in [EXISTENCE, UPDATE] {
             let reached = self.rows.get(&[SWEEP, letter])?.unwrap_or_default().into_owned();
@@ -207,12 +207,12 @@ struct Step {
 impl Step {
     /// Reads parts from the row key `from` up to the revision `until`, and stops when they have `max` changes.
     fn read(
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         from: &[u8],
         until: Revision,
         compacted: Revision,
         max: u64,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, ReplicaFault> {
         let (mut step, mut seen) = (Self::default(), 0);
         changes::scan(rows, from, until, |revision, row, part| {
             for change in changes::of(part) {
@@ -234,7 +234,7 @@ impl Step {
 }
 
 /// Returns the time and the revision of the oldest mark. A mark records when a revision was current.
-pub(crate) fn first_mark(rows: &dyn Read) -> Result<Option<(Millis, Revision)>, Fault> {
+pub(crate) fn first_mark(rows: &dyn RowReader) -> Result<Option<(Millis, Revision)>, ReplicaFault> {
     let mut first = None;
     scan(rows, &[MARK], &[MARK + 1], |row, value| {
         let at = row[1..].try_into().map_err(|_| rows::unreadable("mark"))?;

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_machine::{Fault, Read, Store};
+use z4_machine::{ReplicaFault, RowReader, RowStore};
 
 use crate::rows::{COUNT, PRESENT, numbers, row, scan};
 
@@ -56,7 +56,7 @@ struct Level {
 pub(crate) struct Counts([Level; LEVELS as usize]);
 
 impl Counts {
-    pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
+    pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let mut counts = Self::default();
         for (level, into) in (1..).zip(&mut counts.0) {
             scan(rows, &[COUNT, level], &[COUNT, level + 1], |key, value| {
@@ -73,7 +73,7 @@ impl Counts {
     }
 
     /// Adds a key that was just created.
-    pub(crate) fn add(&mut self, rows: &mut dyn Store, key: &[u8]) -> Result<(), Fault> {
+    pub(crate) fn add(&mut self, rows: &mut dyn RowStore, key: &[u8]) -> Result<(), ReplicaFault> {
         let marks = levels_of(key);
         for level in 1..=LEVELS {
             let (next, count) = self.next(level, key);
@@ -93,7 +93,7 @@ impl Counts {
     }
 
     /// Removes a key that was just deleted.
-    pub(crate) fn remove(&mut self, rows: &mut dyn Store, key: &[u8]) {
+    pub(crate) fn remove(&mut self, rows: &mut dyn RowStore, key: &[u8]) {
         let marks = levels_of(key);
         for level in 1..=LEVELS {
             let of_marker = if level > marks {
@@ -114,7 +114,7 @@ impl Counts {
         next.map_or((None, level.last), |(marker, count)| (Some(marker.clone()), *count))
     }
 
-    fn set(&mut self, rows: &mut dyn Store, level: u8, marker: Option<&[u8]>, count: u64) {
+    fn set(&mut self, rows: &mut dyn RowStore, level: u8, marker: Option<&[u8]>, count: u64) {
         rows.put(&row_key(level, marker), &count.to_le_bytes());
         let level = &mut self.0[usize::from(level - 1)];
         match marker {
@@ -144,7 +144,7 @@ fn row_key(level: u8, marker: Option<&[u8]>) -> Vec<u8> {
 }
 
 /// Returns the number of keys after `key`, up to and including `next`.
-fn keys_between(rows: &dyn Read, key: &[u8], next: Option<&[u8]>) -> Result<u64, Fault> {
+fn keys_between(rows: &dyn RowReader, key: &[u8], next: Option<&[u8]>) -> Result<u64, ReplicaFault> {
     let to = next.map_or(vec![PRESENT + 1], |next| row(PRESENT, &[next, &[0]]));
     let mut keys = 0;
     scan(rows, &row(PRESENT, &[key, &[0]]), &to, |_, _| {
@@ -155,7 +155,7 @@ fn keys_between(rows: &dyn Read, key: &[u8], next: Option<&[u8]>) -> Result<u64,
 }
 
 /// Returns the number of keys with `from <= key < to`. Without `to`, it counts to the last key.
-pub(crate) fn count(rows: &dyn Read, from: &[u8], to: Option<&[u8]>) -> Result<u64, Fault> {
+pub(crate) fn count(rows: &dyn RowReader, from: &[u8], to: Option<&[u8]>) -> Result<u64, ReplicaFault> {
     let mut walk = Walk { rows, at: from.to_vec(), to, count: 0 };
     // Use longer and longer steps, until the range ends before the next marker of that level.
     let mut level = 0;
@@ -172,7 +172,7 @@ pub(crate) fn count(rows: &dyn Read, from: &[u8], to: Option<&[u8]>) -> Result<u
 }
 
 struct Walk<'r> {
-    rows: &'r dyn Read,
+    rows: &'r dyn RowReader,
     /// All keys before this one have been counted already.
     at: Vec<u8>,
     to: Option<&'r [u8]>,
@@ -182,7 +182,7 @@ struct Walk<'r> {
 impl Walk<'_> {
     /// Steps along the markers of a level to the end of the range. If the level is 0, steps along the keys. With
     /// `up`, stops after the first marker of the next level and returns true. The last level has no next one.
-    fn along(&mut self, level: u8, up: bool) -> Result<bool, Fault> {
+    fn along(&mut self, level: u8, up: bool) -> Result<bool, ReplicaFault> {
         let prefix: &[u8] = if level == 0 { &[PRESENT] } else { &[COUNT, level, MARKER] };
         let mut to = prefix.to_vec();
         match self.to {

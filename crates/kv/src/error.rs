@@ -3,7 +3,7 @@
 //! Clients compare these texts, some of them character by character. So they must never change. They are normal answers
 //! and not faults: every replica comes to the same result.
 
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 /// The reason why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -97,7 +97,7 @@ const NUMBERED: [Error; 18] = [
 impl Error {
     /// Returns what the caller should do.
     #[must_use]
-    pub fn kind(self) -> Kind {
+    pub fn kind(self) -> ErrorKind {
         match self {
             Self::EmptyKey
             | Self::KeyNotFound
@@ -110,13 +110,13 @@ impl Error {
             | Self::AnswerTooLarge
             | Self::TooMuchWork
             | Self::FutureRevision
-            | Self::LeaseTooLong => Kind::Invalid,
+            | Self::LeaseTooLong => ErrorKind::Invalid,
             // The caller should read the current state and continue from there.
-            Self::Compacted => Kind::Conflict,
-            Self::LeaseNotFound => Kind::NotFound,
-            Self::LeaseExists | Self::DoneWithoutAnswer => Kind::AlreadyExists,
-            Self::UnknownQuestion => Kind::Unsupported,
-            Self::TooBusy => Kind::Overloaded,
+            Self::Compacted => ErrorKind::Conflict,
+            Self::LeaseNotFound => ErrorKind::NotFound,
+            Self::LeaseExists | Self::DoneWithoutAnswer => ErrorKind::AlreadyExists,
+            Self::UnknownQuestion => ErrorKind::Unsupported,
+            Self::TooBusy => ErrorKind::Overloaded,
         }
     }
 

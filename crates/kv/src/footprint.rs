@@ -2,7 +2,7 @@
 //!
 //! Old versions count too, until they are compacted.
 
-use z4_machine::Fault;
+use z4_machine::ReplicaFault;
 
 use crate::changes;
 use crate::pair::LeaseId;
@@ -34,7 +34,7 @@ pub fn footprint(keys: &[(Vec<u8>, Option<Vec<u8>>)]) -> Vec<[Vec<u8>; 2]> {
 ///
 /// # Errors
 /// If the row cannot be read.
-pub fn weigh(row: &[u8], value: &[u8], mut count: impl FnMut(Stored<'_>, usize)) -> Result<(), Fault> {
+pub fn weigh(row: &[u8], value: &[u8], mut count: impl FnMut(Stored<'_>, usize)) -> Result<(), ReplicaFault> {
     let bytes = row.len() + value.len();
     let numbered = || row[1..].split_first_chunk::<8>().ok_or_else(|| unreadable("value or lease"));
     match row[0] {

@@ -7,7 +7,7 @@
 //! # Caveats
 //! - All events of a revision are returned together, even if there are very many.
 
-use z4_machine::{Fault, Read};
+use z4_machine::{ReplicaFault, RowReader};
 
 use crate::budget::ANSWER_BYTES_MAX;
 use crate::changes::{self, Change};
@@ -42,12 +42,12 @@ pub struct History {
 /// Returns the events of some keys from a revision on. It reads at least one revision, and stops after about
 /// `changes_max` changes, which include those of other keys.
 pub(crate) fn read(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     meta: &Meta,
     from: Revision,
     changes_max: usize,
     ranges: &[KeyRange],
-) -> Result<History, Fault> {
+) -> Result<History, ReplicaFault> {
     let (revision, oldest) = (meta.revision, meta.compacted);
     if from < oldest {
         let (mut quiet, mut room) = (Vec::<Quiet>::new(), ANSWER_BYTES_MAX / 2);
@@ -88,12 +88,12 @@ pub(crate) fn read(
 /// Returns the parts that have changes of the wanted keys. If it stops early, it lowers `next`. Some of the parts may
 /// then belong to `next` or later revisions.
 fn parts(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     from: Revision,
     next: &mut Revision,
     changes_max: usize,
     ranges: &[KeyRange],
-) -> Result<Vec<(Revision, Vec<u8>)>, Fault> {
+) -> Result<Vec<(Revision, Vec<u8>)>, ReplicaFault> {
     let mut parts = Vec::new();
     for letter in [EXISTENCE, UPDATE] {
         let (mut seen, mut bytes, mut last) = (0, 0, from);
@@ -122,9 +122,14 @@ fn is_wanted(ranges: &[KeyRange], change: &Change<'_>) -> bool {
     ranges.iter().any(|range| range.contains(change.key))
 }
 
-fn event(rows: &dyn Read, meta: &Meta, revision: Revision, change: &Change<'_>) -> Result<Event, Fault> {
+fn event(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    revision: Revision,
+    change: &Change<'_>,
+) -> Result<Event, ReplicaFault> {
     let Change { key, deleted, before, .. } = *change;
-    let read = |row: &[u8]| -> Result<Pair, Fault> {
+    let read = |row: &[u8]| -> Result<Pair, ReplicaFault> {
         let version = Version::read(row)?;
         Ok(pair(key, &version, version.value(rows, key)?.into_owned().into()))
     };

@@ -3,8 +3,8 @@
 //! Both have pairs but no history. So all revisions before the present one count as compacted, and watchers have to
 //! read again.
 
-use z4_machine::{At, MemoryStore, Store};
-use z4_types::{Fault, Time};
+use z4_machine::{LogPosition, MemoryStore, RowStore};
+use z4_types::{ReplicaFault, ShardTime};
 
 use crate::machine::{State, read_lease};
 use crate::quiet::Forgotten;
@@ -21,16 +21,19 @@ pub fn first_rows(
     revision: Revision,
     leases: &[(LeaseId, i64)],
     pairs: impl Iterator<Item = Pair>,
-    now: Time,
-) -> Result<MemoryStore, Fault> {
+    now: ShardTime,
+) -> Result<MemoryStore, ReplicaFault> {
     let (mut rows, mut row) = (MemoryStore::new(), Vec::new());
     let mut state = State::read(&rows)?;
     for (id, seconds) in leases {
-        drop(Write::new(&mut rows, &mut state, At { time: now, ..At::default() }).grant(*id, *seconds)?);
+        drop(
+            Write::new(&mut rows, &mut state, LogPosition { time: now, ..LogPosition::default() })
+                .grant(*id, *seconds)?,
+        );
     }
     for Pair { key, value, created, modified, version, lease } in pairs {
         if key.is_empty() || version == 0 || !(created..=revision).contains(&modified) {
-            return Err(Fault::corrupt(format!("the key {key:?} has impossible revisions")));
+            return Err(ReplicaFault::corrupt(format!("the key {key:?} has impossible revisions")));
         }
         // A lease that is missing has ended while the snapshot was written.
         if lease != LeaseId(0) {
@@ -60,7 +63,11 @@ pub fn first_rows(
 
 impl State {
     /// Makes `revision` the present one, unless that is later, and compacts all before it.
-    pub(crate) fn skip_to(&mut self, rows: &mut dyn Store, revision: Revision) -> Result<(), Fault> {
+    pub(crate) fn skip_to(
+        &mut self,
+        rows: &mut dyn RowStore,
+        revision: Revision,
+    ) -> Result<(), ReplicaFault> {
         if revision > self.meta.revision {
             (self.meta.revision, self.meta.compacted) = (revision, revision);
             rows.put(META, &self.meta.to_row());

@@ -15,8 +15,8 @@
 //! - Each lease has an `L` row, an `X` row with the same end, and an `A` row for each key that is attached to it.
 
 use bytes::Bytes;
-use z4_machine::{Fault, Lead, Millis, Read, Time};
-use z4_types::Duration;
+use z4_machine::{LeaderTime, Millis, ReplicaFault, RowReader, ShardTime};
+use z4_types::DurationMs;
 
 use crate::Error;
 use crate::answer::{Body, KvAnswer};
@@ -28,12 +28,12 @@ use crate::rows::{self, LEASE_END, Meta, scan};
 use crate::write::Write;
 
 /// How long a leader waits after its election, or after a stall, before it ends any lease.
-pub const LEADER_GRACE: Duration = Duration(2_000);
+pub const LEADER_GRACE: DurationMs = DurationMs(2_000);
 /// How many leases one command ends at most. The next such command follows after a short pause.
 const ENDED_LEASES_MAX: usize = 32;
 /// Once a lease is this late, catching up matters more than the latency of requests. Then a command ends up to
 /// `LATE_LEASES_MAX` leases.
-const LATE: Duration = Duration(500);
+const LATE: DurationMs = DurationMs(500);
 const LATE_LEASES_MAX: usize = 500;
 /// Once a command has deleted this many keys of ended leases, it ends no further lease.
 const ENDED_KEYS_MAX: u64 = 500;
@@ -41,7 +41,11 @@ const ENDED_KEYS_MAX: u64 = 500;
 const COUNTER_BITS: u32 = 21;
 
 impl Write<'_> {
-    pub(crate) fn grant(&mut self, wanted: LeaseId, seconds: i64) -> Result<Result<Body, Error>, Fault> {
+    pub(crate) fn grant(
+        &mut self,
+        wanted: LeaseId,
+        seconds: i64,
+    ) -> Result<Result<Body, Error>, ReplicaFault> {
         let id = if wanted == LeaseId(0) { self.free_id()? } else { wanted };
         if read_lease(self.rows, id)?.is_some() {
             return Ok(Err(Error::LeaseExists));
@@ -52,7 +56,7 @@ impl Write<'_> {
     }
 
     /// Returns a new id. Because of the time in it, it was never used before, not even in an earlier cluster.
-    fn free_id(&mut self) -> Result<LeaseId, Fault> {
+    fn free_id(&mut self) -> Result<LeaseId, ReplicaFault> {
         loop {
             self.state.meta.granted += 1;
             self.save_meta();
@@ -65,7 +69,7 @@ impl Write<'_> {
         }
     }
 
-    pub(crate) fn renew(&mut self, id: LeaseId) -> Result<Body, Fault> {
+    pub(crate) fn renew(&mut self, id: LeaseId) -> Result<Body, ReplicaFault> {
         let Some((seconds, end)) = read_lease(self.rows, id)? else {
             return Ok(Body::Lease { id, seconds: 0 });
         };
@@ -75,7 +79,7 @@ impl Write<'_> {
     }
 
     fn lasts_from_now(&mut self, id: LeaseId, seconds: i64) {
-        let end = self.at.time.elapsed + Duration::from_secs(seconds.cast_unsigned());
+        let end = self.at.time.elapsed + DurationMs::from_secs(seconds.cast_unsigned());
         let row = [seconds.cast_unsigned().to_le_bytes(), end.0.to_le_bytes()].concat();
         self.rows.put(&rows::lease(id), &row);
         self.rows.put(&rows::lease_end(end, id), &[]);
@@ -83,14 +87,14 @@ impl Write<'_> {
         self.state.first_end.set(Some(first));
     }
 
-    pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<Result<Body, Error>, Fault> {
+    pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<Result<Body, Error>, ReplicaFault> {
         let Some((_, end)) = read_lease(self.rows, id)? else { return Ok(Err(Error::LeaseNotFound)) };
         self.end(id, end)?;
         Ok(Ok(Body::Done))
     }
 
     /// Ends a lease and deletes its keys. Returns how many keys it had.
-    fn end(&mut self, id: LeaseId, end: Millis) -> Result<u64, Fault> {
+    fn end(&mut self, id: LeaseId, end: Millis) -> Result<u64, ReplicaFault> {
         let keys = self.delete_attached(id)?;
         self.rows.delete(&rows::lease(id));
         self.rows.delete(&rows::lease_end(end, id));
@@ -98,9 +102,9 @@ impl Write<'_> {
     }
 
     /// Ends the leases that are due, each in a revision of its own. Returns the events of these revisions.
-    pub(crate) fn end_leases(&mut self) -> Result<Vec<Bytes>, Fault> {
+    pub(crate) fn end_leases(&mut self) -> Result<Vec<Bytes>, ReplicaFault> {
         let mut due = Vec::new();
-        let behind = rows::lease_end(self.at.time.elapsed + Duration(1), LeaseId(0));
+        let behind = rows::lease_end(self.at.time.elapsed + DurationMs(1), LeaseId(0));
         scan(self.rows, &[LEASE_END], &behind, |row, _| {
             let (end, id) = read_end(row)?;
             due.push((end, id));
@@ -121,14 +125,14 @@ impl Write<'_> {
 }
 
 /// Decodes an `X` row, which says when a lease ends.
-fn read_end(row: &[u8]) -> Result<(Millis, LeaseId), Fault> {
+fn read_end(row: &[u8]) -> Result<(Millis, LeaseId), ReplicaFault> {
     let (numbers, _) = row[1..].as_chunks::<8>();
     let [end, id] = numbers else { return Err(rows::unreadable("lease's end")) };
     Ok((Millis(u64::from_be_bytes(*end)), LeaseId(u64::from_be_bytes(*id))))
 }
 
 /// Returns when the first lease ends. None if there are no leases.
-pub(crate) fn first_end(rows: &dyn Read) -> Result<Option<Millis>, Fault> {
+pub(crate) fn first_end(rows: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
     let mut first = None;
     scan(rows, &[LEASE_END], &[LEASE_END + 1], |row, _| {
         first = Some(read_end(row)?.0);
@@ -138,7 +142,11 @@ pub(crate) fn first_end(rows: &dyn Read) -> Result<Option<Millis>, Fault> {
 }
 
 /// Returns when the next lease has to be ended.
-pub(crate) fn next_alarm(state: &State, rows: &dyn Read, lead: &Lead) -> Result<Option<Millis>, Fault> {
+pub(crate) fn next_alarm(
+    state: &State,
+    rows: &dyn RowReader,
+    lead: &LeaderTime,
+) -> Result<Option<Millis>, ReplicaFault> {
     if state.first_end.get().is_some_and(|first| first <= lead.now.elapsed) {
         // The lease that ended first may have been renewed or revoked.
         state.first_end.set(first_end(rows)?);
@@ -148,12 +156,12 @@ pub(crate) fn next_alarm(state: &State, rows: &dyn Read, lead: &Lead) -> Result<
 
 /// Returns the state of a lease.
 pub(crate) fn look(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     meta: &Meta,
-    now: Time,
+    now: ShardTime,
     id: LeaseId,
     with_keys: bool,
-) -> Result<Result<KvAnswer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     let (mut keys, mut budget) = (Vec::new(), Budget::default());
     let (left_seconds, seconds) = match read_lease(rows, id)? {
         None => (-1, 0),
@@ -173,7 +181,7 @@ pub(crate) fn look(
 }
 
 /// Returns all leases.
-pub(crate) fn all(rows: &dyn Read, meta: &Meta) -> Result<KvAnswer, Fault> {
+pub(crate) fn all(rows: &dyn RowReader, meta: &Meta) -> Result<KvAnswer, ReplicaFault> {
     let mut leases = Vec::new();
     scan(rows, &[LEASE_END], &[LEASE_END + 1], |row, _| {
         leases.push(read_end(row)?.1);

@@ -13,11 +13,11 @@
 //! # Example
 //! ```
 //! use z4_kv::{Command, KeyRange, Machine, Put, Range, range};
-//! use z4_machine::{Apply, At, MemoryStore};
+//! use z4_machine::{RowMachine, LogPosition, MemoryStore};
 //!
 //! let (mut machine, mut rows) = (Machine::new(), MemoryStore::new());
 //! let put = Command::Put(Put { key: "a".into(), value: "1".into(), ..Put::default() });
-//! machine.apply(&mut rows, &At::default(), &put.encode()).expect("rows in memory do not fail");
+//! machine.apply(&mut rows, &LogPosition::default(), &put.encode()).expect("rows in memory do not fail");
 //! let all = Range { range: KeyRange::prefix(b""), ..Range::default() };
 //! let answer = range(&rows, &all).expect("rows in memory do not fail").expect("the request is valid");
 //! assert_eq!(answer.revision.0, 2, "an empty store is at revision 1");

@@ -3,8 +3,11 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use z4_machine::{Alarm, Apply, At, Fault, Lead, LongQuery, Millis, Outcome, Read, Store, Time};
-use z4_types::{Duration, PlantedBug};
+use z4_machine::{
+    ApplyOutcome, LeaderTime, LogPosition, LongQuery, Millis, ReplicaFault, RowMachine, RowReader, RowStore,
+    ScheduledCommand, ShardTime,
+};
+use z4_types::{DurationMs, PlantedBug};
 
 use crate::answer::{Body, KvAnswer, Status};
 use crate::budget::Budget;
@@ -20,7 +23,7 @@ use crate::{Error, history, lease, range, short, txn};
 
 /// The pause between two steps of the machine's own work: sweeping, and ending leases. Without it, these steps would
 /// keep the log and the CPU busy, and every request would wait behind one.
-const REST: Duration = Duration(if cfg!(test) { 0 } else { 2 });
+const REST: DurationMs = DurationMs(if cfg!(test) { 0 } else { 2 });
 
 /// The key-value store of one shard.
 #[derive(Debug, Default)]
@@ -45,7 +48,7 @@ pub(crate) struct State {
 }
 
 impl Machine {
-    /// Returns the machine of an empty store. Use [`Apply::reload`] if there are rows.
+    /// Returns the machine of an empty store. Use [`RowMachine::reload`] if there are rows.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -53,7 +56,7 @@ impl Machine {
 }
 
 impl State {
-    pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
+    pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         Ok(Self {
             meta: Meta::read(rows)?,
             counts: Counts::read(rows)?,
@@ -66,7 +69,7 @@ impl State {
     }
 }
 
-impl Apply for Machine {
+impl RowMachine for Machine {
     fn keeps_history(&self) -> bool {
         // Watchers that are behind read the old revisions.
         false
@@ -76,7 +79,12 @@ impl Apply for Machine {
         Some(operation_name)
     }
 
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let limited = work::unmarked(command);
         let command = Command::decode(limited.as_ref().unwrap_or(command))?;
         let (answer, events) = match command.check() {
@@ -84,21 +92,21 @@ impl Apply for Machine {
             Ok(()) => run(&mut Write::new(rows, &mut self.state, *at), &command, limited.is_some())?,
         };
         let answer = if at.answered { encode_answer(&answer) } else { Bytes::new() };
-        Ok(Outcome { answer, events })
+        Ok(ApplyOutcome { answer, events })
     }
 
-    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         answer(rows, &self.state.meta, now, question)
     }
 
-    fn short_query(&self, rows: &dyn Read, question: &Bytes) -> Result<Option<Bytes>, Fault> {
+    fn short_query(&self, rows: &dyn RowReader, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
         match Question::decode(question) {
             Ok(Question::Range(range)) => short::read(rows, &self.state.meta, &range),
             _ => Ok(None),
         }
     }
 
-    fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
+    fn long_query(&self, now: ShardTime, question: &Bytes) -> Option<LongQuery> {
         let is_long = match Question::decode(work::unmarked(question).as_ref().unwrap_or(question)).ok()? {
             Question::Range(range) => !range.range.end.is_empty(),
             Question::Txn(_) | Question::Leases => true,
@@ -111,16 +119,24 @@ impl Apply for Machine {
             .then(|| -> LongQuery { Box::new(move |rows| answer(rows, &Meta::read(rows)?, now, &question)) })
     }
 
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         self.state = State::read(rows)?;
         Ok(())
     }
 
-    fn renew(&mut self, rows: &mut dyn Store, renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(
+        &mut self,
+        rows: &mut dyn RowStore,
+        renewal: z4_types::CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         self.state.skip_to(rows, crate::Revision(renewal.floor))
     }
 
-    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(
+        &self,
+        rows: &dyn RowReader,
+        lead: &LeaderTime,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         let leases = lease::next_alarm(&self.state, rows, lead)?;
         let sweep = self.state.next_sweep();
         let (at, command) = match (leases, sweep) {
@@ -130,7 +146,11 @@ impl Apply for Machine {
             (None, Some(sweep)) => (sweep, Command::Sweep),
             (None, None) => return Ok(None),
         };
-        Ok(Some(Alarm { at: at.max(self.state.rest_until), command: command.encode(), grows: false }))
+        Ok(Some(ScheduledCommand {
+            at: at.max(self.state.rest_until),
+            command: command.encode(),
+            grows: false,
+        }))
     }
 }
 
@@ -147,7 +167,12 @@ fn operation_name(command: &Bytes) -> &'static str {
 }
 
 /// Answers a question from `rows`. `meta` is the state of the store that belongs to them.
-fn answer(rows: &dyn Read, meta: &Meta, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+fn answer(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    now: ShardTime,
+    question: &Bytes,
+) -> Result<Bytes, ReplicaFault> {
     // The question may come from a host with a newer version. That is no reason to stop the replica.
     let limited = work::unmarked(question);
     let Ok(question) = Question::decode(limited.as_ref().unwrap_or(question)) else {
@@ -185,7 +210,7 @@ fn status(meta: &Meta) -> KvAnswer {
 type Done = (Result<KvAnswer, Error>, Vec<Bytes>);
 
 /// Runs a command that has passed its checks.
-fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Done, Fault> {
+fn run(write: &mut Write<'_>, command: &Command, is_limited: bool) -> Result<Done, ReplicaFault> {
     let body = match command {
         Command::Put(put) => match txn::check_put(write.rows, put)? {
             Ok(()) => Ok(Body::Put { previous: write.put(put)? }),
@@ -235,7 +260,7 @@ impl Write<'_> {
 }
 
 /// Returns the duration of a lease in seconds and the time when it ends, if the lease exists.
-pub(crate) fn read_lease(rows: &dyn Read, id: LeaseId) -> Result<Option<(i64, Millis)>, Fault> {
+pub(crate) fn read_lease(rows: &dyn RowReader, id: LeaseId) -> Result<Option<(i64, Millis)>, ReplicaFault> {
     let Some(row) = rows.get(&rows::lease(id))? else { return Ok(None) };
     let [seconds, end] = rows::numbers(&row, "lease")?;
     Ok(Some((seconds.cast_signed(), Millis(end))))

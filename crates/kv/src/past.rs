@@ -16,7 +16,7 @@
 //! Current versions and anchors are both in the order of keys. We read some hundred keys from each and merge them,
 //! until the reader has enough.
 
-use z4_machine::{Fault, Read};
+use z4_machine::{ReplicaFault, RowReader};
 
 use crate::changes;
 use crate::pair::Revision;
@@ -32,18 +32,18 @@ const BATCH_KEYS: usize = if cfg!(test) { 3 } else { 500 };
 const STEPS_MAX: usize = if cfg!(test) { 2 } else { 10 };
 
 /// Visits a key and its version. Returns false to end the scan.
-pub(crate) type VisitPair<'v> = dyn FnMut(&[u8], &Version<'_>) -> Result<bool, Fault> + 'v;
+pub(crate) type VisitPair<'v> = dyn FnMut(&[u8], &Version<'_>) -> Result<bool, ReplicaFault> + 'v;
 
 /// A key, and its encoded version.
 type EncodedPair = (Vec<u8>, Vec<u8>);
 
 /// Visits the pairs that existed at `revision`, in the order of their keys.
 pub(crate) fn visit(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     span: Span,
     revision: Revision,
     visit: &mut VisitPair<'_>,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let Span { mut from, to } = span;
     while from < to {
         let mut found = Vec::new();
@@ -70,7 +70,7 @@ pub(crate) fn visit(
 }
 
 /// Returns the encoded version of a key that was modified in a certain revision, which must not be compacted.
-pub(crate) fn version(rows: &dyn Read, key: &[u8], modified: Revision) -> Result<Vec<u8>, Fault> {
+pub(crate) fn version(rows: &dyn RowReader, key: &[u8], modified: Revision) -> Result<Vec<u8>, ReplicaFault> {
     let mut start = match rows.get(&rows::present(key))? {
         Some(row) if Version::read(&row)?.modified == modified => return Ok(row.into_owned()),
         row => row.map(|row| row.into_owned()),
@@ -84,7 +84,12 @@ pub(crate) fn version(rows: &dyn Read, key: &[u8], modified: Revision) -> Result
 }
 
 /// Goes back from the encoded version `row` to the one that was current at `revision`.
-fn go_back(rows: &dyn Read, key: &[u8], mut row: Vec<u8>, revision: Revision) -> Result<Vec<u8>, Fault> {
+fn go_back(
+    rows: &dyn RowReader,
+    key: &[u8],
+    mut row: Vec<u8>,
+    revision: Revision,
+) -> Result<Vec<u8>, ReplicaFault> {
     for _ in 0..ANCHOR_EVERY {
         let Version { modified, part, .. } = Version::read(&row)?;
         if modified <= revision {
@@ -97,18 +102,18 @@ fn go_back(rows: &dyn Read, key: &[u8], mut row: Vec<u8>, revision: Revision) ->
     Err(missing())
 }
 
-pub(crate) fn missing() -> Fault {
-    Fault::corrupt("an old version of a key is missing")
+pub(crate) fn missing() -> ReplicaFault {
+    ReplicaFault::corrupt("an old version of a key is missing")
 }
 
 /// Finds the current versions of keys that have existed since `revision`. Returns where it stopped.
 fn current(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     from: &[u8],
     to: &[u8],
     revision: Revision,
     found: &mut Vec<EncodedPair>,
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, ReplicaFault> {
     let (mut end, mut visited) = (to.to_vec(), 0);
     scan(rows, from, to, |row, value| {
         if Version::read(value)?.created <= revision {
@@ -126,12 +131,12 @@ fn current(
 /// Finds the first anchor after `revision` of each key that existed then, up to the row key `end` of the current
 /// versions. Returns where it stopped.
 fn anchors(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     from: &[u8],
     mut end: Vec<u8>,
     revision: Revision,
     found: &mut Vec<EncodedPair>,
-) -> Result<Vec<u8>, Fault> {
+) -> Result<Vec<u8>, ReplicaFault> {
     let is_last = end == [rows::PRESENT + 1];
     let to = if is_last { vec![rows::ANCHOR + 1] } else { rows::anchors_from(&end[1..]) };
     let mut next = Some(rows::anchors_from(from));

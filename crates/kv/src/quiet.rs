@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use z4_machine::{Fault, Read, Store};
+use z4_machine::{ReplicaFault, RowReader, RowStore};
 
 use crate::budget::cost;
 use crate::codec::{Decoder, Encoder};
@@ -54,7 +54,7 @@ pub(crate) struct Forgotten {
 }
 
 impl Forgotten {
-    pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
+    pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let Some(row) = rows.get(FORGOTTEN)? else { return Ok(Self::default()) };
         let row = Bytes::from(row.into_owned());
         let mut input = Decoder::new(&row, "row of deleted keys");
@@ -64,7 +64,7 @@ impl Forgotten {
         Ok(Self { requested, deleted: deleted.into_iter().collect() })
     }
 
-    pub(crate) fn write(&self, rows: &mut dyn Store) {
+    pub(crate) fn write(&self, rows: &mut dyn RowStore) {
         let mut out = Encoder::default();
         out.number(self.requested.0);
         out.number(self.deleted.len() as u64);
@@ -137,7 +137,12 @@ pub struct Quiet {
 
 /// Returns from where a watcher of `range` can continue. The pair in the result can take `room` bytes, which is
 /// reduced.
-pub(crate) fn read(rows: &dyn Read, meta: &Meta, range: &KeyRange, room: &mut usize) -> Result<Quiet, Fault> {
+pub(crate) fn read(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    range: &KeyRange,
+    room: &mut usize,
+) -> Result<Quiet, ReplicaFault> {
     let (forgotten, oldest) =
         (Forgotten::read(rows)?, Some(meta.compacted).filter(|old| *old < meta.revision));
     let (mut modified, mut last) = (Revision(0), Revision(0));

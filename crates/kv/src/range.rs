@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-use z4_machine::{Fault, Read};
+use z4_machine::{ReplicaFault, RowReader};
 
 use crate::Error;
 use crate::answer::{Body, KvAnswer};
@@ -26,16 +26,16 @@ const PART_BYTES: usize = if cfg!(test) { 200 } else { 2 << 20 };
 ///
 /// # Errors
 /// If storage fails or rows cannot be understood.
-pub fn range(rows: &dyn Read, request: &Range) -> Result<Result<KvAnswer, Error>, Fault> {
+pub fn range(rows: &dyn RowReader, request: &Range) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     read(rows, &Meta::read(rows)?, request, &mut Budget::default())
 }
 
 pub(crate) fn read(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     meta: &Meta,
     request: &Range,
     budget: &mut Budget,
-) -> Result<Result<KvAnswer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     if let Err(error) = request.range.check() {
         return Ok(Err(error));
     }
@@ -56,11 +56,11 @@ pub(crate) fn read(
 ///
 /// [`Question::Part`]: crate::Question::Part
 pub(crate) fn part(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     meta: &Meta,
     request: &Range,
     after: Option<&Pair>,
-) -> Result<Result<KvAnswer, Error>, Fault> {
+) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     let revision = match request.range.check().and_then(|()| revision_of(meta, request.revision)) {
         Ok(revision) => revision,
         Err(error) => return Ok(Err(error)),
@@ -76,7 +76,11 @@ pub(crate) fn part(
 }
 
 /// Returns a hash of all pairs at a revision. It is the same on every replica, even if one of them has compacted more.
-pub(crate) fn hash(rows: &dyn Read, meta: &Meta, revision: i64) -> Result<Result<KvAnswer, Error>, Fault> {
+pub(crate) fn hash(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    revision: i64,
+) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     let old = match revision_of(meta, revision) {
         Ok(old) => old,
         Err(error) => return Ok(Err(error)),
@@ -110,11 +114,11 @@ fn revision_of(meta: &Meta, wanted: i64) -> Result<Option<Revision>, Error> {
 /// Visits the pairs of a range, in the order of their keys. They are read at `revision`, or at the current
 /// revision if `revision` is None.
 pub(crate) fn visit(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     range: &KeyRange,
     revision: Option<Revision>,
     visit: &mut VisitPair<'_>,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     if let (true, None) = (range.end.is_empty(), revision) {
         if let Some(row) = rows.get(&rows::present(&range.key))? {
             visit(&range.key, &Version::read(&row)?)?;
@@ -131,12 +135,12 @@ pub(crate) fn visit(
 /// Collects the pairs that follow `after` in the order of the request. The answer is incomplete if `budget` is exceeded
 /// afterwards.
 fn find(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     request: &Range,
     revision: Option<Revision>,
     after: Option<&Pair>,
     budget: &mut Budget,
-) -> Result<Body, Fault> {
+) -> Result<Body, ReplicaFault> {
     if request.count_only {
         let count = count(rows, &request.range, revision)?;
         return Ok(Body::Range { pairs: Vec::new(), more: false, count });
@@ -188,7 +192,7 @@ fn is_wanted(request: &Range, version: &Version<'_>) -> bool {
 }
 
 /// Returns the number of keys in a range.
-fn count(rows: &dyn Read, range: &KeyRange, revision: Option<Revision>) -> Result<u64, Fault> {
+fn count(rows: &dyn RowReader, range: &KeyRange, revision: Option<Revision>) -> Result<u64, ReplicaFault> {
     if range.end.is_empty() {
         let mut count = 0;
         visit(rows, range, revision, &mut |_, _| {

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use z4_machine::{Fault, Millis, Read, ReadExt as _};
-use z4_types::{Malformed, Reader};
+use z4_machine::{Millis, ReadExt as _, ReplicaFault, RowReader};
+use z4_types::{ByteReader, MalformedBytes};
 
 use crate::codec::{flag, flags};
 use crate::pair::{LeaseId, Revision};
@@ -78,7 +78,7 @@ fn escape(row: &mut Vec<u8>, key: &[u8]) {
 
 /// Decodes the row key of an anchor. Returns the user's key, still escaped, and the revision that has replaced or
 /// deleted the version.
-pub(crate) fn read_anchor(row: &[u8]) -> Result<(&[u8], Revision), Fault> {
+pub(crate) fn read_anchor(row: &[u8]) -> Result<(&[u8], Revision), ReplicaFault> {
     let fields = row[1..].split_last_chunk::<8>().and_then(|(rest, _)| rest.split_last_chunk());
     let (key, until) = fields.ok_or_else(|| unreadable("past version"))?;
     Ok((key, Revision(u64::from_be_bytes(*until))))
@@ -149,10 +149,10 @@ impl Default for Meta {
 }
 
 impl Meta {
-    pub(crate) fn read(rows: &dyn Read) -> Result<Self, Fault> {
+    pub(crate) fn read(rows: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let Some(row) = rows.get(META)? else { return Ok(Self::default()) };
         let Some((&ROWS_VERSION, fields)) = row.split_first() else {
-            return Err(Fault::corrupt(format!(
+            return Err(ReplicaFault::corrupt(format!(
                 "the key-value store has format {}, and this z4 reads format {ROWS_VERSION}: use the z4 that wrote it",
                 row.first().unwrap_or(&0)
             )));
@@ -179,13 +179,13 @@ impl Meta {
 }
 
 /// Decodes a row that consists of numbers.
-pub(crate) fn numbers<const N: usize>(row: &[u8], what: &str) -> Result<[u64; N], Fault> {
+pub(crate) fn numbers<const N: usize>(row: &[u8], what: &str) -> Result<[u64; N], ReplicaFault> {
     let (numbers, rest) = row.as_chunks::<8>();
     let numbers: &[[u8; 8]; N] = numbers.try_into().map_err(|_| unreadable(what))?;
     if rest.is_empty() { Ok(numbers.map(u64::from_le_bytes)) } else { Err(unreadable(what)) }
 }
 
-pub(crate) fn read_retention(rows: &dyn Read) -> Result<Retention, Fault> {
+pub(crate) fn read_retention(rows: &dyn RowReader) -> Result<Retention, ReplicaFault> {
     let Some(row) = rows.get(RETENTION)? else { return Ok(Retention::default()) };
     let [revisions, age_ms] = numbers(&row, "retention")?;
     Ok(Retention { revisions, age_ms })
@@ -212,11 +212,11 @@ pub(crate) enum Value<'a> {
 }
 
 impl<'a> Version<'a> {
-    pub(crate) fn read(row: &'a [u8]) -> Result<Self, Fault> {
-        Self::read_fields(Reader::new(row)).map_err(|_| unreadable("pair"))
+    pub(crate) fn read(row: &'a [u8]) -> Result<Self, ReplicaFault> {
+        Self::read_fields(ByteReader::new(row)).map_err(|_| unreadable("pair"))
     }
 
-    fn read_fields(mut row: Reader<'a>) -> Result<Self, Malformed> {
+    fn read_fields(mut row: ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let flags = row.u8("flags")?;
         let (modified, created) = (Revision(row.u64("modified")?), Revision(row.u64("created")?));
         let version = row.u64("version")?;
@@ -244,19 +244,21 @@ impl<'a> Version<'a> {
     }
 
     /// Returns the value. If it is stored in its own row, this reads it.
-    pub(crate) fn value(&self, rows: &'a dyn Read, key: &[u8]) -> Result<Cow<'a, [u8]>, Fault> {
+    pub(crate) fn value(&self, rows: &'a dyn RowReader, key: &[u8]) -> Result<Cow<'a, [u8]>, ReplicaFault> {
         match self.value {
             Value::Here(value) => Ok(Cow::Borrowed(value)),
             Value::Apart => {
                 let value = rows.get(&value(self.modified, key))?;
-                value.ok_or_else(|| Fault::corrupt("the value of a key is missing"))
+                value.ok_or_else(|| ReplicaFault::corrupt("the value of a key is missing"))
             }
         }
     }
 }
 
-pub(crate) fn unreadable(what: &str) -> Fault {
-    Fault::corrupt(format!("the row of a {what} cannot be read: it was written by a newer z4, or is damaged"))
+pub(crate) fn unreadable(what: &str) -> ReplicaFault {
+    ReplicaFault::corrupt(format!(
+        "the row of a {what} cannot be read: it was written by a newer z4, or is damaged"
+    ))
 }
 
 /// A range of rows.
@@ -279,11 +281,11 @@ impl Span {
 
 /// Visits rows in order. A client can send a reversed range, which has no rows.
 pub(crate) fn scan(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     from: &[u8],
     to: &[u8],
-    visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
-) -> Result<(), Fault> {
+    visit: impl FnMut(&[u8], &[u8]) -> Result<bool, ReplicaFault>,
+) -> Result<(), ReplicaFault> {
     if from >= to { Ok(()) } else { rows.try_scan(from, to, visit) }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_machine::DamagedRows;
-use z4_types::{Fault, Losses, Millis};
+use z4_types::{Millis, ReplicaFault, SalvageLosses};
 
 use crate::counts::Counts;
 use crate::machine::read_lease;
@@ -20,8 +20,12 @@ use crate::{LeaseId, Revision, changes};
 ///
 /// # Errors
 /// If storage fails.
-pub fn salvage(rows: &mut dyn DamagedRows, floor: u64, are_waiting: bool) -> Result<Losses, Fault> {
-    let mut losses = Losses::default();
+pub fn salvage(
+    rows: &mut dyn DamagedRows,
+    floor: u64,
+    are_waiting: bool,
+) -> Result<SalvageLosses, ReplicaFault> {
+    let mut losses = SalvageLosses::default();
     name_lost_keys(rows, &mut losses)?;
     if rows.is_doubtful(rows::RETENTION) {
         losses.add("settings", "", "", "the setting of how much history to keep may be lost");
@@ -59,7 +63,7 @@ pub fn salvage(rows: &mut dyn DamagedRows, floor: u64, are_waiting: bool) -> Res
     Ok(losses)
 }
 
-fn name_lost_keys(rows: &mut dyn DamagedRows, losses: &mut Losses) -> Result<(), Fault> {
+fn name_lost_keys(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result<(), ReplicaFault> {
     // Keys that have not changed since the last compaction leave no other trace.
     for gap in
         rows.gaps().iter().filter(|gap| gap.start[..] < [PRESENT + 1][..] && gap.end[..] > [PRESENT][..])
@@ -105,7 +109,7 @@ fn name_lost_keys(rows: &mut dyn DamagedRows, losses: &mut Losses) -> Result<(),
 }
 
 /// Counts the pairs and attaches them to their leases. Deletes those that are incomplete, and unused values.
-fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut Losses) -> Result<(), Fault> {
+fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut SalvageLosses) -> Result<(), ReplicaFault> {
     // The counts expect that all pairs in the rows were counted. So we take them out, and add them one by one.
     let mut pairs = Vec::new();
     rows.each(&[PRESENT], &mut |rows, row, pair| {
@@ -152,7 +156,7 @@ fn index_pairs(rows: &mut dyn DamagedRows, losses: &mut Losses) -> Result<(), Fa
 }
 
 /// Reads the number that follows the letter in the key of a row.
-fn number(row: &[u8]) -> Result<u64, Fault> {
+fn number(row: &[u8]) -> Result<u64, ReplicaFault> {
     row[1..]
         .first_chunk()
         .map(|bytes| u64::from_be_bytes(*bytes))

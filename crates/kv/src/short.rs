@@ -9,7 +9,7 @@
 //! - Old revisions, sorting, filters, and pages that need a count of the rest: `range`.
 
 use bytes::Bytes;
-use z4_machine::{Fault, Read};
+use z4_machine::{ReplicaFault, RowReader};
 
 use crate::codec::{Encoder, encode_whole_range};
 use crate::event::numbers;
@@ -22,7 +22,11 @@ const KEYS_MAX: u64 = if cfg!(test) { 4 } else { 128 };
 const BYTES_MAX: usize = 64 << 10;
 
 /// Returns the encoded answer, if the request is for all current pairs of a short range.
-pub(crate) fn read(rows: &dyn Read, meta: &Meta, request: &Range) -> Result<Option<Bytes>, Fault> {
+pub(crate) fn read(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    request: &Range,
+) -> Result<Option<Bytes>, ReplicaFault> {
     let Range { ref range, limit, keys_only, .. } = *request;
     if *request != (Range { range: range.clone(), limit, keys_only, ..Range::default() })
         || range.check().is_err()

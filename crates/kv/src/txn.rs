@@ -7,7 +7,7 @@
 
 use std::cmp::Ordering;
 
-use z4_machine::{Fault, Read};
+use z4_machine::{ReplicaFault, RowReader};
 use z4_types::PlantedBug;
 
 use crate::Error;
@@ -27,7 +27,7 @@ struct Chosen<'t> {
 }
 
 /// Runs a transaction.
-pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, Fault> {
+pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, ReplicaFault> {
     let chosen = choose(write.rows, txn)?;
     if let Err(error) = check(write.rows, &write.state.meta, &chosen)?
         && !(PlantedBug::TxnHalfApplied.is_on() && error == Error::LeaseNotFound)
@@ -38,7 +38,7 @@ pub(crate) fn run(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error
 }
 
 /// Runs a transaction, unless it would visit too many rows (see `work`).
-pub(crate) fn run_limited(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, Fault> {
+pub(crate) fn run_limited(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Body, Error>, ReplicaFault> {
     let meta = write.state.meta;
     let chosen = write.state.work.limit(write.at.index, write.rows, |rows| {
         let chosen = choose(rows, txn)?;
@@ -58,7 +58,12 @@ pub(crate) fn run_limited(write: &mut Write<'_>, txn: &Txn) -> Result<Result<Bod
 }
 
 /// Reads what the operations will read, only to count the rows.
-fn try_reads(rows: &dyn Read, meta: &Meta, chosen: &Chosen<'_>, budget: &mut Budget) -> Result<(), Fault> {
+fn try_reads(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    chosen: &Chosen<'_>,
+    budget: &mut Budget,
+) -> Result<(), ReplicaFault> {
     for (operation, nested) in &chosen.operations {
         match (operation, nested) {
             (Operation::Range(range), _) if !budget.is_exceeded() => {
@@ -77,7 +82,11 @@ fn try_reads(rows: &dyn Read, meta: &Meta, chosen: &Chosen<'_>, budget: &mut Bud
 }
 
 /// Runs a transaction that only reads.
-pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<KvAnswer, Error>, Fault> {
+pub(crate) fn read(
+    rows: &dyn RowReader,
+    meta: &Meta,
+    txn: &Txn,
+) -> Result<Result<KvAnswer, Error>, ReplicaFault> {
     if let Err(error) = txn.check() {
         return Ok(Err(error));
     }
@@ -92,7 +101,7 @@ pub(crate) fn read(rows: &dyn Read, meta: &Meta, txn: &Txn) -> Result<Result<KvA
     Ok(body.map(|body| KvAnswer { revision: meta.revision, body }))
 }
 
-fn choose<'t>(rows: &dyn Read, txn: &'t Txn) -> Result<Chosen<'t>, Fault> {
+fn choose<'t>(rows: &dyn RowReader, txn: &'t Txn) -> Result<Chosen<'t>, ReplicaFault> {
     let mut succeeded = true;
     for compare in &txn.compares {
         succeeded = succeeded && holds(rows, compare)?;
@@ -105,12 +114,12 @@ fn choose<'t>(rows: &dyn Read, txn: &'t Txn) -> Result<Chosen<'t>, Fault> {
         };
         Ok((operation, nested))
     });
-    Ok(Chosen { succeeded, operations: operations.collect::<Result<_, Fault>>()? })
+    Ok(Chosen { succeeded, operations: operations.collect::<Result<_, ReplicaFault>>()? })
 }
 
 /// Returns whether a condition holds for all pairs of its range. If the range has no pairs, the condition is
 /// tested with a key that does not exist.
-fn holds(rows: &dyn Read, compare: &Compare) -> Result<bool, Fault> {
+fn holds(rows: &dyn RowReader, compare: &Compare) -> Result<bool, ReplicaFault> {
     let (mut holds, mut found) = (true, false);
     visit(rows, &compare.range, None, &mut |key, version| {
         found = true;
@@ -150,7 +159,7 @@ fn is_as_wanted(wanted: Comparison, order: Ordering) -> bool {
 }
 
 /// Returns an error if one of the operations has to be refused.
-fn check(rows: &dyn Read, meta: &Meta, chosen: &Chosen<'_>) -> Result<Result<(), Error>, Fault> {
+fn check(rows: &dyn RowReader, meta: &Meta, chosen: &Chosen<'_>) -> Result<Result<(), Error>, ReplicaFault> {
     for (operation, nested) in &chosen.operations {
         let checked = match (operation, nested) {
             (Operation::Put(put), _) => check_put(rows, put)?,
@@ -179,7 +188,7 @@ fn check_revision(meta: &Meta, revision: i64) -> Result<(), Error> {
 }
 
 /// Checks that the key exists if its value or lease is to be kept, and that the lease exists.
-pub(crate) fn check_put(rows: &dyn Read, put: &Put) -> Result<Result<(), Error>, Fault> {
+pub(crate) fn check_put(rows: &dyn RowReader, put: &Put) -> Result<Result<(), Error>, ReplicaFault> {
     if (put.keep_value || put.keep_lease) && rows.get(&present(&put.key))?.is_none() {
         return Ok(Err(Error::KeyNotFound));
     }
@@ -189,7 +198,7 @@ pub(crate) fn check_put(rows: &dyn Read, put: &Put) -> Result<Result<(), Error>,
     Ok(Ok(()))
 }
 
-fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body, Error>, Fault> {
+fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body, Error>, ReplicaFault> {
     let mut answers = Vec::with_capacity(chosen.operations.len());
     for (operation, nested) in &chosen.operations {
         if matches!(operation, Operation::Range(range) if range.revision > 0) {
@@ -211,7 +220,7 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
             (Operation::Range(_), _) if !write.is_answered() => continue,
             (Operation::Range(range), _) => {
                 let meta = Meta { revision: write.revision(), ..write.state.meta };
-                let read = |rows: &dyn Read| range::read(rows, &meta, range, &mut write.budget);
+                let read = |rows: &dyn RowReader| range::read(rows, &meta, range, &mut write.budget);
                 match work::within(&mut write.rows_left, write.rows, read)? {
                     Some(Ok(answer)) => answer.body,
                     // The other operations must still run.
@@ -236,11 +245,11 @@ fn run_chosen(write: &mut Write<'_>, chosen: &Chosen<'_>) -> Result<Result<Body,
 }
 
 fn read_chosen(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     meta: &Meta,
     chosen: &Chosen<'_>,
     budget: &mut Budget,
-) -> Result<Result<Body, Error>, Fault> {
+) -> Result<Result<Body, Error>, ReplicaFault> {
     let mut answers = Vec::new();
     for (operation, nested) in &chosen.operations {
         let body = match (operation, nested) {

@@ -20,8 +20,8 @@ use std::borrow::Cow;
 use std::cell::Cell;
 
 use bytes::Bytes;
-use z4_machine::{Fault, Index, Read, Visit};
-use z4_types::Kind;
+use z4_machine::{Index, ReplicaFault, RowReader, RowVisitor};
+use z4_types::ErrorKind;
 
 use crate::Error;
 use crate::range::stops_early;
@@ -124,9 +124,9 @@ impl EntryWork {
     pub(crate) fn limit<T>(
         &mut self,
         index: Index,
-        rows: &dyn Read,
-        read: impl FnOnce(&dyn Read) -> Result<Result<T, Error>, Fault>,
-    ) -> Result<Result<T, Error>, Fault> {
+        rows: &dyn RowReader,
+        read: impl FnOnce(&dyn RowReader) -> Result<Result<T, Error>, ReplicaFault>,
+    ) -> Result<Result<T, Error>, ReplicaFault> {
         if self.index != index {
             *self = Self { index, rows: 0 };
         }
@@ -143,9 +143,9 @@ impl EntryWork {
 /// Runs `read`, and subtracts the rows that it visits from `left`. Stops it and returns None if they are used up.
 pub(crate) fn within<T>(
     left: &mut u64,
-    rows: &dyn Read,
-    read: impl FnOnce(&dyn Read) -> Result<T, Fault>,
-) -> Result<Option<T>, Fault> {
+    rows: &dyn RowReader,
+    read: impl FnOnce(&dyn RowReader) -> Result<T, ReplicaFault>,
+) -> Result<Option<T>, ReplicaFault> {
     let counted = Counted { rows, left: Cell::new(*left) };
     let result = read(&counted);
     *left = counted.left.get();
@@ -157,7 +157,7 @@ pub(crate) fn within<T>(
 
 /// Rows whose reads fail when nothing is left.
 struct Counted<'r> {
-    rows: &'r dyn Read,
+    rows: &'r dyn RowReader,
     left: Cell<u64>,
 }
 
@@ -168,25 +168,25 @@ impl Counted<'_> {
         self.left.get() > 0
     }
 
-    fn charge(&self, rows: u64, bytes: usize) -> Result<(), Fault> {
+    fn charge(&self, rows: u64, bytes: usize) -> Result<(), ReplicaFault> {
         if self.spend(rows, bytes) { Ok(()) } else { Err(used_up()) }
     }
 }
 
-impl Read for Counted<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Counted<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         let value = self.rows.get(key)?;
         self.charge(SEEK_ROWS, value.as_ref().map_or(0, |value| value.len()))?;
         Ok(value)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.rows
             .scan(from, to, &mut |key, value| self.spend(1, key.len() + value.len()) && visit(key, value))?;
         self.charge(SEEK_ROWS, 0)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         for (at, key) in keys.iter().enumerate() {
             if let Some(value) = self.get(key)? {
                 found(at, &value);
@@ -197,8 +197,8 @@ impl Read for Counted<'_> {
 }
 
 /// The fault that ends a read. It never leaves [`within`].
-fn used_up() -> Fault {
-    Fault { kind: Kind::Overloaded, what: "the request has visited too many rows".into() }
+fn used_up() -> ReplicaFault {
+    ReplicaFault { kind: ErrorKind::Overloaded, what: "the request has visited too many rows".into() }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use z4_machine::{At, Fault, Store};
+use z4_machine::{LogPosition, ReplicaFault, RowStore};
 
 use crate::budget::{Budget, cost};
 use crate::changes::{Change, PartWriter};
@@ -28,9 +28,9 @@ const BATCH_KEYS: usize = if cfg!(test) { 3 } else { 1_000 };
 
 /// A command that is being applied.
 pub(crate) struct Write<'m> {
-    pub(crate) rows: &'m mut dyn Store,
+    pub(crate) rows: &'m mut dyn RowStore,
     pub(crate) state: &'m mut State,
-    pub(crate) at: At,
+    pub(crate) at: LogPosition,
     /// How large the answer is so far.
     pub(crate) budget: Budget,
     /// How many more rows the reads for the answer can visit.
@@ -47,7 +47,7 @@ pub(crate) struct Write<'m> {
 }
 
 impl<'m> Write<'m> {
-    pub(crate) fn new(rows: &'m mut dyn Store, state: &'m mut State, at: At) -> Self {
+    pub(crate) fn new(rows: &'m mut dyn RowStore, state: &'m mut State, at: LogPosition) -> Self {
         Self {
             rows,
             state,
@@ -80,7 +80,7 @@ impl<'m> Write<'m> {
     }
 
     /// Completes the new revision, if there is one, and returns its events.
-    pub(crate) fn end_revision(&mut self) -> Result<Option<Bytes>, Fault> {
+    pub(crate) fn end_revision(&mut self) -> Result<Option<Bytes>, ReplicaFault> {
         self.operation = 0;
         let Some(events) = self.events.take() else { return Ok(None) };
         self.state.meta.revision = self.state.meta.revision.next();
@@ -92,7 +92,7 @@ impl<'m> Write<'m> {
     }
 
     /// Sets a key. Returns the previous pair if it was requested.
-    pub(crate) fn put(&mut self, put: &Put) -> Result<Option<Pair>, Fault> {
+    pub(crate) fn put(&mut self, put: &Put) -> Result<Option<Pair>, ReplicaFault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(&put.key);
         let replaced = self.rows.get(&row_key)?.map(Cow::into_owned);
@@ -150,7 +150,7 @@ impl<'m> Write<'m> {
     }
 
     /// Deletes keys. Returns their number, and the pairs if they were requested.
-    pub(crate) fn delete(&mut self, delete: &Delete) -> Result<(u64, Vec<Pair>), Fault> {
+    pub(crate) fn delete(&mut self, delete: &Delete) -> Result<(u64, Vec<Pair>), ReplicaFault> {
         let (mut count, mut previous) = (0, Vec::new());
         let mut range = delete.range.clone();
         loop {
@@ -175,7 +175,7 @@ impl<'m> Write<'m> {
     }
 
     /// Deletes the keys of a lease.
-    pub(crate) fn delete_attached(&mut self, lease: LeaseId) -> Result<u64, Fault> {
+    pub(crate) fn delete_attached(&mut self, lease: LeaseId) -> Result<u64, ReplicaFault> {
         let mut count = 0;
         let span = rows::attached_to(lease);
         loop {
@@ -197,11 +197,11 @@ impl<'m> Write<'m> {
     }
 
     /// Deletes a key that exists.
-    fn delete_key(&mut self, key: &[u8], wants_pair: bool) -> Result<Option<Pair>, Fault> {
+    fn delete_key(&mut self, key: &[u8], wants_pair: bool) -> Result<Option<Pair>, ReplicaFault> {
         let revision = self.state.meta.revision.next();
         let row_key = rows::present(key);
         let row = self.rows.get(&row_key)?.map(Cow::into_owned);
-        let row = row.ok_or_else(|| Fault::corrupt("a lease holds a key that does not exist"))?;
+        let row = row.ok_or_else(|| ReplicaFault::corrupt("a lease holds a key that does not exist"))?;
         let before = Version::read(&row)?;
         let value = before.value(self.rows, key)?;
         self.events.get_or_insert_with(|| EventWriter::new(revision)).delete(

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use tokio::task::JoinSet;
-use z4_client::{Client, Kind};
+use z4_client::{Client, ErrorKind};
 
 use crate::servers::Servers;
 pub use ledger::Counts;
@@ -134,7 +134,7 @@ impl<'a> CrashTest<'a> {
         for name in &shared.load.queues {
             match shared.client.get_queue(name).await {
                 Ok(queue) => shared.ledger().left_in(name, queue.waiting + queue.leased + queue.dead),
-                Err(error) if error.kind() == Kind::NotFound => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => return Err(error).context("cannot find out how many tasks are left"),
             }
         }

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
-use z4_client::{Client, ClientBuilder, ClientTls, Secret, Source};
+use z4_client::{Client, ClientBuilder, ClientTls, ClusterSecret, SecretSource};
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{gather, v1};
 
@@ -184,15 +184,15 @@ impl Servers {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn secure(&mut self) -> Result<Secret> {
-        let (secret, file) = (Secret::generate(), self.secret_file());
+    pub fn secure(&mut self) -> Result<ClusterSecret> {
+        let (secret, file) = (ClusterSecret::generate(), self.secret_file());
         let mut options = File::options();
         let mut opened = options.write(true).create(true).truncate(true).mode(0o600).open(&file)?;
         writeln!(opened, "{}", secret.reveal())?;
         for server in self.iter_mut() {
             server.set("Z4_CLUSTER_SECRET_FILE", &file);
             server.admin_tls =
-                Some(ClientTls { secrets: Some(Source::File(file.clone())), ..ClientTls::default() });
+                Some(ClientTls { secrets: Some(SecretSource::File(file.clone())), ..ClientTls::default() });
         }
         Ok(secret)
     }

@@ -1,14 +1,14 @@
 //! The trait of a state machine, and the values that its methods take and return.
 
 use bytes::{Buf as _, Bytes};
-use z4_types::{Fault, Index, Millis, Term, Time};
+use z4_types::{Index, Millis, ReplicaFault, ShardTime, Term};
 
-use crate::rows::{Read, Store};
+use crate::rows::{RowReader, RowStore};
 
 /// A state machine: what commands do, and how questions are answered. The documentation of the crate has an example.
 ///
 /// The methods are called one at a time, on a thread that other shards do not need. It is not always the same thread.
-pub trait Apply: Send + 'static {
+pub trait RowMachine: Send + 'static {
     /// Runs a command. Every replica runs the same commands in the same order.
     ///
     /// Changes are not undone if you find out halfway that a command cannot be done: check first, then write.
@@ -16,7 +16,12 @@ pub trait Apply: Send + 'static {
     /// # Errors
     /// Return a fault only if storage fails or rows cannot be understood. It stops the replica. A command that makes no
     /// sense must get an answer instead: a fault would stop all replicas, and do so again after each restart.
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault>;
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault>;
 
     /// Checks whether `command` may be proposed. The leader asks before the command gets into the log, and
     /// the caller gets the text as an `Invalid` error.
@@ -35,8 +40,8 @@ pub trait Apply: Send + 'static {
     }
 
     /// Returns the newest version of the machine that this build can run. Raise it when you add a command, or change
-    /// what one writes or answers. Keep the old behaviour while [`At::version`] is lower: hosts with the old build may
-    /// still be running.
+    /// what one writes or answers. Keep the old behaviour while [`LogPosition::version`] is lower: hosts with the old
+    /// build may still be running.
     fn version() -> u32
     where
         Self: Sized,
@@ -56,8 +61,8 @@ pub trait Apply: Send + 'static {
     /// Called after the last command of each log entry, for work that is cheaper once for many commands.
     ///
     /// # Errors
-    /// As [`Apply::apply`].
-    fn end_entry(&mut self, _rows: &mut dyn Store, _at: &At) -> Result<(), Fault> {
+    /// As [`RowMachine::apply`].
+    fn end_entry(&mut self, _rows: &mut dyn RowStore, _at: &LogPosition) -> Result<(), ReplicaFault> {
         Ok(())
     }
 
@@ -65,34 +70,34 @@ pub trait Apply: Send + 'static {
     ///
     /// # Errors
     /// If storage fails or rows cannot be understood. The caller gets the error.
-    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault>;
+    fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault>;
 
-    /// Returns a function that answers `question`, if that takes more than a few hundred rows. [`Apply::query`] is then
-    /// not called.
+    /// Returns a function that answers `question`, if that takes more than a few hundred rows. [`RowMachine::query`] is
+    /// then not called.
     ///
     /// The function gets the rows as they are now, and runs on another thread. Meanwhile the machine goes on
     /// applying commands. The function sees only rows, so copy into it whatever it needs from the memory of the
     /// machine.
-    fn long_query(&self, _now: Time, _question: &Bytes) -> Option<LongQuery> {
+    fn long_query(&self, _now: ShardTime, _question: &Bytes) -> Option<LongQuery> {
         None
     }
 
     /// Returns a function that answers `question` with any number of items, for a caller that has asked for a stream.
     /// None refuses that caller.
     ///
-    /// As with [`Apply::long_query`], the function gets the rows as they are now, and runs on another thread while the
-    /// machine goes on.
-    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+    /// As with [`RowMachine::long_query`], the function gets the rows as they are now, and runs on another thread while
+    /// the machine goes on.
+    fn stream_query(&self, _now: ShardTime, _question: &Bytes) -> Option<StreamQuery> {
         None
     }
 
     /// Tries to answer a question from a few hundred rows at most, and returns None if it needs more. This saves the
-    /// cost of [`Apply::long_query`] where only the rows tell how long a question takes. It is an optimisation: the
-    /// host may or may not try it first, so the answer must be the same.
+    /// cost of [`RowMachine::long_query`] where only the rows tell how long a question takes. It is an optimisation:
+    /// the host may or may not try it first, so the answer must be the same.
     ///
     /// # Errors
-    /// As [`Apply::query`].
-    fn short_query(&self, _rows: &dyn Read, _question: &Bytes) -> Result<Option<Bytes>, Fault> {
+    /// As [`RowMachine::query`].
+    fn short_query(&self, _rows: &dyn RowReader, _question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
         Ok(None)
     }
 
@@ -101,16 +106,20 @@ pub trait Apply: Send + 'static {
     ///
     /// # Errors
     /// If storage fails or rows cannot be understood. The replica stops.
-    fn reload(&mut self, _rows: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, _rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         Ok(())
     }
 
     /// Called on every replica, at the same place in the log, after a rescue or a restore has taken the shard back in
-    /// time. Most machines only need [`At::floor`].
+    /// time. Most machines only need [`LogPosition::floor`].
     ///
     /// # Errors
-    /// As [`Apply::apply`].
-    fn renew(&mut self, _rows: &mut dyn Store, _renewal: z4_types::Renewal) -> Result<(), Fault> {
+    /// As [`RowMachine::apply`].
+    fn renew(
+        &mut self,
+        _rows: &mut dyn RowStore,
+        _renewal: z4_types::CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         Ok(())
     }
 
@@ -123,7 +132,11 @@ pub trait Apply: Send + 'static {
     ///
     /// # Errors
     /// If storage fails or rows cannot be understood. The replica stops.
-    fn alarm(&self, _rows: &dyn Read, _lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(
+        &self,
+        _rows: &dyn RowReader,
+        _lead: &LeaderTime,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         Ok(None)
     }
 
@@ -146,24 +159,25 @@ pub trait Apply: Send + 'static {
     fn entry_applied(&mut self) {}
 }
 
-/// Answers a question from a frozen view of the rows. See [`Apply::long_query`].
-pub type LongQuery = Box<dyn FnOnce(&dyn Read) -> Result<Bytes, Fault> + Send>;
+/// Answers a question from a frozen view of the rows. See [`RowMachine::long_query`].
+pub type LongQuery = Box<dyn FnOnce(&dyn RowReader) -> Result<Bytes, ReplicaFault> + Send>;
 
-/// Sends the items of an answer, from a frozen view of the rows. See [`Apply::stream_query`].
-pub type StreamQuery = Box<dyn FnOnce(&dyn Read, &mut Sink<'_>) -> Result<(), Fault> + Send>;
+/// Sends the items of an answer, from a frozen view of the rows. See [`RowMachine::stream_query`].
+pub type StreamQuery =
+    Box<dyn FnOnce(&dyn RowReader, &mut StreamSink<'_>) -> Result<(), ReplicaFault> + Send>;
 
 /// Sends one item of a stream. It blocks while the reader is behind, and fails when the reader is gone.
-pub type Sink<'a, Item = Bytes> = dyn FnMut(Item) -> Result<(), Fault> + 'a;
+pub type StreamSink<'a, Item = Bytes> = dyn FnMut(Item) -> Result<(), ReplicaFault> + 'a;
 
 /// The place of a command in the log, and the time when it was proposed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct At {
+pub struct LogPosition {
     /// The index of the log entry that contains the command. An entry can contain several.
     pub index: Index,
     /// The term of the leader that proposed the command.
     pub term: Term,
     /// Wall time, for dates, and elapsed time, for durations. Only elapsed time never goes back.
-    pub time: Time,
+    pub time: ShardTime,
     /// 0, until a rescue or a restore takes the shard back in time. Then it jumps far ahead. Keep numbers that must
     /// never repeat, such as fencing tokens, above it: `token.max(at.floor) + 1`.
     pub floor: u64,
@@ -176,7 +190,7 @@ pub struct At {
     pub answered: bool,
 }
 
-impl At {
+impl LogPosition {
     /// Returns all fields but `answered` as bytes, for storing a command that will run again.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -186,10 +200,10 @@ impl At {
             .concat()
     }
 
-    /// Takes what [`At::encode`] has written from the front of `bytes`. None if they are too short.
+    /// Takes what [`LogPosition::encode`] has written from the front of `bytes`. None if they are too short.
     pub fn take(bytes: &mut &[u8], answered: bool) -> Option<Self> {
         let [index, term, elapsed, ahead, floor, version] = [(); 6].map(|()| bytes.try_get_u64_le().ok());
-        let time = Time::new(Millis(elapsed?), ahead?.cast_signed());
+        let time = ShardTime::new(Millis(elapsed?), ahead?.cast_signed());
         Some(Self {
             index: Index(index?),
             term: Term(term?),
@@ -203,14 +217,14 @@ impl At {
 
 /// The result of a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct ApplyOutcome {
     /// The answer to the caller.
     pub answer: Bytes,
     /// Events for everybody who watches the shard, on any replica.
     pub events: Vec<Bytes>,
 }
 
-impl Outcome {
+impl ApplyOutcome {
     /// Adds an event.
     #[must_use]
     pub fn with_event(mut self, event: impl Into<Bytes>) -> Self {
@@ -221,7 +235,7 @@ impl Outcome {
 
 macro_rules! answers {
     ($($answer:ty),*) => {
-        $(impl From<$answer> for Outcome {
+        $(impl From<$answer> for ApplyOutcome {
             /// Returns an answer without events.
             fn from(answer: $answer) -> Self {
                 Self { answer: answer.into(), events: Vec::new() }
@@ -232,11 +246,11 @@ macro_rules! answers {
 
 answers!(Bytes, Vec<u8>, String, &'static [u8], &'static str);
 
-/// What the leader tells [`Apply::alarm`].
+/// What the leader tells [`RowMachine::alarm`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lead {
+pub struct LeaderTime {
     /// The current time.
-    pub now: Time,
+    pub now: ShardTime,
     /// The elapsed time since which the shard has been serving: this replica became the leader then, or a stall of its
     /// disks or its process ended. Before that, clients may have been unable to renew their leases. To give them time
     /// for it, let no lease end in the first second or more after `since`.
@@ -245,8 +259,8 @@ pub struct Lead {
 
 /// A command to be proposed later.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Alarm {
-    /// The elapsed time at which to propose the command. For a date, use [`Time::elapsed_at`]. If the clock is set
+pub struct ScheduledCommand {
+    /// The elapsed time at which to propose the command. For a date, use [`ShardTime::elapsed_at`]. If the clock is set
     /// in the meantime, the machine is asked again.
     pub at: Millis,
     /// The command.

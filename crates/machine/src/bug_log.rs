@@ -19,8 +19,8 @@ mod tests;
 use std::collections::BTreeMap;
 
 use z4_types::{
-    BucketId, CaughtFault, Duration, Fault, Malformed, Millis, Reader, TaskId, Time, cut, put_len,
-    put_long_text, put_u32, put_u64, put_u128,
+    BucketId, ByteReader, CaughtFault, DurationMs, MalformedBytes, Millis, ReplicaFault, ShardTime, TaskId,
+    cut, put_len, put_long_text, put_u32, put_u64, put_u128,
 };
 
 /// The key of the row. It is above those of all state machines.
@@ -32,11 +32,11 @@ const COMMAND_FAILURES_MAX: u32 = 3;
 /// Once this many sibling scopes have failed, the next failure quarantines the scope that contains them.
 const SIBLINGS_MAX: usize = 8;
 /// The first quarantine is short, because the failure may depend on a transient state.
-const QUARANTINE_MIN: Duration = Duration::from_secs(30);
+const QUARANTINE_MIN: DurationMs = DurationMs::from_secs(30);
 /// The longest is eight minutes, which is how long work can stay suspended after an upgrade has fixed the bug.
 const DOUBLINGS_MAX: u32 = 4;
 /// A failure counts as a repeat if the last one is at most this old. That is longer than any quarantine.
-const REPEAT_WINDOW: Duration = Duration::from_secs(15 * 60);
+const REPEAT_WINDOW: DurationMs = DurationMs::from_secs(15 * 60);
 
 /// Beyond this many records, those without a quarantine are dropped, oldest first.
 const HISTORY_MAX: usize = 64;
@@ -97,7 +97,7 @@ pub struct BugRecord {
     /// Its `file:line`. Empty if that is not known.
     pub location: String,
     /// When it has failed.
-    pub at: Time,
+    pub at: ShardTime,
     /// How often the scope has failed in a row.
     pub failures: u32,
     /// The elapsed time at which the quarantine ends. 0 if there was none.
@@ -149,10 +149,10 @@ impl WorkScope {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let kind = reader.u8("scope kind")?;
         let value = reader.u128("scope")?;
-        let bucket = |number: u32| BucketId::new(number as u16).ok_or(Malformed("bucket"));
+        let bucket = |number: u32| BucketId::new(number as u16).ok_or(MalformedBytes("bucket"));
         Ok(match kind {
             1 => Self::Task(TaskId(value)),
             2 => Self::Queue(value as u32),
@@ -163,14 +163,14 @@ impl WorkScope {
             7 => Self::CommandClass(value as u64),
             8 => Self::TaskDependents(TaskId(value), bucket(reader.u32("bucket")?)?),
             9 => Self::QueueDependents(value as u32, bucket(reader.u32("bucket")?)?),
-            _ => return Err(Malformed("scope kind")),
+            _ => return Err(MalformedBytes("scope kind")),
         })
     }
 }
 
 impl BugLog {
     /// Records a failure, and quarantines its scope or a wider one if that is called for.
-    pub fn record(&mut self, mut culprit: FailedWork, failure: &CaughtFault, now: Time) {
+    pub fn record(&mut self, mut culprit: FailedWork, failure: &CaughtFault, now: ShardTime) {
         let is_recent = |record: &BugRecord| now.elapsed < record.at.elapsed + REPEAT_WINDOW;
 
         if let Some(wider) = culprit.scope.wider() {
@@ -188,7 +188,7 @@ impl BugLog {
         let threshold =
             if matches!(culprit.scope, WorkScope::Command { .. }) { COMMAND_FAILURES_MAX } else { 1 };
         let until = match failures.checked_sub(threshold) {
-            Some(repeats) => now.elapsed + Duration(QUARANTINE_MIN.0 << repeats.min(DOUBLINGS_MAX)),
+            Some(repeats) => now.elapsed + DurationMs(QUARANTINE_MIN.0 << repeats.min(DOUBLINGS_MAX)),
             None => Millis(0),
         };
 
@@ -256,11 +256,11 @@ impl BugLog {
     ///
     /// # Errors
     /// If the bytes are not a bug log.
-    pub fn decode(row: Option<&[u8]>) -> Result<Self, Fault> {
+    pub fn decode(row: Option<&[u8]>) -> Result<Self, ReplicaFault> {
         let mut log = Self::default();
-        let Some(mut reader) = row.map(Reader::new) else { return Ok(log) };
+        let Some(mut reader) = row.map(ByteReader::new) else { return Ok(log) };
         if reader.u8("bug log version")? != ROW_VERSION {
-            return Err(Malformed("bug log version").into());
+            return Err(MalformedBytes("bug log version").into());
         }
 
         for _ in 0..reader.u32("remedies")? {
@@ -276,7 +276,7 @@ impl BugLog {
                 },
                 message: reader.long_text("message")?.to_owned(),
                 location: reader.long_text("location")?.to_owned(),
-                at: Time {
+                at: ShardTime {
                     wall: Millis(reader.u64("wall time")?),
                     elapsed: Millis(reader.u64("elapsed time")?),
                 },

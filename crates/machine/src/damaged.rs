@@ -3,18 +3,18 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use z4_types::Fault;
+use z4_types::ReplicaFault;
 
-use crate::{MemoryStore, Read, Store, Visit};
+use crate::{MemoryStore, RowReader, RowStore, RowVisitor};
 
 /// A visit of all rows reads about this many bytes at a time.
 const PAGE_BYTES: usize = 256 << 10;
 
 /// Is called with the rows, and with the key and the value of one of them.
-pub type Mend<'m> = dyn FnMut(&mut dyn DamagedRows, &[u8], &[u8]) -> Result<(), Fault> + 'm;
+pub type RowRepairFn<'m> = dyn FnMut(&mut dyn DamagedRows, &[u8], &[u8]) -> Result<(), ReplicaFault> + 'm;
 
 /// What is left of the rows of a shard. Reads do not fail at the damage, and an insert is the same as a put.
-pub trait DamagedRows: Store {
+pub trait DamagedRows: RowStore {
     /// Returns the ranges of keys that contain all doubtful rows.
     fn gaps(&self) -> &[Range<Vec<u8>>];
 
@@ -36,7 +36,7 @@ impl dyn DamagedRows + '_ {
     ///
     /// # Errors
     /// If storage or `visit` fails.
-    pub fn each(&mut self, prefix: &[u8], visit: &mut Mend<'_>) -> Result<(), Fault> {
+    pub fn each(&mut self, prefix: &[u8], visit: &mut RowRepairFn<'_>) -> Result<(), ReplicaFault> {
         let mut from = prefix.to_vec();
         loop {
             let mut page = Vec::new();
@@ -64,7 +64,7 @@ impl dyn DamagedRows + '_ {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn clear(&mut self, prefix: &[u8]) -> Result<(), Fault> {
+    pub fn clear(&mut self, prefix: &[u8]) -> Result<(), ReplicaFault> {
         self.each(prefix, &mut |rows, key, _| {
             rows.delete(key);
             Ok(())
@@ -74,13 +74,13 @@ impl dyn DamagedRows + '_ {
 
 /// Rows in memory with one gap, for tests.
 #[derive(Debug)]
-pub struct WithGap {
+pub struct StoreWithGap {
     /// What is left.
     pub rows: MemoryStore,
     gap: Range<Vec<u8>>,
 }
 
-impl WithGap {
+impl StoreWithGap {
     /// Copies `rows`, but takes those in `gap` from `older`.
     #[must_use]
     pub fn new(rows: &MemoryStore, gap: Range<Vec<u8>>, older: &MemoryStore) -> Self {
@@ -93,21 +93,21 @@ impl WithGap {
     }
 }
 
-impl Read for WithGap {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for StoreWithGap {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.rows.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.rows.get_many(keys, found)
     }
 }
 
-impl Store for WithGap {
+impl RowStore for StoreWithGap {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.rows.put(key, value);
     }
@@ -123,7 +123,7 @@ impl Store for WithGap {
     }
 }
 
-impl DamagedRows for WithGap {
+impl DamagedRows for StoreWithGap {
     fn gaps(&self) -> &[Range<Vec<u8>>] {
         std::slice::from_ref(&self.gap)
     }

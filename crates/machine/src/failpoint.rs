@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use z4_types::Fault;
+use z4_types::ReplicaFault;
 
 static IS_PROCESS_ARMED: AtomicBool = AtomicBool::new(false);
 
@@ -37,18 +37,18 @@ pub fn arm_thread(is_armed: bool) {
 /// If it fires as a panic.
 #[inline]
 #[track_caller]
-pub fn reach<'s>(site: &str, subject: impl FnOnce() -> &'s [u8]) -> Result<(), Fault> {
+pub fn reach<'s>(site: &str, subject: impl FnOnce() -> &'s [u8]) -> Result<(), ReplicaFault> {
     if IS_PROCESS_ARMED.load(Relaxed) || IS_THREAD_ARMED.get() { fire(site, subject()) } else { Ok(()) }
 }
 
 #[cold]
 #[track_caller]
-fn fire(site: &str, subject: &[u8]) -> Result<(), Fault> {
+fn fire(site: &str, subject: &[u8]) -> Result<(), ReplicaFault> {
     // The messages quote the subject, as real ones may, so that tests can look for it in bug reports.
     let subject = String::from_utf8_lossy(subject);
     assert!(!subject.contains(&format!("failpoint.{site}.panic")), "injected by {subject:?}");
     if subject.contains(&format!("failpoint.{site}.check")) {
-        return Err(Fault::corrupt(format!("injected by {subject:?}")));
+        return Err(ReplicaFault::corrupt(format!("injected by {subject:?}")));
     }
     Ok(())
 }

@@ -4,24 +4,25 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
-use z4_types::{Index, Time};
+use z4_types::{Index, ShardTime};
 
-use crate::apply::{Alarm, At, Lead, Outcome, StreamQuery};
+use crate::apply::{ApplyOutcome, LeaderTime, LogPosition, ScheduledCommand, StreamQuery};
 
 /// A state machine with its own files. `examples/ledger` is a complete one.
 ///
-/// Think of the time between two calls of [`Files::sync`] as one transaction. Commands change the state, and need not
-/// wait for the disk, because z4 has them in its log. `sync` commits the transaction together with an index. After a
-/// crash, [`Files::open`] returns to the last commit and tells its index. z4 then runs the later commands again.
+/// Think of the time between two calls of [`FileMachine::sync`] as one transaction. Commands change the state, and need
+/// not wait for the disk, because z4 has them in its log. `sync` commits the transaction together with an index. After
+/// a crash, [`FileMachine::open`] returns to the last commit and tells its index. z4 then runs the later commands
+/// again.
 ///
 /// ```text
 /// open → 0   apply a, b   sync(7)   apply c   (crash)   open → 7   apply c, d   sync(12)   …
 /// ```
 /// The methods run on a thread that other shards do not need, so they may block. An error or a panic stops this
 /// replica, except in `query` and in the stream that `save` returns.
-pub trait Files: Send + 'static {
-    /// Opens the files in `dir`, and returns the index of the last complete [`Files::sync`], or `Index(0)` if there was
-    /// none. **Changes after that sync must be discarded**, or they would be made twice.
+pub trait FileMachine: Send + 'static {
+    /// Opens the files in `dir`, and returns the index of the last complete [`FileMachine::sync`], or `Index(0)` if
+    /// there was none. **Changes after that sync must be discarded**, or they would be made twice.
     ///
     /// This is called once, before any other method. The directory exists and belongs to this replica alone. z4
     /// deletes it when the replica leaves the host.
@@ -30,16 +31,16 @@ pub trait Files: Send + 'static {
     /// If the files cannot be read or are damaged.
     fn open(&mut self, dir: &Path) -> io::Result<Index>;
 
-    /// Runs a command, as [`crate::Apply::apply`] does.
+    /// Runs a command, as [`crate::RowMachine::apply`] does.
     ///
     /// # Errors
     /// Only if storage fails. A command that makes no sense must get an answer instead.
-    fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome>;
+    fn apply(&mut self, at: &LogPosition, command: &Bytes) -> io::Result<ApplyOutcome>;
 
     /// Checks whether `command` may be proposed.
     ///
     /// # Errors
-    /// See [`Apply::check`](crate::Apply::check).
+    /// See [`RowMachine::check`](crate::RowMachine::check).
     fn check(_command: &Bytes) -> Result<(), String>
     where
         Self: Sized,
@@ -48,7 +49,7 @@ pub trait Files: Send + 'static {
     }
 
     /// Returns the newest version of the machine that this build can run. See
-    /// [`Apply::version`](crate::Apply::version).
+    /// [`RowMachine::version`](crate::RowMachine::version).
     fn version() -> u32
     where
         Self: Sized,
@@ -56,7 +57,7 @@ pub trait Files: Send + 'static {
         1
     }
 
-    /// Returns the version that has introduced `command`. See [`Apply::since`](crate::Apply::since).
+    /// Returns the version that has introduced `command`. See [`RowMachine::since`](crate::RowMachine::since).
     fn since(_command: &Bytes) -> u32
     where
         Self: Sized,
@@ -68,11 +69,11 @@ pub trait Files: Send + 'static {
     ///
     /// # Errors
     /// If storage fails. The caller gets the error.
-    fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes>;
+    fn query(&self, now: ShardTime, question: &Bytes) -> io::Result<Bytes>;
 
-    /// Returns a function that answers with a stream, as [`crate::Apply::stream_query`] does. It should ignore the
+    /// Returns a function that answers with a stream, as [`crate::RowMachine::stream_query`] does. It should ignore the
     /// rows. Give it something that later commands do not change, such as a snapshot of your database.
-    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, _now: ShardTime, _question: &Bytes) -> Option<StreamQuery> {
         None
     }
 
@@ -91,7 +92,7 @@ pub trait Files: Send + 'static {
     /// If storage fails.
     fn save(&mut self) -> io::Result<Box<dyn io::Read + Send>>;
 
-    /// Fills the machine with what [`Files::save`] returned on another host. The machine has just opened an empty
+    /// Fills the machine with what [`FileMachine::save`] returned on another host. The machine has just opened an empty
     /// directory, and `sync` is called next. After a crash in between, all of this starts again.
     ///
     /// # Errors
@@ -104,9 +105,9 @@ pub trait Files: Send + 'static {
         0
     }
 
-    /// Returns the next command that the machine itself wants to run, as [`crate::Apply::alarm`] does. These commands
-    /// run at least 100 ms apart.
-    fn alarm(&self, _lead: &Lead) -> Option<Alarm> {
+    /// Returns the next command that the machine itself wants to run, as [`crate::RowMachine::alarm`] does. These
+    /// commands run at least 100 ms apart.
+    fn alarm(&self, _lead: &LeaderTime) -> Option<ScheduledCommand> {
         None
     }
 }

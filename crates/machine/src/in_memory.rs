@@ -3,10 +3,10 @@
 //! Some state is easiest to write as an ordinary Rust value: a map of locks, a tree, a queue. But a value in memory is
 //! lost when the process ends, so it must be saved. Saving all of it after each command would be far too slow.
 //!
-//! [`InMemory`] does what many databases do. It keeps two things in rows: the value as it was last saved, and the
-//! commands since then. After a restart it loads the saved value and runs the commands again. When the commands take
-//! more bytes than the saved value, it saves the value again and deletes them. So each byte of a command costs about
-//! one more byte of saving, however large the value is.
+//! [`InMemoryMachine`] does what many databases do. It keeps two things in rows: the value as it was last saved, and
+//! the commands since then. After a restart it loads the saved value and runs the commands again. When the commands
+//! take more bytes than the saved value, it saves the value again and deletes them. So each byte of a command costs
+//! about one more byte of saving, however large the value is.
 //!
 //! ```text
 //! rows:  "s" 0, "s" 1, …  the saved value, in pieces        "c" 812 0, "c" 812 1, "c" 813 0, …  the commands since, by entry
@@ -24,10 +24,10 @@
 use std::io;
 
 use bytes::Bytes;
-use z4_types::{Duration, Fault, Index, Kind, Millis, Time};
+use z4_types::{DurationMs, ErrorKind, Index, Millis, ReplicaFault, ShardTime};
 
-use crate::apply::{Alarm, Apply, At, Lead, Outcome, StreamQuery};
-use crate::rows::{Read, Store};
+use crate::apply::{ApplyOutcome, LeaderTime, LogPosition, RowMachine, ScheduledCommand, StreamQuery};
+use crate::rows::{RowReader, RowStore};
 
 const SAVED: u8 = b's';
 const COMMAND: u8 = b'c';
@@ -39,17 +39,17 @@ const COMMANDS_BYTES_MIN: usize = 64 << 10;
 /// A value of at most this many bytes is saved after every entry.
 const SMALL_BYTES: usize = 4 << 10;
 /// Any value is saved after an entry that comes this long after the oldest command in the rows.
-const COMMANDS_AGE_MAX: Duration = Duration(60_000);
+const COMMANDS_AGE_MAX: DurationMs = DurationMs(60_000);
 
-/// A state machine that is a plain value. It can be written to a stream and read back. See [`InMemory`].
-pub trait Value: Send + 'static {
-    /// Runs a command, as [`Apply::apply`] does. After a restart the last commands run again.
-    fn apply(&mut self, at: &At, command: &Bytes) -> Outcome;
+/// A state machine that is a plain value. It can be written to a stream and read back. See [`InMemoryMachine`].
+pub trait ValueMachine: Send + 'static {
+    /// Runs a command, as [`RowMachine::apply`] does. After a restart the last commands run again.
+    fn apply(&mut self, at: &LogPosition, command: &Bytes) -> ApplyOutcome;
 
     /// Checks whether `command` may be proposed.
     ///
     /// # Errors
-    /// See [`Apply::check`].
+    /// See [`RowMachine::check`].
     fn check(_command: &Bytes) -> Result<(), String>
     where
         Self: Sized,
@@ -57,7 +57,7 @@ pub trait Value: Send + 'static {
         Ok(())
     }
 
-    /// Returns the newest version of the machine that this build can run. See [`Apply::version`].
+    /// Returns the newest version of the machine that this build can run. See [`RowMachine::version`].
     fn version() -> u32
     where
         Self: Sized,
@@ -65,7 +65,7 @@ pub trait Value: Send + 'static {
         1
     }
 
-    /// Returns the version that has introduced `command`. See [`Apply::since`].
+    /// Returns the version that has introduced `command`. See [`RowMachine::since`].
     fn since(_command: &Bytes) -> u32
     where
         Self: Sized,
@@ -74,11 +74,11 @@ pub trait Value: Send + 'static {
     }
 
     /// Answers a question.
-    fn query(&self, now: Time, question: &Bytes) -> Bytes;
+    fn query(&self, now: ShardTime, question: &Bytes) -> Bytes;
 
-    /// Returns a function that answers with a stream, as [`crate::Apply::stream_query`] does. It should ignore the
+    /// Returns a function that answers with a stream, as [`crate::RowMachine::stream_query`] does. It should ignore the
     /// rows. Give it a copy of what it needs, such as an `Arc` that later commands do not change.
-    fn stream_query(&self, _now: Time, _question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, _now: ShardTime, _question: &Bytes) -> Option<StreamQuery> {
         None
     }
 
@@ -89,34 +89,34 @@ pub trait Value: Send + 'static {
     /// Pass on the errors of the stream.
     fn save(&self, to: &mut dyn io::Write) -> io::Result<()>;
 
-    /// Fills a new value with what [`Value::save`] wrote.
+    /// Fills a new value with what [`ValueMachine::save`] wrote.
     ///
     /// # Errors
     /// Pass on the errors of the stream, and return one if the bytes make no sense. The replica stops.
     fn load(&mut self, from: &mut dyn io::Read) -> io::Result<()>;
 
-    /// Returns the next command that the machine itself wants to run, as [`Apply::alarm`] does.
-    fn alarm(&self, _lead: &Lead) -> Option<Alarm> {
+    /// Returns the next command that the machine itself wants to run, as [`RowMachine::alarm`] does.
+    fn alarm(&self, _lead: &LeaderTime) -> Option<ScheduledCommand> {
         None
     }
 }
 
-/// Turns a [`Value`] into a state machine, and saves it.
+/// Turns a [`ValueMachine`] into a state machine, and saves it.
 ///
 /// ```
 /// # use std::io;
 /// # use bytes::Bytes;
-/// # use z4_machine::{Apply, At, InMemory, MemoryStore, Outcome, Time, Value};
+/// # use z4_machine::{RowMachine, LogPosition, InMemoryMachine, MemoryStore, ApplyOutcome, ShardTime, ValueMachine};
 /// /// Counts the commands.
 /// #[derive(Default)]
 /// struct Count(u64);
 ///
-/// impl Value for Count {
-///     fn apply(&mut self, _: &At, _: &Bytes) -> Outcome {
+/// impl ValueMachine for Count {
+///     fn apply(&mut self, _: &LogPosition, _: &Bytes) -> ApplyOutcome {
 ///         self.0 += 1;
 ///         self.0.to_string().into()
 ///     }
-///     fn query(&self, _: Time, _: &Bytes) -> Bytes {
+///     fn query(&self, _: ShardTime, _: &Bytes) -> Bytes {
 ///         self.0.to_string().into()
 ///     }
 ///     fn save(&self, to: &mut dyn io::Write) -> io::Result<()> {
@@ -130,13 +130,13 @@ pub trait Value: Send + 'static {
 ///     }
 /// }
 ///
-/// let (mut rows, mut machine) = (MemoryStore::new(), InMemory::new(Count::default));
-/// machine.apply(&mut rows, &At::default(), &"one".into()).expect("works");
-/// let mut restarted = InMemory::new(Count::default);
+/// let (mut rows, mut machine) = (MemoryStore::new(), InMemoryMachine::new(Count::default));
+/// machine.apply(&mut rows, &LogPosition::default(), &"one".into()).expect("works");
+/// let mut restarted = InMemoryMachine::new(Count::default);
 /// restarted.reload(&rows).expect("works");
-/// assert_eq!(restarted.apply(&mut rows, &At::default(), &"two".into()).expect("works").answer, "2");
+/// assert_eq!(restarted.apply(&mut rows, &LogPosition::default(), &"two".into()).expect("works").answer, "2");
 /// ```
-pub struct InMemory<V, N> {
+pub struct InMemoryMachine<V, N> {
     new: N,
     value: V,
     /// How many rows the saved value has.
@@ -149,7 +149,7 @@ pub struct InMemory<V, N> {
     oldest: Option<Millis>,
 }
 
-impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
+impl<V: ValueMachine, N: Fn() -> V + Send + 'static> InMemoryMachine<V, N> {
     /// Returns a state machine. `new` makes an empty value.
     pub fn new(new: N) -> Self {
         Self {
@@ -163,7 +163,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
         }
     }
 
-    fn remember(&mut self, rows: &mut dyn Store, at: &At, command: &[u8]) {
+    fn remember(&mut self, rows: &mut dyn RowStore, at: &LogPosition, command: &[u8]) {
         let number = match self.commands.last() {
             Some((index, number)) if *index == at.index => number + 1,
             _ => 0,
@@ -176,7 +176,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
         self.commands_bytes += row.len();
     }
 
-    fn save(&mut self, rows: &mut dyn Store) -> Result<(), Fault> {
+    fn save(&mut self, rows: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         // All replicas save at the same command. If a long save counted as a hang, they would all stop. But a small
         // value has no reason to take long, so then another replica should take over.
         if self.saved_bytes + self.commands_bytes > PIECE_BYTES {
@@ -184,8 +184,8 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
         }
         let mut pieces = Pieces { rows, piece: Vec::with_capacity(PIECE_BYTES), count: 0, bytes: 0 };
         let saved = self.value.save(&mut pieces);
-        saved.map_err(|error| Fault {
-            kind: Kind::Internal,
+        saved.map_err(|error| ReplicaFault {
+            kind: ErrorKind::Internal,
             what: format!("a state machine could not be saved: {error}"),
         })?;
         if !pieces.piece.is_empty() {
@@ -201,7 +201,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> InMemory<V, N> {
     }
 }
 
-impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
+impl<V: ValueMachine, N: Fn() -> V + Send + 'static> RowMachine for InMemoryMachine<V, N> {
     fn check(command: &Bytes) -> Result<(), String> {
         V::check(command)
     }
@@ -214,7 +214,12 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
         V::since(command)
     }
 
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let outcome = self.value.apply(at, command);
         self.remember(rows, at, command);
         if self.commands_bytes > self.saved_bytes.max(COMMANDS_BYTES_MIN) {
@@ -223,21 +228,21 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
         Ok(outcome)
     }
 
-    fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
+    fn end_entry(&mut self, rows: &mut dyn RowStore, at: &LogPosition) -> Result<(), ReplicaFault> {
         let is_due =
             |oldest| self.saved_bytes <= SMALL_BYTES || at.time.elapsed.since(oldest) >= COMMANDS_AGE_MAX;
         if self.oldest.is_some_and(is_due) { self.save(rows) } else { Ok(()) }
     }
 
-    fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(self.value.query(now, question))
     }
 
-    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, now: ShardTime, question: &Bytes) -> Option<StreamQuery> {
         self.value.stream_query(now, question)
     }
 
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         self.value = (self.new)();
         (self.pieces, self.saved_bytes, self.commands_bytes, self.oldest) = (0, 0, 0, None);
         self.commands.clear();
@@ -249,7 +254,7 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
         if self.pieces > 0 {
             let loaded = self.value.load(&mut Saved { rows, next: 0, piece: Vec::new(), at: 0 });
             loaded.map_err(|error| {
-                Fault::corrupt(format!("a saved state machine cannot be loaded: {error}"))
+                ReplicaFault::corrupt(format!("a saved state machine cannot be loaded: {error}"))
             })?;
         }
         let mut malformed = false;
@@ -264,10 +269,14 @@ impl<V: Value, N: Fn() -> V + Send + 'static> Apply for InMemory<V, N> {
             self.commands_bytes += row.len();
             true
         })?;
-        if malformed { Err(Fault::corrupt("a command of a state machine cannot be read")) } else { Ok(()) }
+        if malformed {
+            Err(ReplicaFault::corrupt("a command of a state machine cannot be read"))
+        } else {
+            Ok(())
+        }
     }
 
-    fn alarm(&self, _: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(&self, _: &dyn RowReader, lead: &LeaderTime) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         Ok(self.value.alarm(lead))
     }
 }
@@ -286,14 +295,14 @@ fn command_key(index: Index, number: u32) -> [u8; 13] {
 }
 
 /// Returns the place of a command in the log, its number within its entry, and its bytes.
-fn read_command<'r>(key: &[u8], mut row: &'r [u8]) -> Option<(At, u32, &'r [u8])> {
+fn read_command<'r>(key: &[u8], mut row: &'r [u8]) -> Option<(LogPosition, u32, &'r [u8])> {
     let number = u32::from_be_bytes(key.get(9..)?.try_into().ok()?);
-    Some((At::take(&mut row, false)?, number, row))
+    Some((LogPosition::take(&mut row, false)?, number, row))
 }
 
 /// A stream that is written to rows.
 struct Pieces<'a> {
-    rows: &'a mut dyn Store,
+    rows: &'a mut dyn RowStore,
     /// The bytes that are not written to a row yet. Invariant: fewer than a full row has.
     piece: Vec<u8>,
     count: u32,
@@ -328,7 +337,7 @@ impl io::Write for Pieces<'_> {
 
 /// A stream that is read from rows, one at a time.
 struct Saved<'a> {
-    rows: &'a dyn Read,
+    rows: &'a dyn RowReader,
     next: u32,
     piece: Vec<u8>,
     at: usize,
@@ -358,14 +367,14 @@ mod tests {
     #[derive(Default)]
     struct Words(String);
 
-    impl Value for Words {
-        fn apply(&mut self, at: &At, command: &Bytes) -> Outcome {
+    impl ValueMachine for Words {
+        fn apply(&mut self, at: &LogPosition, command: &Bytes) -> ApplyOutcome {
             self.0.push_str(std::str::from_utf8(command).expect("a word"));
             self.0.push_str(&format!("{at:?} "));
-            Outcome::from(self.0.len().to_string())
+            ApplyOutcome::from(self.0.len().to_string())
         }
 
-        fn query(&self, _: Time, _: &Bytes) -> Bytes {
+        fn query(&self, _: ShardTime, _: &Bytes) -> Bytes {
             self.0.clone().into()
         }
 
@@ -378,17 +387,17 @@ mod tests {
         }
     }
 
-    fn machine() -> InMemory<Words, impl Fn() -> Words> {
-        InMemory::new(Words::default)
+    fn machine() -> InMemoryMachine<Words, impl Fn() -> Words> {
+        InMemoryMachine::new(Words::default)
     }
 
-    fn at(index: u64) -> At {
-        At {
+    fn at(index: u64) -> LogPosition {
+        LogPosition {
             index: Index(index),
-            time: Time::new(Millis(index * 10), -3),
+            time: ShardTime::new(Millis(index * 10), -3),
             floor: index / 7,
             version: 2,
-            ..At::default()
+            ..LogPosition::default()
         }
     }
 
@@ -419,21 +428,26 @@ mod tests {
     /// Rows that note whether a call has asked for more time.
     struct Timed(MemoryStore, bool);
 
-    impl Read for Timed {
-        fn get(&self, key: &[u8]) -> Result<Option<std::borrow::Cow<'_, [u8]>>, Fault> {
+    impl RowReader for Timed {
+        fn get(&self, key: &[u8]) -> Result<Option<std::borrow::Cow<'_, [u8]>>, ReplicaFault> {
             self.0.get(key)
         }
 
-        fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut crate::Visit<'_>) -> Result<(), Fault> {
+        fn scan(
+            &self,
+            from: &[u8],
+            to: Option<&[u8]>,
+            visit: &mut crate::RowVisitor<'_>,
+        ) -> Result<(), ReplicaFault> {
             self.0.scan(from, to, visit)
         }
 
-        fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+        fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
             self.0.get_many(keys, found)
         }
     }
 
-    impl Store for Timed {
+    impl RowStore for Timed {
         fn insert(&mut self, key: &[u8], value: &[u8]) {
             self.0.insert(key, value);
         }
@@ -467,7 +481,7 @@ mod tests {
             let mut rows = MemoryStore::new();
             rows.put(key, row);
             let fault = machine().reload(&rows).expect_err("is refused");
-            assert_eq!(fault.kind, Kind::Corrupt, "{fault}");
+            assert_eq!(fault.kind, ErrorKind::Corrupt, "{fault}");
         }
     }
 }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use z4_types::Fault;
+use z4_types::ReplicaFault;
 
-use crate::rows::{Read, Store, Visit};
+use crate::rows::{RowReader, RowStore, RowVisitor};
 
 /// Rows in a tree in memory. It never fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,12 +26,12 @@ impl MemoryStore {
     }
 }
 
-impl Read for MemoryStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for MemoryStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         Ok(self.0.get(key).map(|value| Cow::Borrowed(value.as_slice())))
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         if to.is_none_or(|to| from < to) {
             let to = to.map_or(Bound::Unbounded, Bound::Excluded);
             let mut rows = self.0.range::<[u8], _>((Bound::Included(from), to));
@@ -40,7 +40,7 @@ impl Read for MemoryStore {
         Ok(())
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         for (position, key) in keys.iter().enumerate() {
             if let Some(value) = self.0.get(*key) {
                 found(position, value);
@@ -50,7 +50,7 @@ impl Read for MemoryStore {
     }
 }
 
-impl Store for MemoryStore {
+impl RowStore for MemoryStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         let before = self.0.insert(key.to_vec(), value.to_vec());
         assert!(before.is_none(), "insert() of a key that exists: use put()");

@@ -2,35 +2,36 @@
 
 use std::borrow::Cow;
 
-use z4_types::Fault;
+use z4_types::ReplicaFault;
 
 /// Visits one row. Returns false to end the scan.
-pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
+pub type RowVisitor<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
 
 /// Reads rows. All reads see the same state.
-pub trait Read {
+pub trait RowReader {
     /// Returns the value of `key`.
     ///
     /// # Errors
     /// If storage fails.
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault>;
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault>;
 
     /// Visits the rows with `from <= key < to` in the order of their keys, until `visit` returns false. Without `to`,
     /// it goes on to the last row. Rows are read one at a time, so a range can be larger than memory.
     ///
     /// # Errors
     /// If storage fails.
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault>;
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault>;
 
     /// Calls `found(position, value)` for each of the `keys` that exists. The keys must be sorted. This is much faster
     /// than single gets if the keys are close to each other.
     ///
     /// # Errors
     /// If storage fails.
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault>;
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault>;
 
     /// Returns whether reads have had to wait for the disk lately. Then it pays to read rows early with
-    /// [`Read::get_many`], which waits for all of them at once. Replicas differ in this, so no result may depend on it.
+    /// [`RowReader::get_many`], which waits for all of them at once. Replicas differ in this, so no result may depend
+    /// on it.
     #[doc(hidden)]
     fn is_cold(&self) -> bool {
         false
@@ -40,7 +41,7 @@ pub trait Read {
     #[doc(hidden)]
     fn prepare_scans(&self, _starts: &[&[u8]]) {}
 
-    /// Like [`Read::get_many`], but only to warm the caches. It ignores errors, and does not count as work.
+    /// Like [`RowReader::get_many`], but only to warm the caches. It ignores errors, and does not count as work.
     #[doc(hidden)]
     fn read_ahead(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) {
         drop(self.get_many(keys, found));
@@ -54,9 +55,9 @@ pub trait Read {
 }
 
 /// Reads and changes rows. Reads see all earlier changes.
-pub trait Store: Read {
-    /// Adds a row whose key does not exist yet. The caller must be sure of that. It is cheaper than [`Store::put`]: if
-    /// the row is deleted soon, it never reaches the disk.
+pub trait RowStore: RowReader {
+    /// Adds a row whose key does not exist yet. The caller must be sure of that. It is cheaper than [`RowStore::put`]:
+    /// if the row is deleted soon, it never reaches the disk.
     fn insert(&mut self, key: &[u8], value: &[u8]);
 
     /// Adds or replaces a row.
@@ -70,9 +71,9 @@ pub trait Store: Read {
     fn expect_long_call(&mut self) {}
 }
 
-/// Reads with visitors that can fail. These cannot be methods of [`Read`], which must work as a trait object.
-pub trait ReadExt: Read {
-    /// Like [`Read::scan`], but also stops at the first error from `visit`.
+/// Reads with visitors that can fail. These cannot be methods of [`RowReader`], which must work as a trait object.
+pub trait ReadExt: RowReader {
+    /// Like [`RowReader::scan`], but also stops at the first error from `visit`.
     ///
     /// # Errors
     /// If storage or `visit` fails.
@@ -81,8 +82,8 @@ pub trait ReadExt: Read {
         &self,
         from: &[u8],
         to: &[u8],
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
-    ) -> Result<(), Fault> {
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, ReplicaFault>,
+    ) -> Result<(), ReplicaFault> {
         let mut result = Ok(());
         self.scan(from, Some(to), &mut |key, value| {
             visit(key, value).unwrap_or_else(|fault| {
@@ -93,7 +94,7 @@ pub trait ReadExt: Read {
         result
     }
 
-    /// Like [`Read::get_many`], but skips the remaining rows after an error from `found`.
+    /// Like [`RowReader::get_many`], but skips the remaining rows after an error from `found`.
     ///
     /// # Errors
     /// If storage or `found` fails.
@@ -101,8 +102,8 @@ pub trait ReadExt: Read {
     fn try_get_many(
         &self,
         keys: &[&[u8]],
-        mut found: impl FnMut(usize, &[u8]) -> Result<(), Fault>,
-    ) -> Result<(), Fault> {
+        mut found: impl FnMut(usize, &[u8]) -> Result<(), ReplicaFault>,
+    ) -> Result<(), ReplicaFault> {
         let mut result = Ok(());
         self.get_many(keys, &mut |position, value| {
             if result.is_ok() {
@@ -113,4 +114,4 @@ pub trait ReadExt: Read {
     }
 }
 
-impl<T: Read + ?Sized> ReadExt for T {}
+impl<T: RowReader + ?Sized> ReadExt for T {}

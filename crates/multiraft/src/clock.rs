@@ -16,7 +16,7 @@
 //!
 //! A host that has just started, or was alone for a while, has only its own clock. It can win an election before it
 //! learns that this clock is wrong. So a new leader proposes nothing until other clocks confirm its time
-//! ([`Confirmation`]).
+//! ([`ClockConfirmation`]).
 //!
 //! [`ShardClock`] measures the elapsed time of a shard. While the replica follows the log or leads, it uses the
 //! monotonic clock, so it notices when the wall clock is set. After a restart only the wall clock can tell how long
@@ -28,7 +28,7 @@
 //! - Asking other hosts for their clocks: `z4-host`. What happens to tasks when a clock is set: `z4-tasks`.
 
 use z4_env::Clock;
-use z4_types::{Millis, Time};
+use z4_types::{Millis, ShardTime};
 
 /// To correct a small difference between clocks, time runs faster or slower by 1 / `SLEW_PARTS`.
 const SLEW_PARTS: u64 = 20;
@@ -156,7 +156,7 @@ fn own_offset(clock: &dyn Clock) -> i128 {
 
 /// Whether a new leader may use the wall time of its host. See the documentation of the module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Confirmation {
+pub(crate) enum ClockConfirmation {
     /// The leader was just elected.
     Wanted,
     /// The leader has been waiting since this monotonic time, nanoseconds.
@@ -165,7 +165,7 @@ pub(crate) enum Confirmation {
     Done,
 }
 
-impl Confirmation {
+impl ClockConfirmation {
     /// Ends the wait if `wall` is confirmed for a shard with this many voters, or if the wait has been long enough.
     pub(crate) fn check(&mut self, wall: &WallClock, voters: usize, mono_ns: u64) {
         let since = match *self {
@@ -190,8 +190,8 @@ pub(crate) struct ShardClock {
 impl ShardClock {
     /// Returns the time of a shard. `last` is the time of its last entry, and `wall` the current wall time. The
     /// elapsed time is never before that of the last entry.
-    pub(crate) fn time(&self, last: Time, wall: Millis, mono_ns: u64) -> Time {
-        let set = |elapsed: Millis| Time { wall, elapsed };
+    pub(crate) fn time(&self, last: ShardTime, wall: Millis, mono_ns: u64) -> ShardTime {
+        let set = |elapsed: Millis| ShardTime { wall, elapsed };
         let by_wall = |ahead_ms: i64| Millis(wall.0.saturating_add_signed(-ahead_ms));
         let Some((elapsed, at_ns)) = self.passed else {
             // Only the wall clock knows how long this host was away, and only if it was not set back.
@@ -200,26 +200,26 @@ impl ShardClock {
         let by_wall = by_wall(self.ahead_ms);
         let passed = Millis(elapsed.0 + mono_ns.saturating_sub(at_ns) / 1_000_000).max(last.elapsed);
         if by_wall.0.abs_diff(passed.0) < STEP_MS {
-            Time::new(by_wall.max(last.elapsed), self.ahead_ms)
+            ShardTime::new(by_wall.max(last.elapsed), self.ahead_ms)
         } else {
             set(passed)
         }
     }
 
     /// Sets the shard's time at the monotonic time `mono_ns`. From then on it follows the monotonic clock.
-    pub(crate) fn hold(&mut self, time: Time, mono_ns: u64) {
+    pub(crate) fn hold(&mut self, time: ShardTime, mono_ns: u64) {
         (self.ahead_ms, self.passed) = (time.ahead_ms(), Some((time.elapsed, mono_ns)));
     }
 
     /// Updates the time while nothing else happens, so that small errors of the monotonic clock do not add up.
-    pub(crate) fn tick(&mut self, last: Time, wall: Millis, mono_ns: u64) {
+    pub(crate) fn tick(&mut self, last: ShardTime, wall: Millis, mono_ns: u64) {
         if self.passed.is_some() {
             self.hold(self.time(last, wall, mono_ns), mono_ns);
         }
     }
 
     /// Updates the time of the shard after an entry with the time `entry` was applied. `wall` is the current wall time.
-    pub(crate) fn applied(&mut self, entry: Time, wall: Millis, mono_ns: u64) {
+    pub(crate) fn applied(&mut self, entry: ShardTime, wall: Millis, mono_ns: u64) {
         self.ahead_ms = entry.ahead_ms();
         // An old entry that is applied again after a restart, or one of a leader with another wall time, does not
         // tell the current time.

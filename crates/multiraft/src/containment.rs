@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
 use z4_store::ShardStore;
-use z4_types::{CaughtFault, Entry, Fault, Kind, Millis, ShardId, Time};
+use z4_types::{CaughtFault, ErrorKind, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 pub(crate) use remedy::Remedy;
 pub use remedy::is_remedy;
@@ -40,31 +40,31 @@ const FAILURES_MAX: usize = 256;
 
 /// A state machine that can leave out the work in which it has failed. Commands are named by their position in the
 /// entry.
-pub trait Containable {
+pub trait BugContainment {
     /// Rebuilds the machine from its rows, including the bug log, while callers and consumers stay. The commands
     /// in `rejected` are left out of the next entry.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), Fault>;
+    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault>;
 
     /// Applies an entry without telling anybody.
     ///
     /// # Errors
     /// As [`crate::StateMachine::apply`].
-    fn dry_run(&mut self, store: &mut ShardStore, entry: &Entry) -> Result<(), Fault>;
+    fn dry_run(&mut self, store: &mut ShardStore, entry: &LogEntry) -> Result<(), ReplicaFault>;
 
     /// Returns the time at which an entry is applied, and its number of commands.
     ///
     /// # Errors
     /// If the entry cannot be read.
-    fn outline(&self, entry: &Entry) -> Result<(Time, u32), Fault>;
+    fn outline(&self, entry: &LogEntry) -> Result<(ShardTime, u32), ReplicaFault>;
 
     /// After a failed dry run, returns the command that was running, if any.
     fn running_command(&self) -> Option<u32>;
 
     /// Returns the smallest work to leave out: what a failed dry run was doing, or else the given command.
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork>;
+    fn culprit(&self, entry: &LogEntry, command: Option<u32>) -> Option<FailedWork>;
 }
 
 /// The bugs that a replica knows of.
@@ -82,7 +82,7 @@ pub struct ShardBugs {
 #[derive(Debug)]
 pub(crate) enum ApplyError {
     /// Storage has failed, or a machine that is not containable.
-    Fault(Fault),
+    Fault(ReplicaFault),
     /// A check has failed or the code has panicked, although the rows could be read.
     Bug(Box<(CaughtFault, EntryDiagnosis)>),
 }
@@ -98,28 +98,28 @@ pub(crate) enum EntryDiagnosis {
     NoRemedy,
 }
 
-impl From<Fault> for ApplyError {
-    fn from(fault: Fault) -> Self {
+impl From<ReplicaFault> for ApplyError {
+    fn from(fault: ReplicaFault) -> Self {
         Self::Fault(fault)
     }
 }
 
 /// Returns whether a fault is a logic error. Checksums guard all stored bytes, and the store remembers their failures.
-pub(crate) fn is_bug(fault: &Fault, store: &ShardStore) -> bool {
-    fault.kind == Kind::Corrupt && !store.is_damaged()
+pub(crate) fn is_bug(fault: &ReplicaFault, store: &ShardStore) -> bool {
+    fault.kind == ErrorKind::Corrupt && !store.is_damaged()
 }
 
 /// Reads the bug log of a shard.
-pub(crate) fn read_bug_log(store: &ShardStore) -> Result<BugLog, Fault> {
+pub(crate) fn read_bug_log(store: &ShardStore) -> Result<BugLog, ReplicaFault> {
     BugLog::decode(store.get(bug_log::KEY)?.as_deref())
 }
 
 /// Prepares the rows and the machine for the entry that `remedy` is for.
 pub(crate) fn enact(
-    machine: &mut dyn Containable,
+    machine: &mut dyn BugContainment,
     store: &mut ShardStore,
     remedy: &Remedy,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     store.put(bug_log::KEY, &remedy.log.encode());
     machine.recover(store, &remedy.rejected)
 }
@@ -130,11 +130,11 @@ pub(crate) fn enact(
 /// If storage fails.
 #[cold]
 pub(crate) fn diagnose(
-    machine: &mut dyn Containable,
+    machine: &mut dyn BugContainment,
     store: &mut ShardStore,
-    entry: &Entry,
+    entry: &LogEntry,
     agreed: Option<&Remedy>,
-) -> Result<EntryDiagnosis, Fault> {
+) -> Result<EntryDiagnosis, ReplicaFault> {
     let mut runs = DryRuns { machine, store, entry };
     let diagnosis = CaughtFault::catch(|| {
         let diagnosis = match agreed {
@@ -153,13 +153,13 @@ pub(crate) fn diagnose(
 }
 
 struct DryRuns<'a> {
-    machine: &'a mut dyn Containable,
+    machine: &'a mut dyn BugContainment,
     store: &'a mut ShardStore,
-    entry: &'a Entry,
+    entry: &'a LogEntry,
 }
 
 impl DryRuns<'_> {
-    fn find_remedy(&mut self) -> Result<EntryDiagnosis, Fault> {
+    fn find_remedy(&mut self) -> Result<EntryDiagnosis, ReplicaFault> {
         let (now, commands) = self.machine.outline(self.entry)?;
         let mut remedy = Remedy::new(self.entry.index, self.store.digest(), read_bug_log(self.store)?);
 
@@ -193,7 +193,7 @@ impl DryRuns<'_> {
 
     /// Returns a command with which the entry begins to fail, or `None` if it fails without any. The machine is left
     /// in that failure.
-    fn bisect(&mut self, remedy: &Remedy, commands: u32) -> Result<Option<u32>, Fault> {
+    fn bisect(&mut self, remedy: &Remedy, commands: u32) -> Result<Option<u32>, ReplicaFault> {
         let mut run_first = |kept| {
             let mut shortened = remedy.clone();
             shortened.rejected.extend(kept..commands);
@@ -215,7 +215,7 @@ impl DryRuns<'_> {
     }
 
     /// Makes one dry run. The rows are rolled back, but the machine is left where it has stopped.
-    fn failure_with(&mut self, remedy: &Remedy) -> Result<Option<CaughtFault>, Fault> {
+    fn failure_with(&mut self, remedy: &Remedy) -> Result<Option<CaughtFault>, ReplicaFault> {
         let savepoint = self.store.savepoint();
         let prepared = CaughtFault::catch(|| enact(self.machine, self.store, remedy));
         let result = prepared.map(|()| CaughtFault::catch(|| self.machine.dry_run(self.store, self.entry)));

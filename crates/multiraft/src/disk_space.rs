@@ -16,14 +16,15 @@
 //! - To leave a level takes more free space than to stay above it: a quarter of the reserve. Otherwise every
 //!   checkpoint could change the level, and with it what callers may do and which host leads.
 //! # Not here
-//! - When the disks are checked: `runner.rs`. What is refused: the state machines decide, according to [`Admission`].
+//! - When the disks are checked: `runner.rs`. What is refused: the state machines decide, according to
+//!   [`WriteAdmission`].
 //! # Caveats
 //! - Other programs can use up the reserve. Then the log and the checkpoints wait until there is space again. Nothing
 //!   is lost.
 
-use z4_env::Space;
+use z4_env::FilesystemSpace;
 
-use crate::machine::Admission;
+use crate::machine::WriteAdmission;
 
 /// There is a warning if the free part of a disk is smaller than the disk divided by this number.
 const NEARLY_PART: u64 = 20;
@@ -33,7 +34,7 @@ const BACK_PERCENT: u64 = 25;
 
 /// How full the disks of a host are. The fuller disk counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fullness {
+pub enum DiskFullness {
     /// There is enough space.
     #[default]
     Ample,
@@ -48,7 +49,7 @@ pub enum Fullness {
 
 /// Space that is reserved for work that frees space, bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reserve {
+pub struct DiskReserve {
     /// Space that is reserved for the log. Free disk space counts, and so does the space in log files that exist
     /// already.
     pub log: u64,
@@ -58,16 +59,16 @@ pub struct Reserve {
 
 /// The file systems of a host. Both can be the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Disks {
+pub struct HostDisks {
     /// The file system with the log.
-    pub log: Space,
+    pub log: FilesystemSpace,
     /// The file system with the database.
-    pub base: Space,
+    pub base: FilesystemSpace,
 }
 
 /// What a host has on its disks and in memory, bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Holding {
+pub struct StorageUsage {
     /// How many bytes the log can still write into files that exist already.
     pub log_room: u64,
     /// Changes that are only in memory so far.
@@ -76,33 +77,33 @@ pub struct Holding {
 
 /// The free space of a host. See the documentation of the module.
 #[derive(Debug)]
-pub struct Room {
-    reserve: Reserve,
-    fullness: Fullness,
+pub struct DiskSpace {
+    reserve: DiskReserve,
+    fullness: DiskFullness,
     /// How many bytes can still be used, not counting the reserve.
     left: u64,
     /// How much of the reserve for the database is still free, bytes.
     reserve_left: u64,
 }
 
-impl Disks {
+impl HostDisks {
     /// Returns the file system of which the smaller part is free.
     #[must_use]
-    pub fn fuller(&self) -> Space {
+    pub fn fuller(&self) -> FilesystemSpace {
         let Self { log, base } = *self;
         let times = |free: u64, total: u64| u128::from(free) * u128::from(total);
         if times(log.free, base.total) < times(base.free, log.total) { log } else { base }
     }
 }
 
-impl Fullness {
+impl DiskFullness {
     /// Returns what a host accepts if its disks are this full.
     #[must_use]
-    pub fn admission(self) -> Admission {
+    pub fn admission(self) -> WriteAdmission {
         match self {
-            Self::Ample | Self::NearlyFull => Admission::All,
-            Self::Full => Admission::FreeingOnly,
-            Self::Spent => Admission::BareOnly,
+            Self::Ample | Self::NearlyFull => WriteAdmission::All,
+            Self::Full => WriteAdmission::FreeingOnly,
+            Self::Spent => WriteAdmission::BareOnly,
         }
     }
 
@@ -144,16 +145,16 @@ impl Fullness {
     }
 }
 
-impl Room {
+impl DiskSpace {
     /// Returns the state before the disks were checked: there is enough space.
     #[must_use]
-    pub fn new(reserve: Reserve) -> Self {
-        Self { reserve, fullness: Fullness::Ample, left: u64::MAX, reserve_left: reserve.base }
+    pub fn new(reserve: DiskReserve) -> Self {
+        Self { reserve, fullness: DiskFullness::Ample, left: u64::MAX, reserve_left: reserve.base }
     }
 
     /// Updates how full the disks are.
-    pub fn look(&mut self, disks: &Disks, holding: &Holding) {
-        let Reserve { log, base } = self.reserve;
+    pub fn look(&mut self, disks: &HostDisks, holding: &StorageUsage) {
+        let DiskReserve { log, base } = self.reserve;
         let log_left = disks.log.free.saturating_add(holding.log_room);
         let shared = disks.log.filesystem == disks.base.filesystem;
         let for_log = if shared { log.saturating_sub(holding.log_room) } else { 0 };
@@ -163,17 +164,17 @@ impl Room {
         // There is no such warning for the disk of the log, because the log never takes more than a few files.
         let nearly = base_left < disks.base.total / NEARLY_PART;
         // It takes more free space to leave a level than to stay above it.
-        let is = |level: Fullness, limit: u64| {
+        let is = |level: DiskFullness, limit: u64| {
             there < u128::from(limit + if self.fullness >= level { BACK_PERCENT } else { 0 })
         };
-        self.fullness = if is(Fullness::Spent, 50) {
-            Fullness::Spent
-        } else if is(Fullness::Full, 100) {
-            Fullness::Full
-        } else if nearly || is(Fullness::NearlyFull, 200) {
-            Fullness::NearlyFull
+        self.fullness = if is(DiskFullness::Spent, 50) {
+            DiskFullness::Spent
+        } else if is(DiskFullness::Full, 100) {
+            DiskFullness::Full
+        } else if nearly || is(DiskFullness::NearlyFull, 200) {
+            DiskFullness::NearlyFull
         } else {
-            Fullness::Ample
+            DiskFullness::Ample
         };
         self.left = base_left.saturating_sub(base);
         self.reserve_left = base_left.min(base);
@@ -181,7 +182,7 @@ impl Room {
 
     /// Returns how full the disks are.
     #[must_use]
-    pub fn fullness(&self) -> Fullness {
+    pub fn fullness(&self) -> DiskFullness {
         self.fullness
     }
 
@@ -204,67 +205,68 @@ impl Room {
 mod tests {
     use super::*;
 
-    const RESERVE: Reserve = Reserve { log: 64, base: 256 };
+    const RESERVE: DiskReserve = DiskReserve { log: 64, base: 256 };
 
-    fn disks(free: u64, log_filesystem: u64) -> Disks {
-        let space = Space { free, total: 1_000, filesystem: 7 };
-        Disks { log: Space { filesystem: log_filesystem, ..space }, base: space }
+    fn disks(free: u64, log_filesystem: u64) -> HostDisks {
+        let space = FilesystemSpace { free, total: 1_000, filesystem: 7 };
+        HostDisks { log: FilesystemSpace { filesystem: log_filesystem, ..space }, base: space }
     }
 
-    fn after(room: &mut Room, disks: &Disks, holding: &Holding) -> Fullness {
+    fn after(room: &mut DiskSpace, disks: &HostDisks, holding: &StorageUsage) -> DiskFullness {
         room.look(disks, holding);
         room.fullness()
     }
 
     #[test]
     fn a_disk_that_fills_up_is_told_of_before_the_reserve_is_touched_and_left_slowly() {
-        let mut room = Room::new(RESERVE);
-        let holding = Holding { log_room: 64, ..Holding::default() };
+        let mut room = DiskSpace::new(RESERVE);
+        let holding = StorageUsage { log_room: 64, ..StorageUsage::default() };
         let seen = [600, 511, 256, 255, 128, 127, 128, 191, 192, 256, 319, 320, 575, 576]
             .map(|free| after(&mut room, &disks(free, 7), &holding));
-        use Fullness::{Ample, Full, NearlyFull, Spent};
+        use DiskFullness::{Ample, Full, NearlyFull, Spent};
         let expected = [
             Ample, NearlyFull, NearlyFull, Full, Full, Spent, Spent, Spent, Full, Full, Full, NearlyFull,
             NearlyFull, Ample,
         ];
         assert_eq!(seen, expected);
-        assert_eq!(expected.map(Fullness::admission)[9], Admission::FreeingOnly);
+        assert_eq!(expected.map(DiskFullness::admission)[9], WriteAdmission::FreeingOnly);
     }
 
     #[test]
     fn what_waits_in_memory_counts_as_written() {
-        let holding = Holding { log_room: 64, ..Holding::default() };
-        let judged = |holding: Holding, log: u64| {
-            let mut room = Room::new(RESERVE);
+        let holding = StorageUsage { log_room: 64, ..StorageUsage::default() };
+        let judged = |holding: StorageUsage, log: u64| {
+            let mut room = DiskSpace::new(RESERVE);
             room.look(&disks(600, log), &holding);
             (room.fullness(), room.left())
         };
-        assert_eq!(judged(holding, 7), (Fullness::Ample, 344));
-        assert_eq!(judged(Holding { in_memory: 400, ..holding }, 7), (Fullness::Full, 0));
-        let log_wants = Holding { log_room: 4, ..holding };
-        assert_eq!(judged(log_wants, 7), (Fullness::Ample, 284), "they share the disk");
-        assert_eq!(judged(log_wants, 8), (Fullness::Ample, 344));
-        let mut room = Room::new(RESERVE);
-        let log_is_full = Disks { log: Space { free: 0, total: 100, filesystem: 8 }, ..disks(600, 7) };
-        assert_eq!(after(&mut room, &log_is_full, &log_wants), Fullness::Spent);
+        assert_eq!(judged(holding, 7), (DiskFullness::Ample, 344));
+        assert_eq!(judged(StorageUsage { in_memory: 400, ..holding }, 7), (DiskFullness::Full, 0));
+        let log_wants = StorageUsage { log_room: 4, ..holding };
+        assert_eq!(judged(log_wants, 7), (DiskFullness::Ample, 284), "they share the disk");
+        assert_eq!(judged(log_wants, 8), (DiskFullness::Ample, 344));
+        let mut room = DiskSpace::new(RESERVE);
+        let log_is_full =
+            HostDisks { log: FilesystemSpace { free: 0, total: 100, filesystem: 8 }, ..disks(600, 7) };
+        assert_eq!(after(&mut room, &log_is_full, &log_wants), DiskFullness::Spent);
     }
 
     #[test]
     fn the_fuller_disk_is_that_with_the_smaller_free_part_not_with_fewer_free_bytes() {
-        let small = Space { free: 5, total: 10, filesystem: 1 };
-        let large = Space { free: 100, total: 1_000, filesystem: 2 };
-        assert_eq!(Disks { log: small, base: large }.fuller(), large);
-        assert_eq!(Disks { log: large, base: small }.fuller(), large);
+        let small = FilesystemSpace { free: 5, total: 10, filesystem: 1 };
+        let large = FilesystemSpace { free: 100, total: 1_000, filesystem: 2 };
+        assert_eq!(HostDisks { log: small, base: large }.fuller(), large);
+        assert_eq!(HostDisks { log: large, base: small }.fuller(), large);
     }
 
     #[test]
     fn one_twentieth_of_a_large_disk_is_nearly_full() {
-        let mut room = Room::new(RESERVE);
-        let space = Space { free: 4_999, total: 100_000, filesystem: 1 };
-        let large = Disks { log: space, base: space };
+        let mut room = DiskSpace::new(RESERVE);
+        let space = FilesystemSpace { free: 4_999, total: 100_000, filesystem: 1 };
+        let large = HostDisks { log: space, base: space };
         assert_eq!(
-            after(&mut room, &large, &Holding { log_room: 64, ..Holding::default() }),
-            Fullness::NearlyFull
+            after(&mut room, &large, &StorageUsage { log_room: 64, ..StorageUsage::default() }),
+            DiskFullness::NearlyFull
         );
     }
 }

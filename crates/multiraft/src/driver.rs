@@ -63,20 +63,22 @@ use std::sync::Arc;
 use z4_consensus::Message;
 use z4_env::Clock;
 use z4_store::Store;
-use z4_types::{Duration, Entry, Fault, Millis, ShardId};
-use z4_wal::Batch;
+use z4_types::{DurationMs, LogEntry, Millis, ReplicaFault, ShardId};
+use z4_wal::WriteBatch;
 
 use crate::clock::WallClock;
 use crate::deadlines::Deadlines;
-use crate::host_health::{HealthBoard, Monitor};
+use crate::host_health::{HealthMonitor, HostHealthTable};
 use crate::idle::Hibernation;
-use crate::leaders::{Leader, Leaders};
-use crate::machine::{Admission, Applied, Read, Refuse, Refused, StateMachine, refuse};
-use crate::part::Part;
-use crate::post::Post;
+use crate::leaders::{ShardLeader, ShardLeaders};
+use crate::machine::{
+    AppliedState, LinearizableRead, RefusableWrite, RefusalReason, StateMachine, WriteAdmission, refuse,
+};
+use crate::part::FramePart;
+use crate::post::OutgoingMessages;
 use crate::replica::{Replica, ReplicaStatus};
-use memory::Memory;
-use pace::Pace;
+use memory::WorkingSetMemory;
+use pace::WriteThrottle;
 
 mod admission;
 mod checkpoints;
@@ -93,19 +95,19 @@ mod stalls;
 mod ticks;
 mod turns;
 
-pub use peers::LogOrder;
+pub use peers::LogInstruction;
 pub use recovery::loaded_meta;
 
 /// How often to check for free memory while changes wait for it, nanoseconds.
 const ROOM_NS: u64 = 5_000_000;
 /// If a state machine expects its next entry within this time, that entry tells the followers what is committed
 /// (ADR-0036).
-const ANNOUNCE_WAIT: Duration = Duration(2);
+const ANNOUNCE_WAIT: DurationMs = DurationMs(2);
 
 /// When the driver ticks and starts checkpoints. All sizes count changes that are only in memory, for all shards
 /// together.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct DriverSettings {
     /// Nanoseconds between ticks.
     pub tick_ns: u64,
     /// A checkpoint starts when this many bytes of changes are only in memory.
@@ -120,7 +122,7 @@ pub struct Settings {
     pub reserve_bytes: usize,
 }
 
-impl Default for Settings {
+impl Default for DriverSettings {
     fn default() -> Self {
         Self {
             tick_ns: 100_000_000,
@@ -133,19 +135,19 @@ impl Default for Settings {
 }
 
 /// A request for a shard.
-pub enum Input<M: StateMachine> {
+pub enum ShardRequest<M: StateMachine> {
     /// A write to a shard.
     Write(ShardId, M::Write),
     /// A linearizable read from a shard.
-    Read(ShardId, Read<M>),
+    Read(ShardId, LinearizableRead<M>),
 }
 
 /// Called for every entry that is applied, with the shard, the entry, and the digest of the state after it.
-pub type DigestWatch = Box<dyn FnMut(ShardId, &Entry, u64) + Send>;
+pub type DigestObserver = Box<dyn FnMut(ShardId, &LogEntry, u64) + Send>;
 
-impl<M: StateMachine> Input<M> {
+impl<M: StateMachine> ShardRequest<M> {
     /// Refuses the request.
-    pub fn refuse(self, why: Refused) {
+    pub fn refuse(self, why: RefusalReason) {
         match self {
             Self::Write(shard, write) => write.refuse(shard, why),
             Self::Read(_, read) => refuse(read, why),
@@ -164,7 +166,7 @@ struct Promise {
 
 /// The driver of a host. See the documentation of the module.
 pub struct Driver<M: StateMachine> {
-    settings: Settings,
+    settings: DriverSettings,
     clock: Arc<dyn Clock>,
     wall: WallClock,
     store: Store,
@@ -177,18 +179,18 @@ pub struct Driver<M: StateMachine> {
     interrupted_at: Option<ShardId>,
     /// The wall time at which the state machine of each shard wants to be asked again.
     deadlines: Deadlines,
-    stalls: stalls::Stalls,
+    stalls: stalls::StallDetector,
     hibernation: Hibernation,
     /// How many ticks there have been.
     ticks: u64,
-    memory: Memory,
-    collected: Batch,
+    memory: WorkingSetMemory,
+    collected: WriteBatch,
     collected_promises: Vec<Promise>,
     /// The records in the batch that is being written.
     writing: Option<Vec<Promise>>,
     /// Whether a checkpoint is being written.
     checkpointing: bool,
-    pace: Pace,
+    pace: WriteThrottle,
     checkpoint_wanted: bool,
     /// If the last checkpoint found the disk full: the monotonic time in nanoseconds at which to try again.
     checkpoint_failed: Option<u64>,
@@ -200,28 +202,28 @@ pub struct Driver<M: StateMachine> {
     /// The same moment by [`Clock::unmoved_ns`].
     unmoved_ns: u64,
     /// Which writes this host accepts, depending on its free disk space.
-    admission: Admission,
+    admission: WriteAdmission,
     /// Which writes the other hosts of a shard accept. Shards whose hosts accept all writes are left out.
-    others_admission: BTreeMap<ShardId, Admission>,
+    others_admission: BTreeMap<ShardId, WriteAdmission>,
     /// The size of the largest snapshot that the disk has room for, bytes.
     snapshot_bytes_max: u64,
     compress_from: Option<usize>,
     stopping: bool,
-    watch: Option<DigestWatch>,
-    post: Post,
-    leaders: Arc<Leaders>,
+    watch: Option<DigestObserver>,
+    post: OutgoingMessages,
+    leaders: Arc<ShardLeaders>,
     peers: peers::Peers,
     machines: machines::Machines,
     turns: turns::Turns<M>,
-    healing: healing::Healing,
-    monitor: Monitor,
-    health: Arc<HealthBoard>,
+    healing: healing::HealingState,
+    monitor: HealthMonitor,
+    health: Arc<HostHealthTable>,
 }
 
 impl<M: StateMachine> Driver<M> {
     /// Returns a driver without shards.
     #[must_use]
-    pub fn new(settings: Settings, clock: Arc<dyn Clock>, store: Store) -> Self {
+    pub fn new(settings: DriverSettings, clock: Arc<dyn Clock>, store: Store) -> Self {
         let mono_ns = clock.monotonic_ns();
         let unmoved_ns = clock.unmoved_ns();
         let mut wall = WallClock::new(&*clock);
@@ -239,32 +241,32 @@ impl<M: StateMachine> Driver<M> {
             deferred: BTreeSet::new(),
             interrupted_at: None,
             deadlines: Deadlines::default(),
-            stalls: stalls::Stalls::default(),
+            stalls: stalls::StallDetector::default(),
             unmoved_ns,
             hibernation: Hibernation::default(),
             ticks: 0,
-            memory: Memory::default(),
-            collected: Batch::default(),
+            memory: WorkingSetMemory::default(),
+            collected: WriteBatch::default(),
             collected_promises: Vec::new(),
             writing: None,
             checkpointing: false,
-            pace: Pace::new(),
+            pace: WriteThrottle::new(),
             checkpoint_wanted: false,
             checkpoint_failed: None,
             checkpointed_ns: mono_ns,
-            admission: Admission::All,
+            admission: WriteAdmission::All,
             others_admission: BTreeMap::new(),
             snapshot_bytes_max: u64::MAX,
             compress_from: None,
             stopping: false,
             watch: None,
-            post: Post::default(),
+            post: OutgoingMessages::default(),
             leaders: Arc::default(),
             peers: peers::Peers::default(),
             machines: machines::Machines::default(),
             turns: turns::Turns::default(),
-            healing: healing::Healing::default(),
-            monitor: Monitor::default(),
+            healing: healing::HealingState::default(),
+            monitor: HealthMonitor::default(),
             health: Arc::default(),
         }
     }
@@ -281,33 +283,33 @@ impl<M: StateMachine> Driver<M> {
         // After a slow start, a tick comes before the first pass. It must not take the log for rebuilt.
         self.healing.shards.extend((!replica.health.is_quiet()).then_some(shard));
         self.dirty.insert(shard);
-        self.leaders.set(shard, Leader { replica: 0, here: false, term: replica.consensus.term() });
+        self.leaders.set(shard, ShardLeader { replica: 0, here: false, term: replica.consensus.term() });
         let before = self.replicas.insert(shard, replica);
         assert!(before.is_none(), "a shard has one replica on a host");
         self.tell_admission(shard..=shard);
     }
 
     /// Takes a read or write request for a shard.
-    pub fn input(&mut self, input: Input<M>) {
+    pub fn input(&mut self, input: ShardRequest<M>) {
         if self.stopping {
-            return input.refuse(Refused::Stopping);
+            return input.refuse(RefusalReason::Stopping);
         }
         match input {
-            Input::Write(shard, write) => match self.replicas.get_mut(&shard) {
+            ShardRequest::Write(shard, write) => match self.replicas.get_mut(&shard) {
                 Some(local) if local.is_leading() && !local.installing => {
                     local.machine.tell(move |machine| machine.write(write));
                     self.dirty.insert(shard);
                 }
-                Some(local) if local.stopped().is_some() => write.refuse(shard, Refused::Stopped),
-                Some(_) => write.refuse(shard, Refused::NotLeader),
-                None => write.refuse(shard, Refused::NoSuchShard),
+                Some(local) if local.stopped().is_some() => write.refuse(shard, RefusalReason::Stopped),
+                Some(_) => write.refuse(shard, RefusalReason::NotLeader),
+                None => write.refuse(shard, RefusalReason::NoSuchShard),
             },
-            Input::Read(shard, read) => match self.replicas.get_mut(&shard) {
+            ShardRequest::Read(shard, read) => match self.replicas.get_mut(&shard) {
                 Some(local) => {
                     local.take_read(read);
                     self.dirty.insert(shard);
                 }
-                None => refuse(read, Refused::NoSuchShard),
+                None => refuse(read, RefusalReason::NoSuchShard),
             },
         }
     }
@@ -353,7 +355,7 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If storage fails. The host must stop.
-    pub fn prepare(&mut self) -> Result<Option<Batch>, Fault> {
+    pub fn prepare(&mut self) -> Result<Option<WriteBatch>, ReplicaFault> {
         let now = self.now;
         let mono_ns = self.mono_ns;
         if std::mem::take(&mut self.healing.is_due) {
@@ -420,7 +422,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Collects what a replica has ready: messages, a record for the next batch, a snapshot to install.
-    fn collect(&mut self, shard: ShardId) -> Result<(), Fault> {
+    fn collect(&mut self, shard: ShardId) -> Result<(), ReplicaFault> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let collected = local.collect();
         if !local.health.is_quiet() {
@@ -428,7 +430,7 @@ impl<M: StateMachine> Driver<M> {
         }
         let replica = local.consensus.replica();
         let term = local.consensus.term();
-        let leader = Leader { replica: local.consensus.leader(), here: local.is_leading(), term };
+        let leader = ShardLeader { replica: local.consensus.leader(), here: local.is_leading(), term };
         if self.peers.seen_leader(shard, leader) {
             self.leaders.set(shard, leader);
         }
@@ -452,7 +454,7 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If storage fails. The host must stop.
-    pub fn persisted(&mut self) -> Result<(), Fault> {
+    pub fn persisted(&mut self) -> Result<(), ReplicaFault> {
         self.monitor.advance(self.clock.unmoved_ns());
         self.monitor.write_ended();
 
@@ -479,7 +481,7 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If storage fails or an entry cannot be understood. The host must stop.
-    pub fn apply(&mut self) -> Result<bool, Fault> {
+    pub fn apply(&mut self) -> Result<bool, ReplicaFault> {
         let now = self.now;
         let mono_ns = self.mono_ns;
         if self.is_stalled() {
@@ -537,7 +539,7 @@ impl<M: StateMachine> Driver<M> {
             {
                 let own = local.consensus.replica();
                 for to in local.consensus.progress().iter().map(|peer| peer.replica).filter(|id| *id != own) {
-                    self.post.put(shard, &Part::Digest { to, index, digest });
+                    self.post.put(shard, &FramePart::Digest { to, index, digest });
                 }
             }
 
@@ -582,7 +584,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Calls `watch` with the digest after each entry from now on. At the same index the digest must be the same, on
     /// every replica and after every restart.
-    pub fn watch_digests(&mut self, watch: DigestWatch) {
+    pub fn watch_digests(&mut self, watch: DigestObserver) {
         self.watch = Some(watch);
     }
 
@@ -636,7 +638,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the leaders of all shards. Any thread can read them.
     #[must_use]
-    pub fn leaders(&self) -> Arc<Leaders> {
+    pub fn leaders(&self) -> Arc<ShardLeaders> {
         Arc::clone(&self.leaders)
     }
 
@@ -649,7 +651,7 @@ impl<M: StateMachine> Driver<M> {
     /// Returns the state that the replica of `shard` has applied, whether or not the shard has a leader. Returns None
     /// if there is no replica here, or if it has no complete data because it waits for a snapshot or is installing
     /// one. It is also None during a turn, so call this in [`Driver::between_turns`].
-    pub fn applied(&mut self, shard: ShardId) -> Option<Applied<'_, M>> {
+    pub fn applied(&mut self, shard: ShardId) -> Option<AppliedState<'_, M>> {
         let local = self.replicas.get_mut(&shard)?;
         let now = local.time(self.now, self.mono_ns);
         if local.is_threaded() {

@@ -39,12 +39,12 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::RwLock;
 use z4_types::HostId;
 
-pub(crate) use monitor::Monitor;
+pub(crate) use monitor::HealthMonitor;
 pub(crate) use report::{HealthReport, LinkProbe};
 
 /// What keeps a host from doing its work. The numbers are those in a health report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub enum ImpairmentCause {
     /// Writes to the log hang or are slow.
     Log = 1,
     /// Memory is full, and the checkpoint that would free it does not end.
@@ -59,9 +59,9 @@ pub enum Cause {
 
 /// Why a running host does not get its work done. As text, it can follow the name of the host and a colon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Impairment {
+pub struct HostImpairment {
     /// What is wrong.
-    pub cause: Cause,
+    pub cause: ImpairmentCause,
     /// How long work has had to wait for it, milliseconds.
     pub delay_ms: u32,
     /// Whether the other hosts do better. Then this one gives up all shards that have a quorum without it.
@@ -70,19 +70,19 @@ pub struct Impairment {
 
 /// What a host knows about its own health and that of others. Reading it never waits for the driver.
 #[derive(Debug, Default)]
-pub struct HealthBoard {
-    pub(crate) verdicts: RwLock<Verdicts>,
+pub struct HostHealthTable {
+    pub(crate) verdicts: RwLock<HealthVerdicts>,
     /// Set by the watchdog while the driver stands still. The driver clears it.
-    pub(crate) hang: RwLock<Option<Impairment>>,
+    pub(crate) hang: RwLock<Option<HostImpairment>>,
     /// Set by the watchdog while a shard's turn hangs in a disk read.
     pub(crate) has_hung_turn: AtomicBool,
 }
 
 /// The result of the monitor's last check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Verdicts {
-    pub(crate) own: Option<Impairment>,
-    pub(crate) others: BTreeMap<HostId, Impairment>,
+pub(crate) struct HealthVerdicts {
+    pub(crate) own: Option<HostImpairment>,
+    pub(crate) others: BTreeMap<HostId, HostImpairment>,
     pub(crate) broken_links: BTreeSet<HostId>,
     pub(crate) is_on_probation: bool,
     /// The other hosts that are on probation.
@@ -91,7 +91,7 @@ pub(crate) struct Verdicts {
     pub(crate) successors: BTreeSet<HostId>,
 }
 
-impl Cause {
+impl ImpairmentCause {
     /// All causes.
     pub const ALL: [Self; 5] = [Self::Log, Self::Checkpoint, Self::Network, Self::Driver, Self::Read];
 
@@ -108,30 +108,36 @@ impl Cause {
     }
 }
 
-impl fmt::Display for Impairment {
+impl fmt::Display for HostImpairment {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = format!("{:.1} s", f64::from(self.delay_ms) / 1e3);
         match self.cause {
-            Cause::Log => write!(out, "its disk has needed {time} for a write of the log"),
-            Cause::Checkpoint => write!(out, "it has waited {time} for its disk to write a checkpoint"),
-            Cause::Network => write!(out, "its network has lost large packets for {time} (check the MTU)"),
-            Cause::Driver => write!(out, "it has stood still for {time}, probably in a read from its disk"),
-            Cause::Read => write!(out, "it has waited {time} for a read from its disk"),
+            ImpairmentCause::Log => write!(out, "its disk has needed {time} for a write of the log"),
+            ImpairmentCause::Checkpoint => {
+                write!(out, "it has waited {time} for its disk to write a checkpoint")
+            }
+            ImpairmentCause::Network => {
+                write!(out, "its network has lost large packets for {time} (check the MTU)")
+            }
+            ImpairmentCause::Driver => {
+                write!(out, "it has stood still for {time}, probably in a read from its disk")
+            }
+            ImpairmentCause::Read => write!(out, "it has waited {time} for a read from its disk"),
         }
     }
 }
 
-impl HealthBoard {
+impl HostHealthTable {
     /// Returns what is wrong with this host, if anything.
     #[must_use]
-    pub fn own(&self) -> Option<Impairment> {
+    pub fn own(&self) -> Option<HostImpairment> {
         let hang = *self.hang.read();
         hang.or_else(|| self.verdicts.read().own)
     }
 
     /// Returns the impaired hosts among those that this one compares itself with. Silent hosts are left out.
     #[must_use]
-    pub fn others(&self) -> BTreeMap<HostId, Impairment> {
+    pub fn others(&self) -> BTreeMap<HostId, HostImpairment> {
         self.verdicts.read().others.clone()
     }
 

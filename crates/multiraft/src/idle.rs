@@ -12,9 +12,9 @@
 //!
 //! # Our solution
 //! Hosts send no orders. They compare their state, again and again. A replica that has been idle for a second makes a
-//! [`Claim`] for each of its *partners*: "I am idle in this term, and everything up to this index is committed". The
-//! partners of a leader are the other members, and the partner of a follower is its leader. A replica hibernates only
-//! as long as its partners make the same claim.
+//! [`IdleClaim`] for each of its *partners*: "I am idle in this term, and everything up to this index is committed".
+//! The partners of a leader are the other members, and the partner of a follower is its leader. A replica hibernates
+//! only as long as its partners make the same claim.
 //!
 //! ```text
 //! host A claims to B: {shard 7, shard 8}       7 hibernates on both hosts
@@ -51,7 +51,7 @@ pub(crate) const CLAIMS_MAX: usize = 1 << 16;
 
 /// The statement that a leader and one follower have nothing to tell each other. Both compute the same value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Claim {
+pub(crate) struct IdleClaim {
     pub(crate) shard: ShardId,
     /// A hash of the shard, the follower, the term and the last index. The term implies the leader.
     pub(crate) hash: u64,
@@ -65,12 +65,12 @@ pub(crate) struct Heartbeat {
     /// The digest of the receiver's claims, as the sender knows them.
     pub(crate) known: u64,
     /// The sender's claims. Empty if the receiver has them already, or does not answer.
-    pub(crate) claims: Vec<Claim>,
+    pub(crate) claims: Vec<IdleClaim>,
 }
 
 /// What the host of a partner says about a claim.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Partner {
+pub(crate) enum PartnerStatus {
     Agrees,
     Differs,
     Silent,
@@ -92,7 +92,7 @@ struct Idleness {
     at: (Term, Index),
     /// For how many ticks these have not changed.
     ticks: u32,
-    claims: Vec<(HostId, Claim)>,
+    claims: Vec<(HostId, IdleClaim)>,
     hibernates: bool,
 }
 
@@ -113,11 +113,11 @@ struct Link {
 /// A set of claims. Invariant: `digest` is the exclusive or of their hashes.
 #[derive(Debug, Default)]
 struct Claims {
-    all: BTreeSet<Claim>,
+    all: BTreeSet<IdleClaim>,
     digest: u64,
 }
 
-impl Claim {
+impl IdleClaim {
     pub(crate) fn new(shard: ShardId, follower: u64, (term, last): (Term, Index)) -> Self {
         let mix = |hash: u64, number: u64| {
             let product = (hash ^ number).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -164,22 +164,22 @@ impl Hibernation {
     }
 
     /// Makes a claim of an idle replica to `host`, if it was not made before. Returns what that host says about it.
-    pub(crate) fn claim(&mut self, host: &HostId, claim: Claim) -> Partner {
+    pub(crate) fn claim(&mut self, host: &HostId, claim: IdleClaim) -> PartnerStatus {
         let idle = self.idle.get_mut(&claim.shard).expect("only idle replicas make claims");
         let link = self.links.entry(host.clone()).or_default();
         if !link.own.all.contains(&claim) {
             if link.own.all.len() >= CLAIMS_MAX {
-                return Partner::Differs;
+                return PartnerStatus::Differs;
             }
             link.own.insert(claim);
             idle.claims.push((host.clone(), claim));
         }
         if link.theirs.all.contains(&claim) {
-            Partner::Agrees
+            PartnerStatus::Agrees
         } else if link.is_silent() {
-            Partner::Silent
+            PartnerStatus::Silent
         } else {
-            Partner::Differs
+            PartnerStatus::Differs
         }
     }
 
@@ -250,18 +250,18 @@ impl Link {
 }
 
 impl Claims {
-    fn of(claims: Vec<Claim>) -> Self {
+    fn of(claims: Vec<IdleClaim>) -> Self {
         let all = BTreeSet::from_iter(claims);
         Self { digest: all.iter().fold(0, |digest, claim| digest ^ claim.hash), all }
     }
 
-    fn insert(&mut self, claim: Claim) {
+    fn insert(&mut self, claim: IdleClaim) {
         if self.all.insert(claim) {
             self.digest ^= claim.hash;
         }
     }
 
-    fn remove(&mut self, claim: Claim) {
+    fn remove(&mut self, claim: IdleClaim) {
         if self.all.remove(&claim) {
             self.digest ^= claim.hash;
         }

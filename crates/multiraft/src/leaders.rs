@@ -8,7 +8,7 @@ use z4_types::{ShardId, Term};
 
 /// The leader of a shard, as a replica knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Leader {
+pub struct ShardLeader {
     /// The replica id of the leader, or 0 if no leader is known.
     pub replica: u64,
     /// Whether the leader is the replica on this host.
@@ -19,22 +19,22 @@ pub struct Leader {
 
 /// The leaders of all shards that have a replica on this host.
 #[derive(Debug, Default)]
-pub struct Leaders(RwLock<BTreeMap<ShardId, Leader>>);
+pub struct ShardLeaders(RwLock<BTreeMap<ShardId, ShardLeader>>);
 
-impl Leaders {
+impl ShardLeaders {
     /// Returns the leader of `shard`, or None if the shard has no replica here.
     #[must_use]
-    pub fn of(&self, shard: ShardId) -> Option<Leader> {
+    pub fn of(&self, shard: ShardId) -> Option<ShardLeader> {
         self.0.read().get(&shard).copied()
     }
 
     /// Returns the leaders of all shards that have a replica here.
     #[must_use]
-    pub fn all(&self) -> BTreeMap<ShardId, Leader> {
+    pub fn all(&self) -> BTreeMap<ShardId, ShardLeader> {
         self.0.read().clone()
     }
 
-    pub(crate) fn set(&self, shard: ShardId, leader: Leader) {
+    pub(crate) fn set(&self, shard: ShardId, leader: ShardLeader) {
         self.0.write().insert(shard, leader);
     }
 

@@ -12,8 +12,8 @@
 //! for the base. [`Runner`] puts threads around it, and the simulator calls the same value from a single thread. The
 //! essay in `driver.rs` explains why one loop runs all shards.
 //!
-//! [`Replicated`] runs any state machine that implements [`z4_machine::Apply`]. Users' machines are called in
-//! jobs on other threads; the essay in `worker.rs` explains how.
+//! [`ReplicatedMachine`] runs any state machine that implements [`z4_machine::RowMachine`]. Users' machines are called
+//! in jobs on other threads; the essay in `worker.rs` explains how.
 //!
 //! # Not here
 //! - What a shard stores: its [`StateMachine`] knows that. Which shards a host has: `z4-host` opens them.
@@ -46,26 +46,29 @@ mod vacuum;
 mod worker;
 
 pub use clock::WallClock;
-pub use containment::{Containable, ShardBugs, is_remedy};
-pub use disk_space::{Disks, Fullness, Holding, Reserve, Room};
-pub use driver::{DigestWatch, Driver, Input, LogOrder, Settings, loaded_meta};
-pub use host_health::{Cause, HealthBoard, Impairment};
+pub use containment::{BugContainment, ShardBugs, is_remedy};
+pub use disk_space::{DiskFullness, DiskReserve, DiskSpace, HostDisks, StorageUsage};
+pub use driver::{DigestObserver, Driver, DriverSettings, LogInstruction, ShardRequest, loaded_meta};
+pub use host_health::{HostHealthTable, HostImpairment, ImpairmentCause};
 pub use inbox::Inbox;
 pub use inbox::wake_afterwards;
-pub use leaders::{Leader, Leaders};
-pub use machine::{Admission, Applied, Read, Refuse, Refused, StateMachine};
+pub use leaders::{ShardLeader, ShardLeaders};
+pub use machine::{
+    AppliedState, LinearizableRead, RefusableWrite, RefusalReason, StateMachine, WriteAdmission,
+};
 pub use metrics::{Histogram, Metrics};
 pub use replica::{
-    Condition, Incident, IncidentKind, Members, Replica, ReplicaConfig, ReplicaStatus, SalvageOrder,
-    SalvageStatus, Turn,
+    DamageIncident, IncidentKind, MembershipStatus, Replica, ReplicaCondition, ReplicaConfig, ReplicaStatus,
+    SalvageRequest, SalvageStatus, ShardWork,
 };
 pub use replicated::{
-    Answer, Answers, Commands, Feed, FeedCursor, Logged, MachineRows, Mode, News, Proposal, Replicated,
-    StreamSink, Unanswered, Unasked, machine_key, pack, unpack,
+    EntryCommands, EventFeed, FeedCursor, FeedUpdate, LoggedCommand, MachineResponse, MachineRows, Proposal,
+    ProposalError, ProposalMode, QueryCallback, QueryError, ReplicatedMachine, StreamSink, machine_key, pack,
+    unpack,
 };
 pub use runner::{LogMode, NoNet, Runner, RunnerConfig};
 pub use salvaged_rows::SalvagedRows;
-pub use snapshot::{RepairWork, SnapshotDone, SnapshotWork};
-pub use worker::{Factory, MachineDone, MachineJob, MachineSetup};
+pub use snapshot::{RepairJob, SnapshotJob, SnapshotJobResult};
+pub use worker::{MachineFactory, MachineJob, MachineJobResult, MachineSetup};
 pub use z4_machine::bug_log;
-pub use z4_types::Fault;
+pub use z4_types::ReplicaFault;

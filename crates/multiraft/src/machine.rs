@@ -4,20 +4,21 @@
 //! collect writes, pack them into entries when the driver asks for one, and answer callers when an entry has been
 //! applied.
 //!
-//! Most machines do not need this trait. They implement [`z4_machine::Apply`], and [`crate::Replicated`] does the rest.
+//! Most machines do not need this trait. They implement [`z4_machine::RowMachine`], and [`crate::ReplicatedMachine`]
+//! does the rest.
 //!
 //! # Not here
 //! - Channels for answers. Writes and reads bring their own way to answer the caller.
 
 use bytes::Bytes;
 use z4_store::ShardStore;
-use z4_types::{Entry, Fault, Index, Millis, ShardId, Term, Time};
+use z4_types::{Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime, Term};
 
-use crate::containment::Containable;
+use crate::containment::BugContainment;
 
 /// Why a write or read was refused. In all cases nothing was proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refused {
+pub enum RefusalReason {
     /// This host does not lead the shard.
     NotLeader,
     /// This host has no such shard.
@@ -33,36 +34,37 @@ pub enum Refused {
 }
 
 /// The state of a replica. Everything in it is committed. It can be behind the leader if this replica does not lead.
-pub struct Applied<'a, M> {
+pub struct AppliedState<'a, M> {
     /// The state machine, at the applied index.
     pub machine: &'a mut M,
     /// The rows of the replica. The applied index is in their meta data, and is not zero.
     pub store: &'a mut ShardStore,
     /// The current time of the shard. Invariant: elapsed time is not before that of the last applied entry.
-    pub now: Time,
+    pub now: ShardTime,
 }
 
 /// A linearizable read. This function is called once, in a turn of its shard, with the state of the replica or with the
 /// reason why the read is refused. It answers the caller, and must not block.
 ///
 /// If it returns a fault, the replica stops.
-pub type Read<M> = Box<dyn FnOnce(Result<Applied<'_, M>, Refused>) -> Result<(), Fault> + Send>;
+pub type LinearizableRead<M> =
+    Box<dyn FnOnce(Result<AppliedState<'_, M>, RefusalReason>) -> Result<(), ReplicaFault> + Send>;
 
 /// Tells a read that it is refused.
-pub(crate) fn refuse<M>(read: Read<M>, why: Refused) {
+pub(crate) fn refuse<M>(read: LinearizableRead<M>, why: RefusalReason) {
     // A fault is about rows, and this read has seen none.
     drop(read(Err(why)));
 }
 
 /// A write that can be refused.
-pub trait Refuse: Send {
+pub trait RefusableWrite: Send {
     /// Answers the caller. `shard` is the shard that the write was sent to.
-    fn refuse(self, shard: ShardId, why: Refused);
+    fn refuse(self, shard: ShardId, why: RefusalReason);
 }
 
 /// What a shard accepts at the moment, depending on the free disk space. Later variants are stricter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Admission {
+pub enum WriteAdmission {
     /// All writes are accepted.
     #[default]
     All,
@@ -77,21 +79,21 @@ pub enum Admission {
 /// answers callers.
 pub trait StateMachine: Send + 'static {
     /// A change that a caller wants, and the way to answer the caller.
-    type Write: Refuse;
+    type Write: RefusableWrite;
 
     /// Takes a write. The machine keeps it for the next entry, or refuses it at once.
     fn write(&mut self, write: Self::Write);
 
     /// Sets which kinds of commands the machine may put into entries from now on, for callers or by itself. Before
     /// the first call, all kinds are allowed. Machines that take little space can ignore this.
-    fn admit(&mut self, _admission: Admission) {}
+    fn admit(&mut self, _admission: WriteAdmission) {}
 
     /// Packs all waiting writes into one log entry. Returns None if there are none. The elapsed time in `now` never
     /// goes back, but the wall time can.
     ///
     /// # Errors
     /// If storage fails.
-    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault>;
+    fn entry(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Bytes>, ReplicaFault>;
 
     /// Returns whether [`StateMachine::entry`] would wait for the disk. It runs on the thread of all shards, so the
     /// machine then gets a turn for [`StateMachine::read_ahead`] first, after which this must be false.
@@ -114,10 +116,10 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// If storage fails or the entry cannot be understood. Unless the machine is containable, the host stops.
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault>;
+    fn apply(&mut self, store: &mut ShardStore, entry: &LogEntry, leading: bool) -> Result<(), ReplicaFault>;
 
     /// Returns the machine, if the replicas can work around its failed checks and panics.
-    fn containable(&mut self) -> Option<&mut dyn Containable> {
+    fn containable(&mut self) -> Option<&mut dyn BugContainment> {
         None
     }
 
@@ -126,18 +128,22 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault>;
+    fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault>;
 
     /// Applies the entry with which a rescue or a restore begins. Numbers that must never go back are raised here.
     ///
     /// # Errors
     /// As [`StateMachine::apply`].
-    fn renew(&mut self, _store: &mut ShardStore, _renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(
+        &mut self,
+        _store: &mut ShardStore,
+        _renewal: z4_types::CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         Ok(())
     }
 
     /// Says for people what the rows with these keys were.
-    fn describe(&self, _keys: &[z4_store::Keys]) -> String {
+    fn describe(&self, _keys: &[z4_store::KeyRange]) -> String {
         "some rows".to_owned()
     }
 
@@ -153,7 +159,7 @@ pub trait StateMachine: Send + 'static {
     fn stalled(&mut self) {}
 
     /// Tells the machine that a test has moved the clock forward. That is no outage.
-    fn clock_moved(&mut self, _by: z4_types::Duration) {}
+    fn clock_moved(&mut self, _by: z4_types::DurationMs) {}
 
     /// Tells the machine that the host is stopping. It closes the streams of waiting consumers, but keeps what is in
     /// flight.
@@ -164,7 +170,7 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// If storage fails.
-    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault>;
+    fn deadline(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault>;
 
     /// Returns whether the machine can do without ticks for now. If so, and if its shard is idle, it is called only for
     /// requests, entries and its deadline. Otherwise it is also called at every tick.
@@ -173,5 +179,5 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns the time of the last applied entry.
-    fn time(&self) -> Time;
+    fn time(&self) -> ShardTime;
 }

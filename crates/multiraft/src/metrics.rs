@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::disk_space::Fullness;
+use crate::disk_space::DiskFullness;
 
 /// Number of buckets of a [`Histogram`]. They are powers of two, from 1 µs to about 36 minutes.
 const BUCKETS: usize = 32;
@@ -95,14 +95,14 @@ pub struct Metrics {
     pub base_bytes: AtomicU64,
     /// The part of the database that contains rows, bytes.
     pub base_live_bytes: AtomicU64,
-    /// How full the disks are: a [`Fullness`] as a number.
+    /// How full the disks are: a [`DiskFullness`] as a number.
     disk_fullness: AtomicU64,
     /// How many bytes new data can still use: the free space without the reserve.
     pub disk_left_bytes: AtomicU64,
     /// The size of the file system with the database, bytes. Zero until it was looked at.
     pub disk_size_bytes: AtomicU64,
     /// The fuller one of the file systems with the log and with the database. None until they were looked at.
-    pub fuller_disk: parking_lot::Mutex<Option<z4_env::Space>>,
+    pub fuller_disk: parking_lot::Mutex<Option<z4_env::FilesystemSpace>>,
     /// Size of the log's files on disk, bytes. Spare files are included.
     pub log_files_bytes: AtomicU64,
     /// Bytes that the log can write into files that exist already.
@@ -115,15 +115,15 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn set_disk(&self, fullness: Fullness, left_bytes: u64) {
+    pub(crate) fn set_disk(&self, fullness: DiskFullness, left_bytes: u64) {
         self.disk_fullness.store(fullness as u64, Relaxed);
         self.disk_left_bytes.store(left_bytes, Relaxed);
     }
 
     /// Returns how full the disks are.
     #[must_use]
-    pub fn disk_fullness(&self) -> Fullness {
+    pub fn disk_fullness(&self) -> DiskFullness {
         let number = u8::try_from(self.disk_fullness.load(Relaxed)).ok();
-        number.and_then(Fullness::from_number).expect("only such are stored")
+        number.and_then(DiskFullness::from_number).expect("only such are stored")
     }
 }

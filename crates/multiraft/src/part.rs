@@ -13,13 +13,13 @@ use z4_consensus::Message;
 use z4_types::{Index, ShardId};
 
 use crate::host_health::{HealthReport, LinkProbe};
-use crate::idle::{CLAIMS_MAX, Claim, Heartbeat};
+use crate::idle::{CLAIMS_MAX, Heartbeat, IdleClaim};
 
 mod healing;
 #[cfg(test)]
 mod released;
 
-pub(crate) use healing::{FailureReport, Healing};
+pub(crate) use healing::{FailureReport, HealingMessage};
 
 const VERSION: u8 = 1;
 /// How many bytes the header of a part has: its kind, its shard, and its length.
@@ -43,7 +43,7 @@ pub(crate) struct BadFrame(&'static str);
 
 /// A message from one replica to another.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Part {
+pub(crate) enum FramePart {
     /// A message of the consensus engine.
     Message(Message),
     /// A snapshot is available. The message of the consensus engine says which one, and `stream` is the number under
@@ -62,14 +62,14 @@ pub(crate) enum Part {
     /// The heartbeat of all idle shards. It is for the host, not for one of its replicas.
     Heartbeat(Heartbeat),
     /// A message about forks or damage.
-    Healing { to: u64, from: u64, what: Healing },
+    Healing { to: u64, from: u64, what: HealingMessage },
     /// How well the sender's host does its work. It is for the host.
     Health(HealthReport),
     /// A test of the bulk lane. It is for the host.
     Probe(LinkProbe),
 }
 
-impl Part {
+impl FramePart {
     /// Returns whether the part must not wait behind large ones.
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
@@ -185,11 +185,11 @@ impl Part {
 }
 
 /// Iterates over the parts of a frame.
-pub(crate) struct Parts {
+pub(crate) struct FrameParts {
     rest: Bytes,
 }
 
-impl Parts {
+impl FrameParts {
     /// Starts to read a frame.
     ///
     /// # Errors
@@ -201,7 +201,7 @@ impl Parts {
         Ok(Self { rest: frame })
     }
 
-    fn next_part(&mut self) -> Result<(ShardId, Part), BadFrame> {
+    fn next_part(&mut self) -> Result<(ShardId, FramePart), BadFrame> {
         if self.rest.len() < HEAD_BYTES {
             return Err(BadFrame("cut in a part's head"));
         }
@@ -216,16 +216,16 @@ impl Parts {
     }
 }
 
-fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
+fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<FramePart> {
     match kind {
-        MESSAGE => Some(Part::Message(Message::decode(bytes).ok()?)),
+        MESSAGE => Some(FramePart::Message(Message::decode(bytes).ok()?)),
 
         // The transfer of a snapshot. Whoever takes an offer relies on its mark.
         OFFER => {
             let stream = bytes.try_get_u64_le().ok()?;
             let size = bytes.try_get_u64_le().ok()?;
             let message = Message::decode(bytes).ok()?;
-            message.snapshot().is_some().then_some(Part::Offer { stream, bytes: size, message })
+            message.snapshot().is_some().then_some(FramePart::Offer { stream, bytes: size, message })
         }
         WANT => {
             let mut number = || bytes.try_get_u64_le().ok();
@@ -234,17 +234,17 @@ fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
             let stream = number()?;
             let next = bytes.try_get_u32_le().ok()?;
             let again = bytes.try_get_u8().ok()?;
-            (again <= 1).then_some(Part::Want { to, from, stream, next, again: again == 1 })
+            (again <= 1).then_some(FramePart::Want { to, from, stream, next, again: again == 1 })
         }
         CHUNK => {
             let to = bytes.try_get_u64_le().ok()?;
-            Some(Part::Chunk { to, bytes: bytes.split_off(0) })
+            Some(FramePart::Chunk { to, bytes: bytes.split_off(0) })
         }
 
         // Comparing and healing replicas.
         DIGEST => {
             let mut number = || bytes.try_get_u64_le().ok();
-            Some(Part::Digest { to: number()?, index: Index(number()?), digest: number()? })
+            Some(FramePart::Digest { to: number()?, index: Index(number()?), digest: number()? })
         }
         COMPARE => {
             let mut number = || bytes.try_get_u64_le().ok();
@@ -253,12 +253,22 @@ fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
             let index = Index(number()?);
             let digest = number()?;
             let is_backed = bytes.try_get_u8().ok()?;
-            (is_backed <= 1).then_some(Part::Compare { to, from, index, digest, is_backed: is_backed == 1 })
+            (is_backed <= 1).then_some(FramePart::Compare {
+                to,
+                from,
+                index,
+                digest,
+                is_backed: is_backed == 1,
+            })
         }
         HEALING => {
             let to = bytes.try_get_u64_le().ok()?;
             let from = bytes.try_get_u64_le().ok()?;
-            Some(Part::Healing { to, from, what: Healing::read(shard, &bytes.split_off(0)).ok()? })
+            Some(FramePart::Healing {
+                to,
+                from,
+                what: HealingMessage::read(shard, &bytes.split_off(0)).ok()?,
+            })
         }
 
         // The claims have no count. The limit bounds what a peer can make us allocate.
@@ -268,19 +278,19 @@ fn read(kind: u8, shard: ShardId, bytes: &mut Bytes) -> Option<Part> {
             let mut claims = Vec::new();
             while !bytes.is_empty() && claims.len() < CLAIMS_MAX {
                 let shard = ShardId(bytes.try_get_u32_le().ok()?);
-                claims.push(Claim { shard, hash: bytes.try_get_u64_le().ok()? });
+                claims.push(IdleClaim { shard, hash: bytes.try_get_u64_le().ok()? });
             }
-            Some(Part::Heartbeat(Heartbeat { digest, known, claims }))
+            Some(FramePart::Heartbeat(Heartbeat { digest, known, claims }))
         }
 
-        HEALTH => HealthReport::read(bytes).map(Part::Health),
-        PROBE => LinkProbe::read(bytes).map(Part::Probe),
+        HEALTH => HealthReport::read(bytes).map(FramePart::Health),
+        PROBE => LinkProbe::read(bytes).map(FramePart::Probe),
         _ => None,
     }
 }
 
-impl Iterator for Parts {
-    type Item = Result<(ShardId, Part), BadFrame>;
+impl Iterator for FrameParts {
+    type Item = Result<(ShardId, FramePart), BadFrame>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -298,12 +308,12 @@ impl Iterator for Parts {
 mod tests {
     use super::*;
 
-    fn parts() -> Vec<(ShardId, Part)> {
+    fn parts() -> Vec<(ShardId, FramePart)> {
         vec![
-            (ShardId(1), Part::Want { to: 1, from: 2, stream: 3, next: 4, again: true }),
-            (ShardId(2), Part::Chunk { to: 7, bytes: Bytes::from_static(b"rows") }),
-            (ShardId(0), Part::Digest { to: 9, index: Index(256), digest: u64::MAX }),
-            (ShardId(3), Part::Compare { to: 1, from: 2, index: Index(3), digest: 4, is_backed: true }),
+            (ShardId(1), FramePart::Want { to: 1, from: 2, stream: 3, next: 4, again: true }),
+            (ShardId(2), FramePart::Chunk { to: 7, bytes: Bytes::from_static(b"rows") }),
+            (ShardId(0), FramePart::Digest { to: 9, index: Index(256), digest: u64::MAX }),
+            (ShardId(3), FramePart::Compare { to: 1, from: 2, index: Index(3), digest: 4, is_backed: true }),
         ]
     }
 
@@ -325,14 +335,14 @@ mod tests {
             7, 0, 0, 0, 0, 0, 0, 0, b'r', b'o', b'w', b's',
         ];
         assert_eq!(frame[..want.len()], want);
-        let read: Result<Vec<_>, _> = Parts::new(frame.into()).expect("our version").collect();
+        let read: Result<Vec<_>, _> = FrameParts::new(frame.into()).expect("our version").collect();
         assert_eq!(read, Ok(parts()));
     }
 
     #[test]
     fn a_heartbeat_has_its_golden_bytes() {
-        let claims = vec![Claim { shard: ShardId(7), hash: 3 }];
-        let part = Part::Heartbeat(Heartbeat { digest: 3, known: 4, claims });
+        let claims = vec![IdleClaim { shard: ShardId(7), hash: 3 }];
+        let part = FramePart::Heartbeat(Heartbeat { digest: 3, known: 4, claims });
         let mut frame = Vec::new();
         part.encode(ShardId(0), &mut frame);
         #[rustfmt::skip]
@@ -342,17 +352,17 @@ mod tests {
             3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0,
             7, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0,
         ]);
-        let read: Vec<_> = Parts::new(frame.into()).expect("our version").collect();
+        let read: Vec<_> = FrameParts::new(frame.into()).expect("our version").collect();
         assert_eq!(read, [Ok((ShardId(0), part))]);
     }
 
     #[test]
     fn a_damaged_frame_gives_what_came_before_the_damage_and_then_ends() {
         let frame = frame();
-        assert!(Parts::new(Bytes::new()).is_err() && Parts::new(Bytes::from_static(&[2])).is_err());
+        assert!(FrameParts::new(Bytes::new()).is_err() && FrameParts::new(Bytes::from_static(&[2])).is_err());
         for cut in 1..frame.len() {
             let read: Vec<_> =
-                Parts::new(Bytes::copy_from_slice(&frame[..cut])).expect("our version").collect();
+                FrameParts::new(Bytes::copy_from_slice(&frame[..cut])).expect("our version").collect();
             let good = read.iter().filter(|part| part.is_ok()).count();
             assert!(good < 4 && read.len() <= good + 1, "cut at {cut}: {read:?}");
         }
@@ -360,7 +370,7 @@ mod tests {
             let mut bytes = frame.clone();
             bytes[at] ^= 0x80;
             // Whatever the bytes mean now, reading them ends.
-            assert!(Parts::new(bytes.into()).expect("our version").count() <= 4);
+            assert!(FrameParts::new(bytes.into()).expect("our version").count() <= 4);
         }
     }
 }

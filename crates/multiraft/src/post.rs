@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_env::Frame;
 use z4_types::{HostId, ShardId};
 
-use crate::part::{Healing, Part};
+use crate::part::{FramePart, HealingMessage};
 
 /// Messages for a host are collected in a frame until it has this many bytes. A single message can be larger.
 const FRAME_BYTES: usize = 1 << 20;
@@ -30,7 +30,7 @@ const ROUTES_MAX: usize = 1_024;
 
 /// The outgoing messages of a driver. See the documentation of the module.
 #[derive(Default)]
-pub(crate) struct Post {
+pub(crate) struct OutgoingMessages {
     /// The host of each replica, by shard and replica id, as a position in `hosts`.
     routes: BTreeMap<ShardId, BTreeMap<u64, usize>>,
     /// All hosts that were ever named, with their frames that are not complete yet: the normal one and the urgent
@@ -44,7 +44,7 @@ pub(crate) struct Post {
     pub(crate) has_ticked: bool,
 }
 
-impl Post {
+impl OutgoingMessages {
     /// Sets on which host each replica of a shard runs.
     pub(crate) fn set_routes(&mut self, shard: ShardId, routes: &BTreeMap<u64, HostId>) {
         let routes = routes.iter().map(|(replica, host)| (*replica, self.position(host))).collect();
@@ -90,13 +90,13 @@ impl Post {
     }
 
     /// Adds a part that is for `host` itself, and not for one of its replicas.
-    pub(crate) fn put_for_host(&mut self, host: &HostId, part: &Part) {
+    pub(crate) fn put_for_host(&mut self, host: &HostId, part: &FramePart) {
         let host = self.position(host);
         self.append(host, ShardId(0), part, part.is_urgent());
     }
 
     /// Adds a part to the frame for the host of its replica.
-    pub(crate) fn put(&mut self, shard: ShardId, part: &Part) {
+    pub(crate) fn put(&mut self, shard: ShardId, part: &FramePart) {
         self.put_as(shard, part, part.is_urgent());
     }
 
@@ -106,20 +106,20 @@ impl Post {
     }
 
     /// Adds a part to the urgent frame or the other one, so that it arrives before the next part there.
-    pub(crate) fn put_as(&mut self, shard: ShardId, part: &Part, urgent: bool) {
+    pub(crate) fn put_as(&mut self, shard: ShardId, part: &FramePart, urgent: bool) {
         let Some(&host) = self.routes.get(&shard).and_then(|routes| routes.get(&part.to())) else {
             return;
         };
         self.append(host, shard, part, urgent);
     }
 
-    fn append(&mut self, host: usize, shard: ShardId, part: &Part, urgent: bool) {
+    fn append(&mut self, host: usize, shard: ShardId, part: &FramePart, urgent: bool) {
         let frame = &mut self.hosts[host].1[usize::from(urgent)];
         part.encode(shard, frame);
         let enough = if urgent { URGENT_FRAME_BYTES } else { FRAME_BYTES };
 
         // Release 0.2.0 does not know this message, and drops whatever follows it in the frame.
-        let must_be_last = matches!(part, Part::Healing { what: Healing::Failed(_), .. });
+        let must_be_last = matches!(part, FramePart::Healing { what: HealingMessage::Failed(_), .. });
         if frame.len() >= enough || must_be_last {
             let body = std::mem::take(frame);
             self.closed.push((host, Frame { urgent, body }));
@@ -149,7 +149,7 @@ mod tests {
     use z4_types::Index;
 
     use super::*;
-    use crate::part::Parts;
+    use crate::part::FrameParts;
 
     fn host(name: &str) -> HostId {
         HostId(name.into())
@@ -157,16 +157,16 @@ mod tests {
 
     #[test]
     fn parts_of_many_shards_share_a_frame_for_each_host_and_lane_and_keep_their_order() {
-        let mut post = Post::default();
+        let mut post = OutgoingMessages::default();
         for shard in 0..3 {
             let routes = [(10 + u64::from(shard), host("a")), (20 + u64::from(shard), host("b"))];
             post.set_routes(ShardId(shard), &routes.into_iter().collect());
         }
-        let digest = |to, index| Part::Digest { to, index: Index(index), digest: 0 };
+        let digest = |to, index| FramePart::Digest { to, index: Index(index), digest: 0 };
         for shard in 0..3_u32 {
             post.put(ShardId(shard), &digest(10 + u64::from(shard), 1));
             post.put(ShardId(shard), &digest(20 + u64::from(shard), 2));
-            post.put(ShardId(shard), &Part::Chunk { to: 10 + u64::from(shard), bytes: Bytes::new() });
+            post.put(ShardId(shard), &FramePart::Chunk { to: 10 + u64::from(shard), bytes: Bytes::new() });
             post.put(ShardId(shard), &digest(99, 3));
         }
         // The parts for replica 99 were dropped, because its host is not known.
@@ -174,8 +174,10 @@ mod tests {
         let seen: Vec<(&str, bool)> = frames.iter().map(|(to, frame)| (&*to.0, frame.urgent)).collect();
         assert_eq!(seen, [("a", true), ("a", false), ("b", true)]);
         for (_, frame) in frames {
-            let shards: Vec<u32> =
-                Parts::new(frame.body.into()).expect("ours").map(|part| part.expect("whole").0.0).collect();
+            let shards: Vec<u32> = FrameParts::new(frame.body.into())
+                .expect("ours")
+                .map(|part| part.expect("whole").0.0)
+                .collect();
             assert_eq!(shards, [0, 1, 2]);
         }
         assert!(post.take().is_empty());
@@ -184,9 +186,9 @@ mod tests {
 
     #[test]
     fn small_parts_for_the_standby_wait_for_the_tick() {
-        let mut post = Post { standby: [host("far")].into(), ..Post::default() };
+        let mut post = OutgoingMessages { standby: [host("far")].into(), ..OutgoingMessages::default() };
         post.set_routes(ShardId(1), &[(1, host("far"))].into());
-        let chunk = |bytes| Part::Chunk { to: 1, bytes: vec![0; bytes].into() };
+        let chunk = |bytes| FramePart::Chunk { to: 1, bytes: vec![0; bytes].into() };
 
         post.put(ShardId(1), &chunk(100));
         assert!(post.take().is_empty());
@@ -199,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_replica_writes_from_the_host_it_stands_on_and_a_flood_of_new_ones_is_bounded() {
-        let mut post = Post::default();
+        let mut post = OutgoingMessages::default();
         post.set_routes(ShardId(1), &[(1, host("a")), (2, host("b"))].into_iter().collect());
         assert!(post.stands_on(ShardId(1), 1, &host("a")) && !post.stands_on(ShardId(1), 1, &host("b")));
         assert!(post.stands_on(ShardId(1), 3, &host("c")), "placed since");
@@ -210,10 +212,10 @@ mod tests {
 
     #[test]
     fn a_full_frame_is_closed_and_the_next_part_begins_another() {
-        let mut post = Post::default();
+        let mut post = OutgoingMessages::default();
         post.set_routes(ShardId(1), &[(1, host("a"))].into_iter().collect());
         for _ in 0..5 {
-            post.put(ShardId(1), &Part::Chunk { to: 1, bytes: vec![0; FRAME_BYTES / 2].into() });
+            post.put(ShardId(1), &FramePart::Chunk { to: 1, bytes: vec![0; FRAME_BYTES / 2].into() });
         }
         let sizes: Vec<usize> =
             post.take().iter().map(|(_, frame)| frame.body.len() / (FRAME_BYTES / 2)).collect();

@@ -23,28 +23,31 @@ mod tests;
 mod threaded;
 mod turn;
 
-pub(crate) use agreement::Heard;
-pub use health::{Incident, IncidentKind};
-pub use repair::{SalvageOrder, SalvageStatus};
-pub(crate) use slot::Slot;
-pub use status::{Condition, Members, ReplicaStatus};
-pub use turn::Turn;
+pub(crate) use agreement::PeerDigest;
+pub use health::{DamageIncident, IncidentKind};
+pub use repair::{SalvageRequest, SalvageStatus};
+pub(crate) use slot::MachineSlot;
+pub use status::{MembershipStatus, ReplicaCondition, ReplicaStatus};
+pub use turn::ShardWork;
 
 use std::collections::VecDeque;
 
-use z4_consensus::{Config, Error, Membership, Message, Node, ReadBack, Recovered, SnapshotMark, Takeover};
+use z4_consensus::{
+    Config, Error, ForcedMembership, LogReader, Membership, Message, Node, RecoveredState, SnapshotMeta,
+};
 use z4_store::ShardStore;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 use z4_types::{
-    CaughtFault, Entry, EntryKind, Fault, HardState, Index, Kind, Millis, PlantedBug, ShardId, Term, Time,
+    CaughtFault, EntryKind, ErrorKind, HardState, Index, LogEntry, Millis, PlantedBug, ReplicaFault, ShardId,
+    ShardTime, Term,
 };
-use z4_wal::Record;
+use z4_wal::ShardRecord;
 
-use crate::clock::{Confirmation, ShardClock, WallClock};
+use crate::clock::{ClockConfirmation, ShardClock, WallClock};
 use crate::containment::ApplyError;
 use crate::digests::Digests;
-use crate::driver::DigestWatch;
-use crate::machine::{Admission, Applied, Read, Refused, StateMachine, refuse};
+use crate::driver::DigestObserver;
+use crate::machine::{AppliedState, LinearizableRead, RefusalReason, StateMachine, WriteAdmission, refuse};
 
 /// Bytes of committed entries that are kept in memory until they are applied. The consensus engine keeps the others.
 const COMMITTED_BYTES_MAX: usize = 16 << 20;
@@ -68,25 +71,26 @@ pub struct ReplicaConfig {
     pub election_seed: u64,
     /// The term, vote and commit index from the log.
     pub hard_state: HardState,
-    /// The log entries that are not in the database yet: [`z4_consensus::Fit::entries`].
-    pub entries: Vec<Entry>,
-    /// The first record of this replica must delete the log from here on: [`z4_consensus::Fit::forget_from`].
+    /// The log entries that are not in the database yet: [`z4_consensus::UsableLogSuffix::entries`].
+    pub entries: Vec<LogEntry>,
+    /// The first record of this replica must delete the log from here on:
+    /// [`z4_consensus::UsableLogSuffix::forget_from`].
     pub forget_from: Option<Index>,
     /// Reads older entries from the log.
-    pub read_back: Box<dyn ReadBack>,
+    pub read_back: Box<dyn LogReader>,
     /// Set if the log was damaged: what is left of it.
-    pub remains: Option<z4_wal::Remains>,
+    pub remains: Option<z4_wal::SalvagedShardLog>,
 }
 
 /// What a replica wants the driver to do next: write to the log, send messages, or install a snapshot.
 #[derive(Default)]
-pub(crate) struct Collected {
+pub(crate) struct ReplicaOutput {
     /// The record for the log, with its number and the messages that must wait until the record is on disk.
-    pub(crate) record: Option<(Record, u64, Vec<Message>)>,
+    pub(crate) record: Option<(ShardRecord, u64, Vec<Message>)>,
     /// Messages that can be sent at once.
     pub(crate) messages: Vec<Message>,
     /// A snapshot whose rows must be installed before the record is written.
-    pub(crate) snapshot: Option<SnapshotMark>,
+    pub(crate) snapshot: Option<SnapshotMeta>,
 }
 
 /// The copy of a shard on this host. See the documentation of the module.
@@ -94,16 +98,16 @@ pub struct Replica<M: StateMachine> {
     pub(crate) shard: ShardId,
     pub(crate) consensus: Node,
     pub(crate) store: ShardStore,
-    pub(crate) machine: Slot<M>,
+    pub(crate) machine: MachineSlot<M>,
     /// Whether the driver hands out turns (`turn.rs`).
     pub(crate) has_turns: bool,
     /// Whether a turn has come back since the last [`Replica::apply`].
     has_progressed: bool,
     /// Reads that need no leader, and only wait for the next turn.
-    pub(crate) stale_reads: Vec<Read<M>>,
+    pub(crate) stale_reads: Vec<LinearizableRead<M>>,
     /// Set if the state machine runs on other threads.
-    threaded: Option<Box<threaded::Threaded<M>>>,
-    committed: VecDeque<Entry>,
+    threaded: Option<Box<threaded::ThreadedMachine<M>>>,
+    committed: VecDeque<LogEntry>,
     /// How much log this replica has committed since it started, bytes. Each entry counts [`ENTRY_WEIGHT_BYTES`] more.
     pub(crate) log_bytes: u64,
     /// Total size of the entries in `committed`, bytes.
@@ -112,11 +116,11 @@ pub struct Replica<M: StateMachine> {
     /// The term in which this replica is the leader.
     lead_term: Term,
     /// Whether other clocks have confirmed the time of this leader.
-    confirmation: Confirmation,
+    confirmation: ClockConfirmation,
     /// Entries that this leader has proposed and that are not applied yet.
     inflight: usize,
-    waiting_reads: Vec<Read<M>>,
-    confirmed_reads: VecDeque<(u64, Option<Index>, Vec<Read<M>>)>,
+    waiting_reads: Vec<LinearizableRead<M>>,
+    confirmed_reads: VecDeque<(u64, Option<Index>, Vec<LinearizableRead<M>>)>,
     next_context: u64,
     /// The last entry whose changes are in the database on disk.
     pub(crate) durable: Index,
@@ -128,7 +132,7 @@ pub struct Replica<M: StateMachine> {
     pub(crate) health: health::Health,
     pub(crate) clock: ShardClock,
     /// Which writes the state machine was told to accept.
-    pub(crate) admission: Admission,
+    pub(crate) admission: WriteAdmission,
 }
 
 impl<M: StateMachine> Replica<M> {
@@ -137,10 +141,10 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the log does not fit the database, or the members cannot be read.
-    pub fn open(config: ReplicaConfig, store: ShardStore, machine: M) -> Result<Self, Fault> {
+    pub fn open(config: ReplicaConfig, store: ShardStore, machine: M) -> Result<Self, ReplicaFault> {
         let meta = store.meta();
-        let membership = Membership::decode(&meta.conf).ok_or_else(|| Fault {
-            kind: z4_types::Kind::Corrupt,
+        let membership = Membership::decode(&meta.conf).ok_or_else(|| ReplicaFault {
+            kind: z4_types::ErrorKind::Corrupt,
             what: format!("shard {}: the members in the base cannot be read", config.shard),
         })?;
         let durable = meta.applied;
@@ -152,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
 
         // A single voter usually elects itself at once. With a damaged log, it must first know what it has lost.
         let open = if config.remains.is_some() { Node::open_quietly } else { Node::open };
-        let recovered = Recovered {
+        let recovered = RecoveredState {
             hard_state: config.hard_state,
             membership,
             applied: (meta.applied, meta.term),
@@ -166,7 +170,7 @@ impl<M: StateMachine> Replica<M> {
             shard: config.shard,
             consensus: open(&raft_config, recovered)?.with_quiet_commits(),
             store,
-            machine: Slot::Here(machine),
+            machine: MachineSlot::Here(machine),
             has_turns: false,
             has_progressed: false,
             stale_reads: Vec::new(),
@@ -176,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
             committed_bytes: 0,
             leading: false,
             lead_term: Term(0),
-            confirmation: Confirmation::Done,
+            confirmation: ClockConfirmation::Done,
             inflight: 0,
             waiting_reads: Vec::new(),
             confirmed_reads: VecDeque::new(),
@@ -186,7 +190,7 @@ impl<M: StateMachine> Replica<M> {
             forget_from: config.forget_from,
             installing: false,
             digests: Digests::default(),
-            admission: Admission::All,
+            admission: WriteAdmission::All,
             health,
         };
 
@@ -205,7 +209,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the consensus engine has failed.
-    pub(crate) fn step(&mut self, message: Message) -> Result<(), Fault> {
+    pub(crate) fn step(&mut self, message: Message) -> Result<(), ReplicaFault> {
         let is_answer = message.is_answer();
         match self.consensus.step(message) {
             Ok(()) => Ok(()),
@@ -225,7 +229,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Adds a read. It is answered when a majority has confirmed that this replica is still the leader.
-    pub(crate) fn take_read(&mut self, read: Read<M>) {
+    pub(crate) fn take_read(&mut self, read: LinearizableRead<M>) {
         if let Some(why) = self.refuses_reads() {
             return refuse(read, why);
         }
@@ -236,7 +240,11 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Proposes an entry with everything that is waiting, unless too many are in flight.
-    pub(crate) fn propose(&mut self, now: Time, compress_from: Option<usize>) -> Result<(), Fault> {
+    pub(crate) fn propose(
+        &mut self,
+        now: ShardTime,
+        compress_from: Option<usize>,
+    ) -> Result<(), ReplicaFault> {
         if !self.has_taken_over() || self.inflight >= PROPOSALS_INFLIGHT_MAX || !self.consensus.may_propose()
         {
             return Ok(());
@@ -266,11 +274,13 @@ impl<M: StateMachine> Replica<M> {
     /// Returns whether this replica is the leader, has applied all earlier entries, and may use its wall time. Until
     /// then it does not know the time of the shard or its leases, so it proposes nothing.
     pub(crate) fn has_taken_over(&self) -> bool {
-        self.leading && self.store.meta().term == self.lead_term && self.confirmation == Confirmation::Done
+        self.leading
+            && self.store.meta().term == self.lead_term
+            && self.confirmation == ClockConfirmation::Done
     }
 
     /// Returns the wall time at which this leader should propose, even if no write arrives.
-    pub(crate) fn deadline(&mut self, now: Time) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn deadline(&mut self, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
         if self.is_paused() || self.health.bugs.has_failed() {
             return Ok(None);
         }
@@ -301,8 +311,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes everything that the consensus engine has ready.
-    pub(crate) fn collect(&mut self) -> Collected {
-        let mut out = Collected::default();
+    pub(crate) fn collect(&mut self) -> ReplicaOutput {
+        let mut out = ReplicaOutput::default();
         // After a restart there can be many entries to apply again. They are taken in portions, so that checkpoints
         // can keep up. But messages must not wait for a machine on another thread, which has its own limit.
         let has_own_limit = self.is_threaded() || self.is_paused() || self.is_lent();
@@ -341,7 +351,7 @@ impl<M: StateMachine> Replica<M> {
                 let (record, newest, after_persist) = out.record.get_or_insert_with(|| {
                     let truncate = self.forget_from.take();
                     (
-                        Record { shard: self.shard, hard_state: None, truncate, entries: Vec::new() },
+                        ShardRecord { shard: self.shard, hard_state: None, truncate, entries: Vec::new() },
                         number,
                         Vec::new(),
                     )
@@ -366,7 +376,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub(crate) fn installed(&mut self) -> Result<(), Fault> {
+    pub(crate) fn installed(&mut self) -> Result<(), ReplicaFault> {
         self.store.reset_to_base()?;
         self.repaired("with a copy of the leader's rows");
         self.forget_failed_entry();
@@ -388,7 +398,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if !self.leading {
             for read in self.waiting_reads.drain(..) {
-                refuse(read, Refused::NotLeader);
+                refuse(read, RefusalReason::NotLeader);
             }
         } else if self.confirmed_reads.iter().filter(|(_, index, _)| index.is_none()).count()
             < READS_INFLIGHT_MAX
@@ -401,7 +411,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the time of the shard. `wall` is the current wall time.
-    pub(crate) fn time(&mut self, wall: Millis, mono_ns: u64) -> Time {
+    pub(crate) fn time(&mut self, wall: Millis, mono_ns: u64) -> ShardTime {
         let time = self.clock.time(self.machine.time(), wall, mono_ns);
         if self.has_taken_over() {
             // Until the wall clock is set again, all entries have the same difference between wall time and elapsed
@@ -427,9 +437,9 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         wall: Millis,
         mono_ns: u64,
-        watch: &mut Option<DigestWatch>,
+        watch: &mut Option<DigestObserver>,
         is_late: &dyn Fn() -> bool,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         // The leader learns nothing from the time in its own entries, and it may be older than the last change of the
         // clock.
         let is_own = self.has_taken_over();
@@ -464,7 +474,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(progress)
     }
 
-    fn note_digest(&mut self, entry: &Entry, digest: u64, watch: &mut Option<DigestWatch>) {
+    fn note_digest(&mut self, entry: &LogEntry, digest: u64, watch: &mut Option<DigestObserver>) {
         if self.digests.applied(entry.index, digest).is_err() {
             self.diverged(entry.index);
         }
@@ -473,16 +483,16 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn apply_entry(&mut self, entry: &Entry) -> Result<(), ApplyError> {
+    fn apply_entry(&mut self, entry: &LogEntry) -> Result<(), ApplyError> {
         let is_unloaded = self.health.repair.as_ref().is_some_and(|repair| repair.is_unloaded);
         match entry.kind {
             EntryKind::Normal if entry.data.is_empty() => {}
-            _ if is_unloaded => return Err(Fault::corrupt("the machine has not read its rows").into()),
+            _ if is_unloaded => return Err(ReplicaFault::corrupt("the machine has not read its rows").into()),
             EntryKind::Normal => {
                 self.health.bugs.remedies.apply(&mut *self.machine, &mut self.store, entry, self.leading)?
             }
             EntryKind::Membership => {
-                if let Some(takeover) = Takeover::of(entry) {
+                if let Some(takeover) = ForcedMembership::of(entry) {
                     self.machine.renew(&mut self.store, takeover.renewal)?;
                 }
                 self.apply_membership(entry)?;
@@ -497,13 +507,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Makes `entry` the next one to be applied.
-    fn put_back(&mut self, entry: Entry) {
+    fn put_back(&mut self, entry: LogEntry) {
         self.committed_bytes += entry.data.len();
         self.committed.push_front(entry);
     }
 
     /// Removes the next committed entry from those that wait to be applied.
-    fn take_committed(&mut self) -> Option<Entry> {
+    fn take_committed(&mut self) -> Option<LogEntry> {
         let entry = self.committed.pop_front()?;
         self.committed_bytes -= entry.data.len();
         // Only entries of this leadership were counted here. Others came from an earlier leader, or are applied again.
@@ -514,7 +524,7 @@ impl<M: StateMachine> Replica<M> {
         Some(entry)
     }
 
-    fn apply_membership(&mut self, entry: &Entry) -> Result<(), Fault> {
+    fn apply_membership(&mut self, entry: &LogEntry) -> Result<(), ReplicaFault> {
         let membership = if entry.index > self.health.replays_until {
             self.consensus.apply_membership(entry)?
         } else {
@@ -528,7 +538,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Answers the reads whose index is applied, unless a turn will. Returns whether there were any.
-    pub(crate) fn serve_reads(&mut self, now: Time) -> Result<bool, Fault> {
+    pub(crate) fn serve_reads(&mut self, now: ShardTime) -> Result<bool, ReplicaFault> {
         if self.takes_turns() || self.is_lent() {
             return Ok(false);
         }
@@ -537,7 +547,8 @@ impl<M: StateMachine> Replica<M> {
         while let Some(reads) = self.take_ready_reads() {
             progress = true;
             for read in reads {
-                let done = read(Ok(Applied { machine: &mut *self.machine, store: &mut self.store, now }));
+                let done =
+                    read(Ok(AppliedState { machine: &mut *self.machine, store: &mut self.store, now }));
                 done.or_else(|fault| self.survive_read(fault))?;
             }
         }
@@ -545,15 +556,15 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the next group of reads, if its index is applied.
-    fn take_ready_reads(&mut self) -> Option<Vec<Read<M>>> {
+    fn take_ready_reads(&mut self) -> Option<Vec<LinearizableRead<M>>> {
         let (_, index, _) = self.confirmed_reads.front()?;
         index.filter(|index| *index <= self.store.meta().applied)?;
         self.confirmed_reads.pop_front().map(|(_, _, reads)| reads)
     }
 
     /// A read changes nothing, so damage only fails that read. Returns any other fault.
-    fn survive_read(&mut self, fault: Fault) -> Result<(), Fault> {
-        if fault.kind == Kind::Corrupt && self.finds_damage() { Ok(()) } else { Err(fault) }
+    fn survive_read(&mut self, fault: ReplicaFault) -> Result<(), ReplicaFault> {
+        if fault.kind == ErrorKind::Corrupt && self.finds_damage() { Ok(()) } else { Err(fault) }
     }
 
     /// Returns false before the first snapshot has arrived, while one is being installed, and if the replica has
@@ -564,11 +575,11 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the applied state, if it can be read and is not lent.
-    pub(crate) fn applied(&mut self, now: Time) -> Option<Applied<'_, M>> {
+    pub(crate) fn applied(&mut self, now: ShardTime) -> Option<AppliedState<'_, M>> {
         if !self.is_readable() || self.is_lent() {
             return None;
         }
-        Some(Applied { machine: &mut *self.machine, store: &mut self.store, now })
+        Some(AppliedState { machine: &mut *self.machine, store: &mut self.store, now })
     }
 
     /// Compares the state at `index` with that of the leader, now or as soon as it is applied here.
@@ -589,11 +600,11 @@ impl<M: StateMachine> Replica<M> {
             self.machine.tell(M::follow);
         }
         for read in self.stale_reads.drain(..) {
-            refuse(read, Refused::NoSuchShard);
+            refuse(read, RefusalReason::NoSuchShard);
         }
         let confirmed = self.confirmed_reads.drain(..).flat_map(|(_, _, reads)| reads);
         for read in self.waiting_reads.drain(..).chain(confirmed) {
-            refuse(read, Refused::NotLeader);
+            refuse(read, RefusalReason::NotLeader);
         }
     }
 
@@ -625,13 +636,13 @@ impl<M: StateMachine> Replica<M> {
             self.machine.tell(M::follow);
             for (_, _, reads) in self.confirmed_reads.drain(..) {
                 for read in reads {
-                    refuse(read, Refused::NotLeader);
+                    refuse(read, RefusalReason::NotLeader);
                 }
             }
         }
         self.leading = leads;
         self.lead_term = term;
-        self.confirmation = Confirmation::Wanted;
+        self.confirmation = ClockConfirmation::Wanted;
         self.inflight = 0;
         if leads {
             self.machine.tell(M::lead);
@@ -640,7 +651,7 @@ impl<M: StateMachine> Replica<M> {
 }
 
 /// Appends newer entries. They replace older ones with the same index and everything after those.
-fn merge_entries(into: &mut Vec<Entry>, newer: Vec<Entry>) {
+fn merge_entries(into: &mut Vec<LogEntry>, newer: Vec<LogEntry>) {
     if let Some(first) = newer.first() {
         let keep = into.partition_point(|e| e.index < first.index);
         into.truncate(keep);

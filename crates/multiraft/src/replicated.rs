@@ -1,4 +1,4 @@
-//! Runs a state machine with the trait [`Apply`]: the leader's part, written once for all of them.
+//! Runs a state machine with the trait [`RowMachine`]: the leader's part, written once for all of them.
 //!
 //! The machine says what a command does. Everything around that is the same for all machines, and easy to get wrong:
 //! callers wait while the log is busy; many commands then share one entry; when the entry is applied, each answer must
@@ -36,31 +36,32 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use z4_machine::{Alarm, Apply, Lead, LongQuery};
+use z4_machine::{LeaderTime, LongQuery, RowMachine, ScheduledCommand};
 use z4_store::ShardStore;
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
-    Duration, Entry, Fault, Index, Kind, Millis, PlantedBug, RequestId, ShardId, Term, Time, VersionGate,
+    DurationMs, ErrorKind, Index, LogEntry, Millis, PlantedBug, ReplicaFault, RequestId, ShardId, ShardTime,
+    Term, VersionGate,
 };
 
-use crate::containment::Containable;
-use crate::machine::{Admission, Refuse, Refused, StateMachine};
+use crate::containment::BugContainment;
+use crate::machine::{RefusableWrite, RefusalReason, StateMachine, WriteAdmission};
 use entry::EntryBuilder;
-use questions::{CALL_OVERHEAD, Questions, WAITING_BYTES_MAX};
+use questions::{CALL_OVERHEAD, PendingQueries, WAITING_BYTES_MAX};
 
 pub use batch::{pack, unpack};
-pub use entry::{Commands, Logged};
-pub(crate) use executor::{Executed, Executor};
-pub use feed::{Feed, FeedCursor, News};
-pub(crate) use questions::Asked;
-pub use questions::{Answers, StreamSink, Unasked};
+pub use entry::{EntryCommands, LoggedCommand};
+pub(crate) use executor::{ExecutedEntry, Executor};
+pub use feed::{EventFeed, FeedCursor, FeedUpdate};
+pub(crate) use questions::QueryRequest;
+pub use questions::{QueryCallback, QueryError, StreamSink};
 pub use rows::{MachineRows, machine_key};
 
 /// The pause after an alarm, a command that the state machine asks for itself, has changed nothing. Without it, a
 /// machine that asks for the same command again and again would fill the log.
-const ALARM_REST: Duration = Duration(100);
+const ALARM_REST: DurationMs = DurationMs(100);
 /// The pause after an alarm was rejected because of a bug.
-const REJECTED_ALARM_REST: Duration = Duration(1_000);
+const REJECTED_ALARM_REST: DurationMs = DurationMs(1_000);
 
 /// A command that a caller wants to be applied.
 pub struct Proposal {
@@ -71,16 +72,16 @@ pub struct Proposal {
     /// Identifies the request. Another proposal with the same id changes nothing and gets the same answer.
     pub request: Option<RequestId>,
     /// Whether the command is a batch, and when it is answered.
-    pub mode: Mode,
+    pub mode: ProposalMode,
     /// The digest of the caller's name, or 0. It is recorded if the command triggers a bug.
     pub user: u64,
     /// Takes the answer. Called once, on the driver's thread, so it must not block.
-    pub reply: Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>,
+    pub reply: Box<dyn FnOnce(Result<MachineResponse, ProposalError>) + Send>,
 }
 
 /// How a proposal is treated. By default it is a single command, which is answered when it has been applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Mode {
+pub struct ProposalMode {
     /// Whether the command is a list of commands (see [`pack`]). The answer is then the list of their answers.
     pub batch: bool,
     /// Whether to answer as soon as the entry is committed. The answer then has an index but no bytes.
@@ -89,7 +90,7 @@ pub struct Mode {
 
 /// The answer of a machine to a command or a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct MachineResponse {
     /// The entry that contained the command, or the last entry that was applied when the question was answered.
     pub index: Index,
     /// The answer. Only the machine understands it.
@@ -98,9 +99,9 @@ pub struct Answer {
 
 /// Why a proposal has no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unanswered {
+pub enum ProposalError {
     /// The command was not proposed, for this reason.
-    Refused(Refused),
+    Refused(RefusalReason),
     /// The command was proposed, and then this replica stopped leading. Repeat the command with the same request id.
     Unknown,
     /// The request id was used before. The command was applied then, but its answer was too long to be kept.
@@ -111,17 +112,17 @@ pub enum Unanswered {
     Rejected,
 }
 
-impl Refuse for Proposal {
-    fn refuse(self, _: ShardId, why: Refused) {
-        (self.reply)(Err(Unanswered::Refused(why)));
+impl RefusableWrite for Proposal {
+    fn refuse(self, _: ShardId, why: RefusalReason) {
+        (self.reply)(Err(ProposalError::Refused(why)));
     }
 }
 
 /// Who waits for the result of a command.
 enum Waiter {
-    Caller(Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>),
+    Caller(Box<dyn FnOnce(Result<MachineResponse, ProposalError>) + Send>),
     /// A caller that only waits until the entry is committed.
-    Commit(Box<dyn FnOnce(Result<Answer, Unanswered>) + Send>),
+    Commit(Box<dyn FnOnce(Result<MachineResponse, ProposalError>) + Send>),
     Alarm,
     /// The caller has its answer already.
     Nobody,
@@ -142,9 +143,9 @@ struct Proposed {
 
 /// What the leader's part needs to know about the machine. One that runs on other threads sends this after each job.
 #[derive(Default)]
-pub(crate) struct Report {
+pub(crate) struct MachineReport {
     /// The next alarm of a machine on other threads.
-    pub(crate) alarm: Option<Alarm>,
+    pub(crate) alarm: Option<ScheduledCommand>,
     /// What `alarm` depends on besides the state: the start of the leadership, and how far the wall clock is ahead.
     pub(crate) alarm_for: Option<(Millis, i64)>,
     /// The elapsed time before which there is no room for more request ids.
@@ -154,24 +155,24 @@ pub(crate) struct Report {
 
 /// Runs a state machine as a replica of a shard. Does the leader's work for it: packs commands into log entries, and
 /// answers callers.
-pub struct Replicated {
+pub struct ReplicatedMachine {
     shard: ShardId,
     /// The machine, if it runs on the driver's thread.
-    inline: Option<(Box<dyn Apply>, Executor)>,
+    inline: Option<(Box<dyn RowMachine>, Executor)>,
     gate: VersionGate,
-    pub(crate) report: Report,
+    pub(crate) report: MachineReport,
     /// The questions for a machine on other threads.
-    pub(crate) questions: Questions,
+    pub(crate) questions: PendingQueries,
     /// The elapsed time at which the leader was last asked for an entry.
     now: Millis,
     /// The memory of all proposals that are waiting or in flight.
     proposal_bytes: usize,
     /// The time of the last log entry.
-    time: Time,
-    feed: Arc<Feed>,
+    time: ShardTime,
+    feed: Arc<EventFeed>,
     /// The last entry that the feed was told of.
     fed: Index,
-    admission: Admission,
+    admission: WriteAdmission,
     waiting: VecDeque<Proposal>,
     /// Who waits for the results of the log entry that was built last. Its index is not known yet.
     packed: Proposed,
@@ -187,13 +188,13 @@ pub struct Replicated {
     rest_until: Millis,
 }
 
-impl Replicated {
+impl ReplicatedMachine {
     /// Opens a machine that runs on the driver's thread. It is not told to load its rows if the replica
     /// still waits for its first snapshot.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn open(machine: Box<dyn Apply>, store: &ShardStore) -> Result<Self, Fault> {
+    pub fn open(machine: Box<dyn RowMachine>, store: &ShardStore) -> Result<Self, ReplicaFault> {
         let mut this = Self::threaded(store)?;
         this.report.lacks_history = !machine.keeps_history();
         this.inline = Some((machine, Executor::default()));
@@ -207,19 +208,19 @@ impl Replicated {
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn threaded(store: &ShardStore) -> Result<Self, Fault> {
+    pub fn threaded(store: &ShardStore) -> Result<Self, ReplicaFault> {
         Ok(Self {
             shard: store.id(),
             inline: None,
             gate: Arc::new(Default::default),
-            report: Report::default(),
-            questions: Questions::default(),
+            report: MachineReport::default(),
+            questions: PendingQueries::default(),
             now: Millis(0),
             proposal_bytes: 0,
             time: executor::stored_time(store)?,
-            feed: Arc::new(Feed::new(store.meta().applied)),
+            feed: Arc::new(EventFeed::new(store.meta().applied)),
             fed: Index(0),
-            admission: Admission::All,
+            admission: WriteAdmission::All,
             waiting: VecDeque::new(),
             packed: Proposed::default(),
             inflight: VecDeque::new(),
@@ -251,76 +252,77 @@ impl Replicated {
     }
 
     /// Asks the machine, wherever it runs. All answers show the same state, which is that of `store` or a later one.
-    pub fn ask(&mut self, store: &ShardStore, now: Time, questions: Vec<Bytes>, reply: Answers) {
+    pub fn ask(&mut self, store: &ShardStore, now: ShardTime, questions: Vec<Bytes>, reply: QueryCallback) {
         if !self.is_inline() {
-            return self.questions.push(Asked::Questions(questions, None), reply);
+            return self.questions.push(QueryRequest::Questions(questions, None), reply);
         }
         let answers: Result<_, _> = questions.iter().map(|each| self.query(store, now, each)).collect();
         reply(
             answers
                 .map(|answers| (store.meta().applied, answers))
-                .map_err(|fault| Unasked::Failed(fault.what)),
+                .map_err(|fault| QueryError::Failed(fault.what)),
         );
     }
 
     /// Asks a machine on other threads. Once `caller` is dropped, the questions are skipped, and their reads fail.
-    pub fn ask_for_caller(&mut self, questions: Vec<Bytes>, caller: Weak<()>, reply: Answers) {
+    pub fn ask_for_caller(&mut self, questions: Vec<Bytes>, caller: Weak<()>, reply: QueryCallback) {
         debug_assert!(!self.is_inline(), "nobody would take the questions");
-        self.questions.push(Asked::Questions(questions, Some(caller)), reply);
+        self.questions.push(QueryRequest::Questions(questions, Some(caller)), reply);
     }
 
     /// Asks for a stream, whose items go to `sink`. `reply` only gets the index of the state that they show.
-    pub fn ask_for_stream(&mut self, question: Bytes, sink: Arc<dyn StreamSink>, reply: Answers) {
+    pub fn ask_for_stream(&mut self, question: Bytes, sink: Arc<dyn StreamSink>, reply: QueryCallback) {
         if self.is_inline() {
-            return reply(Err(Unasked::Failed("a machine on the driver's thread has no streams".into())));
+            return reply(Err(QueryError::Failed("a machine on the driver's thread has no streams".into())));
         }
-        self.questions.push(Asked::Stream(question, sink), reply);
+        self.questions.push(QueryRequest::Stream(question, sink), reply);
     }
 
     /// Asks a machine that runs on the driver's thread.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood. `Unsupported` if the machine runs on other threads.
-    pub fn query(&self, store: &ShardStore, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    pub fn query(&self, store: &ShardStore, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         let Some((machine, _)) = &self.inline else {
-            return Err(Fault {
-                kind: Kind::Unsupported,
+            return Err(ReplicaFault {
+                kind: ErrorKind::Unsupported,
                 what: "this machine runs on other threads; use `ask`".into(),
             });
         };
         machine.query(&MachineRows(store), now, question)
     }
 
-    /// Answers a question if that needs only a few rows. See [`Apply::short_query`].
+    /// Answers a question if that needs only a few rows. See [`RowMachine::short_query`].
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn short_query(&self, store: &ShardStore, question: &Bytes) -> Result<Option<Bytes>, Fault> {
+    pub fn short_query(&self, store: &ShardStore, question: &Bytes) -> Result<Option<Bytes>, ReplicaFault> {
         let Some((machine, _)) = &self.inline else { return Ok(None) };
         machine.short_query(&MachineRows(store), question)
     }
 
-    /// Returns a function that answers `question` from a view, if that takes long. See [`Apply::long_query`].
+    /// Returns a function that answers `question` from a view, if that takes long. See [`RowMachine::long_query`].
     #[must_use]
-    pub fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
+    pub fn long_query(&self, now: ShardTime, question: &Bytes) -> Option<LongQuery> {
         self.inline.as_ref()?.0.long_query(now, question)
     }
 
-    /// Returns the stored events of some entries that follow `after`, or [`News::Missed`] if they are no longer kept.
+    /// Returns the stored events of some entries that follow `after`, or [`FeedUpdate::Missed`] if they are no longer
+    /// kept.
     ///
     /// # Errors
     /// If storage fails or the rows cannot be understood.
-    pub fn history(&self, store: &ShardStore, after: Index) -> Result<Vec<News>, Fault> {
+    pub fn history(&self, store: &ShardStore, after: Index) -> Result<Vec<FeedUpdate>, ReplicaFault> {
         let applied = store.meta().applied;
         if self.report.lacks_history && after < applied {
-            return Ok(vec![News::Missed(applied)]);
+            return Ok(vec![FeedUpdate::Missed(applied)]);
         }
         history::read(store, after)
     }
 
     /// Returns the events of this replica, for watchers.
     #[must_use]
-    pub fn feed(&self) -> &Arc<Feed> {
+    pub fn feed(&self) -> &Arc<EventFeed> {
         &self.feed
     }
 
@@ -329,7 +331,7 @@ impl Replicated {
     }
 
     /// Returns whether a machine on other threads has questions to answer, or must be asked for its alarm.
-    pub(crate) fn needs_machine(&self, now: Time) -> bool {
+    pub(crate) fn needs_machine(&self, now: ShardTime) -> bool {
         !self.questions.is_empty()
             || self.led_since.is_some_and(|since| self.report.alarm_for != Some((since, now.ahead_ms())))
     }
@@ -340,14 +342,14 @@ impl Replicated {
             entry.is_committed = true;
             for waiter in entry.waiters.iter_mut().filter(|waiter| matches!(waiter, Waiter::Commit(_))) {
                 if let Waiter::Commit(reply) = std::mem::replace(waiter, Waiter::Nobody) {
-                    reply(Ok(Answer { index: entry.at.0, bytes: Bytes::new() }));
+                    reply(Ok(MachineResponse { index: entry.at.0, bytes: Bytes::new() }));
                 }
             }
         }
     }
 
     /// Passes the results of an entry to its callers and to watchers. Its changes are in the rows.
-    pub(crate) fn executed(&mut self, entry: &Entry, executed: Executed) {
+    pub(crate) fn executed(&mut self, entry: &LogEntry, executed: ExecutedEntry) {
         (self.time, self.fed) = (executed.time, entry.index);
         self.feed.applied(entry.index, executed.events);
         if !self.is_awaited(entry) {
@@ -373,7 +375,7 @@ impl Replicated {
 
     /// Ends all watches, so that they continue on another replica. This one has stopped at `applied`.
     pub(crate) fn dismiss_watchers(&mut self, applied: Index) {
-        std::mem::replace(&mut self.feed, Arc::new(Feed::new(applied))).close();
+        std::mem::replace(&mut self.feed, Arc::new(EventFeed::new(applied))).close();
     }
 
     /// Returns whether there is no room for another request id.
@@ -381,7 +383,7 @@ impl Replicated {
         self.now.max(self.time.elapsed) < self.report.crowded_until
     }
 
-    fn read_rows(&mut self, store: &ShardStore) -> Result<(), Fault> {
+    fn read_rows(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
         self.time = executor::stored_time(store)?;
         if let Some((machine, executor)) = &mut self.inline {
             *executor = Executor::load(&mut **machine, store)?;
@@ -391,49 +393,54 @@ impl Replicated {
     }
 
     /// Returns the next alarm of the machine, unless one is in the log already or the disk has no room for it.
-    fn next_alarm(&self, store: &ShardStore, now: Time, since: Millis) -> Result<Option<Alarm>, Fault> {
+    fn next_alarm(
+        &self,
+        store: &ShardStore,
+        now: ShardTime,
+        since: Millis,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         if self.ringing {
             return Ok(None);
         }
         let alarm = match &self.inline {
-            Some((machine, _)) => machine.alarm(&MachineRows(store), &Lead { now, since })?,
+            Some((machine, _)) => machine.alarm(&MachineRows(store), &LeaderTime { now, since })?,
             None => {
                 self.report.alarm.clone().filter(|_| self.report.alarm_for == Some((since, now.ahead_ms())))
             }
         };
-        let alarm = alarm.filter(|alarm| !alarm.grows || self.admission == Admission::All);
-        Ok(alarm.map(|alarm| Alarm { at: alarm.at.max(self.rest_until), ..alarm }))
+        let alarm = alarm.filter(|alarm| !alarm.grows || self.admission == WriteAdmission::All);
+        Ok(alarm.map(|alarm| ScheduledCommand { at: alarm.at.max(self.rest_until), ..alarm }))
     }
 
     /// Returns whether callers wait for the results of `entry`. There are none if another leader proposed the
     /// entry, or if this replica proposed it before it lost its leadership.
-    fn is_awaited(&self, entry: &Entry) -> bool {
+    fn is_awaited(&self, entry: &LogEntry) -> bool {
         self.inflight.front().is_some_and(|next| next.at == (entry.index, entry.term))
     }
 }
 
-impl StateMachine for Replicated {
+impl StateMachine for ReplicatedMachine {
     type Write = Proposal;
 
     fn write(&mut self, proposal: Proposal) {
-        let why = if proposal.grows && self.admission != Admission::All {
-            Refused::DiskFull
+        let why = if proposal.grows && self.admission != WriteAdmission::All {
+            RefusalReason::DiskFull
         } else if proposal.request.is_some() && self.is_crowded()
             || !self.is_inline() && self.proposal_bytes >= WAITING_BYTES_MAX
         {
-            Refused::Overloaded
+            RefusalReason::Overloaded
         } else {
             self.proposal_bytes += proposal.command.len() + CALL_OVERHEAD;
             return self.waiting.push_back(proposal);
         };
-        (proposal.reply)(Err(Unanswered::Refused(why)));
+        (proposal.reply)(Err(ProposalError::Refused(why)));
     }
 
-    fn admit(&mut self, admission: Admission) {
+    fn admit(&mut self, admission: WriteAdmission) {
         self.admission = admission;
     }
 
-    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Bytes>, ReplicaFault> {
         assert!(
             self.packed.waiters.is_empty(),
             "the driver says the index of an entry before it asks for the next one"
@@ -441,7 +448,7 @@ impl StateMachine for Replicated {
         self.now = now.elapsed;
 
         // For clients, a stall is like a time without a leader. The rest lets the commands that have waited go first,
-        // even if the machine ignores `Lead::since`.
+        // even if the machine ignores `LeaderTime::since`.
         if std::mem::take(&mut self.has_stalled) {
             self.led_since = Some(now.elapsed);
             self.rest_until = now.elapsed + ALARM_REST;
@@ -476,7 +483,12 @@ impl StateMachine for Replicated {
         self.inflight.push_back(Proposed { at: (index, term), ..std::mem::take(&mut self.packed) });
     }
 
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _leading: bool) -> Result<(), Fault> {
+    fn apply(
+        &mut self,
+        store: &mut ShardStore,
+        entry: &LogEntry,
+        _leading: bool,
+    ) -> Result<(), ReplicaFault> {
         // A command that may still be rejected must not be confirmed early.
         if self.containable().is_none() {
             self.committed(entry.index);
@@ -490,12 +502,12 @@ impl StateMachine for Replicated {
         Ok(())
     }
 
-    fn containable(&mut self) -> Option<&mut dyn Containable> {
+    fn containable(&mut self) -> Option<&mut dyn BugContainment> {
         self.inline.as_ref()?.0.operation_names()?;
         Some(self)
     }
 
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
         if store.meta().applied < std::mem::take(&mut self.fed) {
             // The rows were rewound, and watchers must not get their events twice.
             self.dismiss_watchers(store.meta().applied);
@@ -505,7 +517,7 @@ impl StateMachine for Replicated {
         Ok(())
     }
 
-    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::CounterFloor) -> Result<(), ReplicaFault> {
         self.dismiss_watchers(store.meta().applied);
         let (machine, executor) = self.inline.as_mut().expect("other machines get their entries in jobs");
         executor.renew(&mut **machine, store, renewal)
@@ -523,11 +535,15 @@ impl StateMachine for Replicated {
         for waiter in self.inflight.drain(..).chain([packed]).flat_map(|entry| entry.waiters) {
             if let Waiter::Caller(reply) | Waiter::Commit(reply) = waiter {
                 let lies = PlantedBug::UnknownCalledRefused.is_on();
-                reply(Err(if lies { Unanswered::Refused(Refused::NotLeader) } else { Unanswered::Unknown }));
+                reply(Err(if lies {
+                    ProposalError::Refused(RefusalReason::NotLeader)
+                } else {
+                    ProposalError::Unknown
+                }));
             }
         }
         for proposal in self.waiting.drain(..) {
-            (proposal.reply)(Err(Unanswered::Refused(Refused::NotLeader)));
+            (proposal.reply)(Err(ProposalError::Refused(RefusalReason::NotLeader)));
         }
     }
 
@@ -539,7 +555,7 @@ impl StateMachine for Replicated {
         self.feed.close();
     }
 
-    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
         if !self.leading {
             return Ok(None);
         }
@@ -556,12 +572,12 @@ impl StateMachine for Replicated {
         self.waiting.is_empty() && !(self.leading && self.is_crowded())
     }
 
-    fn time(&self) -> Time {
+    fn time(&self) -> ShardTime {
         self.time
     }
 }
 
-impl Drop for Replicated {
+impl Drop for ReplicatedMachine {
     fn drop(&mut self) {
         // The replica was removed from this host, or the host stops.
         self.feed.close();

@@ -24,24 +24,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use z4_env::{Clock, CpuClock, Frame, Net, ThreadState, Urgency};
-use z4_store::{Done, Frozen};
-use z4_types::{Fault, HostId, Kind};
-use z4_wal::{Batch, Wal};
+use z4_env::{Clock, CpuClock, Frame, IoPriority, PeerNetwork, ThreadState};
+use z4_store::{CompletedCheckpoint, FrozenChanges};
+use z4_types::{ErrorKind, HostId, ReplicaFault};
+use z4_wal::{Wal, WriteBatch};
 
-use crate::disk_space::{Disks, Fullness, Reserve, Room};
-use crate::driver::{Driver, Input};
-use crate::host_health::HealthBoard;
+use crate::disk_space::{DiskFullness, DiskReserve, DiskSpace, HostDisks};
+use crate::driver::{Driver, ShardRequest};
+use crate::host_health::HostHealthTable;
 use crate::inbox::Inbox;
-use crate::leaders::Leaders;
-use crate::machine::{Refused, StateMachine};
+use crate::leaders::ShardLeaders;
+use crate::machine::{RefusalReason, StateMachine};
 use crate::metrics::Metrics;
 use crate::replica::ReplicaStatus;
-use crate::scrub::Hurry;
-use crate::snapshot::{SnapshotDone, SnapshotWork};
-use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, LogThread, Shared, Turn};
+use crate::scrub::ScrubRequest;
+use crate::snapshot::{SnapshotJob, SnapshotJobResult};
+use crate::threads::{self, CheckpointJob, FULL_RETRY, LogJob, LogThread, Shared, ThreadIoPriority};
 use crate::vacuum::VacuumScheduler;
-use crate::worker::{MachineDone, MachineJob, Pool};
+use crate::worker::{MachineJob, MachineJobResult, Pool};
 use watchdog::{Progress, Watchdog};
 
 /// If nothing was written for this long, the log marks its last batch as complete.
@@ -76,18 +76,18 @@ pub struct RunnerConfig {
     /// How often deleted data is removed from all files.
     pub vacuum_interval: Duration,
     /// Returns the free space of the disks. Called up to fifty times a second.
-    pub disks: Box<dyn Fn() -> std::io::Result<Disks> + Send>,
+    pub disks: Box<dyn Fn() -> std::io::Result<HostDisks> + Send>,
     /// How much disk space is reserved for work that frees space.
-    pub reserve: Reserve,
+    pub reserve: DiskReserve,
     /// Sends frames to other hosts, for the driver and for its watchdog.
-    pub net: Arc<Mutex<Box<dyn Net>>>,
+    pub net: Arc<Mutex<Box<dyn PeerNetwork>>>,
 }
 
 /// The network of a host without other hosts.
 #[derive(Debug, Clone, Copy)]
 pub struct NoNet;
 
-impl Net for NoNet {
+impl PeerNetwork for NoNet {
     fn send(&mut self, _: &HostId, _: Frame) -> bool {
         false
     }
@@ -98,21 +98,21 @@ type Look<M> = Box<dyn FnOnce(&mut Driver<M>) + Send>;
 
 /// A message to the thread of the driver.
 pub(crate) enum DriverMessage<M: StateMachine> {
-    Input(Input<M>),
+    Input(ShardRequest<M>),
     /// The batch is on disk.
     Persisted,
     /// The disk is full. The batch waits until the log can grow.
     LogFull,
-    Checkpointed(Vec<Frozen>, Result<Done, z4_store::Error>),
+    Checkpointed(Vec<FrozenChanges>, Result<CompletedCheckpoint, z4_store::Error>),
     /// A frame from the driver of another host. The last value is dropped when the frame has been read.
     Frame(HostId, Bytes, Box<dyn Send>),
-    Snapshot(Box<SnapshotDone>),
-    Machine(MachineDone),
-    TurnDone(Box<crate::Turn<M>>),
+    Snapshot(Box<SnapshotJobResult>),
+    Machine(MachineJobResult),
+    TurnDone(Box<crate::ShardWork<M>>),
     /// Another thread has failed.
-    Failed(Fault),
+    Failed(ReplicaFault),
     Look(Look<M>),
-    Scrub(Hurry),
+    Scrub(ScrubRequest),
     Stop,
 }
 
@@ -120,15 +120,15 @@ pub(crate) enum DriverMessage<M: StateMachine> {
 pub struct Runner<M: StateMachine + 'static> {
     inbox: Arc<Inbox<DriverMessage<M>>>,
     metrics: Arc<Metrics>,
-    leaders: Arc<Leaders>,
-    health: Arc<HealthBoard>,
+    leaders: Arc<ShardLeaders>,
+    health: Arc<HostHealthTable>,
     threads: Mutex<Option<Threads>>,
 }
 
 /// The threads of a runner, in the order in which they end. The driver is the first, and closes the queues of the
 /// others.
 struct Threads {
-    driver: JoinHandle<Result<(), Fault>>,
+    driver: JoinHandle<Result<(), ReplicaFault>>,
     others: Vec<JoinHandle<()>>,
 }
 
@@ -142,7 +142,7 @@ impl<M: StateMachine + 'static> Runner<M> {
         wal: Wal,
         clock: Arc<dyn Clock>,
         config: RunnerConfig,
-        ended: impl FnOnce(&Result<(), Fault>) + Send + 'static,
+        ended: impl FnOnce(&Result<(), ReplicaFault>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let shared =
             Shared { inbox: Arc::new(Inbox::default()), metrics: Arc::new(Metrics::default()), clock };
@@ -192,7 +192,7 @@ impl<M: StateMachine + 'static> Runner<M> {
             Ok(())
         })?);
 
-        let room = Room::new(config.reserve);
+        let room = DiskSpace::new(config.reserve);
         let results = Arc::clone(&inbox);
         let pool = Pool::new(move |done| drop(results.push(DriverMessage::Machine(done))));
         let driver = std::thread::Builder::new().name("z4-driver".into()).spawn(move || {
@@ -223,10 +223,10 @@ impl<M: StateMachine + 'static> Runner<M> {
                 written_ns: None,
                 stalled_since_ns: None,
                 log_is_full: false,
-                checkpoint_urgency: Urgency::Last,
+                checkpoint_urgency: IoPriority::Last,
                 low_checkpoint_ns: 0,
                 room,
-                fullness_seen: Fullness::Ample,
+                fullness_seen: DiskFullness::Ample,
                 fullness_said_ns: [None; 4],
                 held: None,
                 stopping: false,
@@ -242,7 +242,7 @@ impl<M: StateMachine + 'static> Runner<M> {
             let mut last_jobs = shell.lock().driver.close_machines();
             for message in shared.inbox.close() {
                 match message {
-                    DriverMessage::Input(input) => input.refuse(Refused::Stopping),
+                    DriverMessage::Input(input) => input.refuse(RefusalReason::Stopping),
                     DriverMessage::Machine(done) => {
                         last_jobs.push(MachineJob::dispose(done.shard, done, None))
                     }
@@ -259,12 +259,12 @@ impl<M: StateMachine + 'static> Runner<M> {
     }
 
     /// Sends an input to the driver, or refuses it if the driver has ended. Callers limit how many inputs they send.
-    pub fn send(&self, input: Input<M>) {
-        let is_write = matches!(input, Input::Write(..));
+    pub fn send(&self, input: ShardRequest<M>) {
+        let is_write = matches!(input, ShardRequest::Write(..));
         let message = DriverMessage::Input(input);
         let put = if is_write { self.inbox.push_with_retries(message) } else { self.inbox.push(message) };
         if let Err(DriverMessage::Input(input)) = put {
-            input.refuse(Refused::Stopping);
+            input.refuse(RefusalReason::Stopping);
         }
     }
 
@@ -276,13 +276,13 @@ impl<M: StateMachine + 'static> Runner<M> {
 
     /// Returns the leader of each shard, as the replicas on this host know it.
     #[must_use]
-    pub fn leaders(&self) -> &Arc<Leaders> {
+    pub fn leaders(&self) -> &Arc<ShardLeaders> {
         &self.leaders
     }
 
     /// Returns the health of this host and of others. It can be read while the driver hangs.
     #[must_use]
-    pub fn health(&self) -> &Arc<HealthBoard> {
+    pub fn health(&self) -> &Arc<HostHealthTable> {
         &self.health
     }
 
@@ -313,7 +313,7 @@ impl<M: StateMachine + 'static> Runner<M> {
     ///
     /// # Errors
     /// If the driver had failed before.
-    pub fn stop(&self) -> Result<(), Fault> {
+    pub fn stop(&self) -> Result<(), ReplicaFault> {
         drop(self.inbox.push(DriverMessage::Stop));
         // The lock is held while waiting, so that a second caller waits as well.
         let mut threads = self.threads.lock();
@@ -357,11 +357,11 @@ struct Shell<'a, M: StateMachine> {
     applied_in_ns: u64,
     log: Log,
     spares: Sender<()>,
-    scrub: Sender<Hurry>,
+    scrub: Sender<ScrubRequest>,
     checkpoints: Sender<CheckpointJob>,
     /// The disk priorities of the threads for checkpoints and for snapshots.
-    turns: [Turn; 2],
-    snapshots: Sender<SnapshotWork>,
+    turns: [ThreadIoPriority; 2],
+    snapshots: Sender<SnapshotJob>,
     pool: &'a Arc<Pool>,
     /// While the host is stopping: until when it waits for users' state machines.
     machines_until_ns: u64,
@@ -377,16 +377,16 @@ struct Shell<'a, M: StateMachine> {
     /// Whether the log waits until a checkpoint frees space.
     log_is_full: bool,
     /// The disk priority that the checkpoint thread has now.
-    checkpoint_urgency: Urgency,
+    checkpoint_urgency: IoPriority,
     /// When the next checkpoint is written because the disk is nearly full.
     low_checkpoint_ns: u64,
-    room: Room,
-    fullness_seen: Fullness,
+    room: DiskSpace,
+    fullness_seen: DiskFullness,
     /// When the last warning about the disks was given, for each level.
     fullness_said_ns: [Option<u64>; 4],
     /// A batch that this thread is to write, and from when on. It has found the disk full, or waits for the end of a
     /// pass.
-    held: Option<(Batch, u64)>,
+    held: Option<(WriteBatch, u64)>,
     stopping: bool,
     checkpointing: bool,
     /// Whether the disk was full while the host was stopping. Then the host stops without a checkpoint, because
@@ -412,8 +412,8 @@ impl<M: StateMachine> Shell<'_, M> {
         self.shared.clock.monotonic_ns() < self.machines_until_ns && self.driver.awaits_machines()
     }
 
-    fn read(&mut self, message: DriverMessage<M>) -> Result<(), Fault> {
-        if matches!(message, DriverMessage::Input(Input::Read(..)) | DriverMessage::Look(_)) {
+    fn read(&mut self, message: DriverMessage<M>) -> Result<(), ReplicaFault> {
+        if matches!(message, DriverMessage::Input(ShardRequest::Read(..)) | DriverMessage::Look(_)) {
             self.read_ns = self.counted_ns;
         }
         match message {
@@ -438,7 +438,7 @@ impl<M: StateMachine> Shell<'_, M> {
     }
 
     /// Begins a pass. Returns its batch, which must be written before anything else is given to the log.
-    fn prepare(&mut self) -> Result<Option<Batch>, Fault> {
+    fn prepare(&mut self) -> Result<Option<WriteBatch>, ReplicaFault> {
         self.progress.note();
         self.driver.advance();
         let batch = self.driver.prepare()?;
@@ -451,7 +451,7 @@ impl<M: StateMachine> Shell<'_, M> {
 
     /// Returns whether it holds nobody up if this thread writes `batch` at the end of the pass. That saves waking two
     /// threads.
-    fn may_write_here(&self, batch: &Batch) -> bool {
+    fn may_write_here(&self, batch: &WriteBatch) -> bool {
         let entries = batch.records.iter().flat_map(|record| &record.entries);
         let bytes = entries.map(|entry| entry.data.len()).sum();
         let expects_reads = self.counted_ns < self.read_ns + READS_EXPECTED_NS;
@@ -501,7 +501,7 @@ impl<M: StateMachine> Shell<'_, M> {
         }
     }
 
-    fn write(&mut self, batch: Batch) -> Result<(), Fault> {
+    fn write(&mut self, batch: WriteBatch) -> Result<(), ReplicaFault> {
         match &mut self.log {
             Log::Thread(jobs) => {
                 jobs.send(LogJob::Write(batch));
@@ -510,7 +510,7 @@ impl<M: StateMachine> Shell<'_, M> {
             Log::Inline(wal) => {
                 match threads::write_and_sync(wal, &batch, &self.shared.metrics, &*self.shared.clock) {
                     Ok(()) => self.persisted()?,
-                    Err(error) if error.kind() == Kind::Overloaded => {
+                    Err(error) if error.kind() == ErrorKind::Overloaded => {
                         tracing::warn!(%error, "the log cannot grow; requests wait until there is disk space");
                         let retry = self.shared.clock.monotonic_ns() + nanoseconds(FULL_RETRY);
                         self.held = Some((batch, retry));
@@ -523,7 +523,7 @@ impl<M: StateMachine> Shell<'_, M> {
         }
     }
 
-    fn retry_held(&mut self) -> Result<(), Fault> {
+    fn retry_held(&mut self) -> Result<(), ReplicaFault> {
         match self.held.take() {
             Some((batch, at)) if self.shared.clock.monotonic_ns() >= at => self.write(batch),
             held => {
@@ -533,7 +533,7 @@ impl<M: StateMachine> Shell<'_, M> {
         }
     }
 
-    fn persisted(&mut self) -> Result<(), Fault> {
+    fn persisted(&mut self) -> Result<(), ReplicaFault> {
         self.written_ns = Some(self.shared.clock.monotonic_ns());
         self.log_is_full = false;
         self.driver.compress_entries(self.shared.metrics.log_speed.lock().compress_from());
@@ -550,7 +550,7 @@ impl<M: StateMachine> Shell<'_, M> {
     /// is full, or the host is stopping.
     fn hurry_checkpoints(&mut self) {
         let awaited = self.driver.is_filling() || self.log_is_full || self.stopping;
-        let urgency = if awaited { Urgency::Usual } else { Urgency::Last };
+        let urgency = if awaited { IoPriority::Usual } else { IoPriority::Last };
         if urgency != self.checkpoint_urgency {
             self.checkpoint_urgency = urgency;
             // A snapshot that is being installed competes with the checkpoint, and holds up the log.
@@ -560,9 +560,9 @@ impl<M: StateMachine> Shell<'_, M> {
 
     fn checkpointed(
         &mut self,
-        frozen: Vec<Frozen>,
-        result: Result<Done, z4_store::Error>,
-    ) -> Result<(), Fault> {
+        frozen: Vec<FrozenChanges>,
+        result: Result<CompletedCheckpoint, z4_store::Error>,
+    ) -> Result<(), ReplicaFault> {
         self.checkpointing = false;
         match result {
             Ok(done) => {
@@ -575,7 +575,7 @@ impl<M: StateMachine> Shell<'_, M> {
                 }
                 self.want_spares();
             }
-            Err(error) if error.kind() == Kind::Overloaded => {
+            Err(error) if error.kind() == ErrorKind::Overloaded => {
                 tracing::warn!(%error, "a checkpoint failed and will be tried again");
                 self.shared.metrics.checkpoint_failures.fetch_add(1, Relaxed);
                 self.driver.checkpointed(frozen, None)?;
@@ -586,7 +586,7 @@ impl<M: StateMachine> Shell<'_, M> {
         Ok(())
     }
 
-    fn seal(&mut self) -> Result<(), Fault> {
+    fn seal(&mut self) -> Result<(), ReplicaFault> {
         self.written_ns = None;
         match &mut self.log {
             Log::Inline(wal) => threads::seal(wal),
@@ -597,7 +597,7 @@ impl<M: StateMachine> Shell<'_, M> {
         }
     }
 
-    fn sleep(&mut self) -> Result<(), Fault> {
+    fn sleep(&mut self) -> Result<(), ReplicaFault> {
         let now = self.shared.clock.monotonic_ns();
         let mut ns = self.driver.idle_ns();
         if let Some(written) = self.written_ns

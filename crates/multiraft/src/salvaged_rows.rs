@@ -2,26 +2,26 @@
 
 use std::borrow::Cow;
 
-use z4_machine::{DamagedRows, Read, Store, Visit};
-use z4_store::{Keys, Salvage};
-use z4_types::Fault;
+use z4_machine::{DamagedRows, RowReader, RowStore, RowVisitor};
+use z4_store::{KeyRange, ShardSalvage};
+use z4_types::ReplicaFault;
 
 /// The rows of a salvage, as one state machine sees them.
 pub struct SalvagedRows<'s> {
-    salvage: &'s mut Salvage,
+    salvage: &'s mut ShardSalvage,
     /// What all its keys begin with in the store.
     prefix: Vec<u8>,
-    gaps: Vec<Keys>,
+    gaps: Vec<KeyRange>,
 }
 
 impl<'s> SalvagedRows<'s> {
     /// Returns all rows, as a task shard has them.
-    pub fn all(salvage: &'s mut Salvage) -> Self {
+    pub fn all(salvage: &'s mut ShardSalvage) -> Self {
         Self { gaps: salvage.gaps().to_vec(), prefix: Vec::new(), salvage }
     }
 
-    /// Returns the rows of a machine that runs in [`crate::Replicated`].
-    pub fn of_machine(salvage: &'s mut Salvage) -> Self {
+    /// Returns the rows of a machine that runs in [`crate::ReplicatedMachine`].
+    pub fn of_machine(salvage: &'s mut ShardSalvage) -> Self {
         let prefix = crate::machine_key(&[]);
         let own = |key: &Vec<u8>| match key.strip_prefix(&prefix[..]) {
             Some(key) => key.to_vec(),
@@ -37,12 +37,12 @@ impl<'s> SalvagedRows<'s> {
     }
 }
 
-impl Read for SalvagedRows<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for SalvagedRows<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         Ok(self.salvage.get(&self.key(key))?)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         let to = to.map(|to| self.key(to));
         let visit = &mut |key: &[u8], value: &[u8]| {
             key.strip_prefix(&self.prefix[..]).is_some_and(|key| visit(key, value))
@@ -50,7 +50,7 @@ impl Read for SalvagedRows<'_> {
         Ok(self.salvage.scan(&self.key(from), to.as_deref(), visit)?)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         for (at, key) in keys.iter().enumerate() {
             if let Some(value) = self.get(key)? {
                 found(at, &value);
@@ -60,7 +60,7 @@ impl Read for SalvagedRows<'_> {
     }
 }
 
-impl Store for SalvagedRows<'_> {
+impl RowStore for SalvagedRows<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.put(key, value);
     }
@@ -75,7 +75,7 @@ impl Store for SalvagedRows<'_> {
 }
 
 impl DamagedRows for SalvagedRows<'_> {
-    fn gaps(&self) -> &[Keys] {
+    fn gaps(&self) -> &[KeyRange] {
         &self.gaps
     }
 

@@ -9,14 +9,14 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use z4_env::Urgency;
+use z4_env::IoPriority;
 use z4_store::Store;
 
 use crate::Driver;
 use crate::machine::StateMachine;
-use crate::replica::{Incident, IncidentKind};
+use crate::replica::{DamageIncident, IncidentKind};
 use crate::runner::DriverMessage;
-use crate::threads::{Shared, Turn};
+use crate::threads::{Shared, ThreadIoPriority};
 
 /// The pause before each pass.
 const PASS_PAUSE: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ const PASS_PAUSE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks for a pass at full speed, and is called when that has ended.
-pub(crate) type Hurry = Box<dyn FnOnce() + Send>;
+pub(crate) type ScrubRequest = Box<dyn FnOnce() + Send>;
 
 /// Starts the thread. It reads `bytes_per_second`; with 0, only when it is asked to. It ends when the sender is
 /// dropped.
@@ -33,13 +33,13 @@ pub(crate) fn start<M: StateMachine + 'static>(
     log: z4_wal::Reader,
     bytes_per_second: u64,
     shared: Shared<M>,
-) -> std::io::Result<(Sender<Hurry>, JoinHandle<()>)> {
-    let (sender, asked) = channel::<Hurry>();
+) -> std::io::Result<(Sender<ScrubRequest>, JoinHandle<()>)> {
+    let (sender, asked) = channel::<ScrubRequest>();
     let thread = shared.spawn("z4-scrub", move |shared| {
-        Turn::default().begin(Urgency::Last);
+        ThreadIoPriority::default().begin(IoPriority::Last);
         let report = |kind, text| {
             shared.tell(DriverMessage::Look(Box::new(move |driver: &mut Driver<M>| {
-                driver.report(Incident { shard: None, kind, text });
+                driver.report(DamageIncident { shard: None, kind, text });
                 driver.want_checkpoint();
             })))
         };

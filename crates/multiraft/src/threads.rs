@@ -12,17 +12,17 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use z4_env::{Clock, DiskTurn, Urgency};
-use z4_store::{Done, Frozen, Store};
-use z4_types::{Fault, Index, Kind, ShardId};
-use z4_wal::{Batch, SpareMaker, Wal};
+use z4_env::{Clock, IoPriority, IoPriorityHandle};
+use z4_store::{CompletedCheckpoint, FrozenChanges, Store};
+use z4_types::{ErrorKind, Index, ReplicaFault, ShardId};
+use z4_wal::{SegmentPreallocator, Wal, WriteBatch};
 
-use crate::driver::LogOrder;
+use crate::driver::LogInstruction;
 use crate::inbox::Inbox;
 use crate::machine::StateMachine;
 use crate::metrics::Metrics;
 use crate::runner::DriverMessage;
-use crate::snapshot::SnapshotWork;
+use crate::snapshot::SnapshotJob;
 use crate::vacuum::VacuumScheduler;
 
 /// The pause before a batch that found the disk full is tried again.
@@ -36,9 +36,9 @@ const MAINTAIN_PAUSE: Duration = Duration::from_millis(1);
 /// A job for the log thread.
 pub(crate) enum LogJob {
     /// Write a batch to disk. The answer is `Persisted`, or `LogFull` as long as there is no space.
-    Write(Batch),
+    Write(WriteBatch),
     /// Carry out these orders before the next batch.
-    Orders(Vec<LogOrder>),
+    Orders(Vec<LogInstruction>),
     /// The database now has the entries up to these indexes, so the log can drop them.
     Release(Vec<(ShardId, Index)>),
     /// Mark the last batch as complete, because nothing was written for a while.
@@ -50,9 +50,9 @@ pub(crate) enum LogJob {
 /// A job for the checkpoint thread.
 pub(crate) enum CheckpointJob {
     /// Write these changes, which are only in memory so far, to the database. The answer is `Checkpointed`.
-    Run(Vec<Frozen>),
+    Run(Vec<FrozenChanges>),
     /// Free the memory of these changes, which are in the database now. With many rows, this takes long.
-    Free(Vec<Frozen>, Done),
+    Free(Vec<FrozenChanges>, CompletedCheckpoint),
 }
 
 /// What the threads of a runner share.
@@ -82,7 +82,7 @@ impl<M: StateMachine> Shared<M> {
     pub(crate) fn spawn(
         self,
         name: &'static str,
-        work: impl FnOnce(&Self) -> Result<(), Fault> + Send + 'static,
+        work: impl FnOnce(&Self) -> Result<(), ReplicaFault> + Send + 'static,
     ) -> std::io::Result<JoinHandle<()>>
     where
         M: 'static,
@@ -92,8 +92,8 @@ impl<M: StateMachine> Shared<M> {
             let fault = match result {
                 Ok(Ok(())) => return,
                 Ok(Err(fault)) => fault,
-                Err(_) => Fault {
-                    kind: Kind::Internal,
+                Err(_) => ReplicaFault {
+                    kind: ErrorKind::Internal,
                     what: format!("thread {name} panicked; see its message above"),
                 },
             };
@@ -104,31 +104,31 @@ impl<M: StateMachine> Shared<M> {
 
 /// Changes the disk priority of another thread, as soon as that thread runs.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Turn(Arc<OnceLock<DiskTurn>>);
+pub(crate) struct ThreadIoPriority(Arc<OnceLock<IoPriorityHandle>>);
 
-impl Turn {
+impl ThreadIoPriority {
     /// Called by the thread itself when it begins. Sets its first priority.
-    pub(crate) fn begin(&self, urgency: Urgency) {
-        self.0.set(DiskTurn::of_this_thread()).expect("a turn is one thread's");
+    pub(crate) fn begin(&self, urgency: IoPriority) {
+        self.0.set(IoPriorityHandle::of_this_thread()).expect("a turn is one thread's");
         self.ask(urgency);
     }
 
     /// Sets how soon the disk should serve the requests of the thread.
-    pub(crate) fn ask(&self, urgency: Urgency) {
+    pub(crate) fn ask(&self, urgency: IoPriority) {
         if let Some(Err(error)) = self.0.get().map(|turn| turn.ask(urgency)) {
             tracing::debug!(%error, ?urgency, "the disk does not support priorities");
         }
     }
 }
 
-pub(crate) fn log_fault(error: &z4_wal::Error) -> Fault {
-    Fault { kind: error.kind(), what: format!("the log cannot be written: {error}") }
+pub(crate) fn log_fault(error: &z4_wal::Error) -> ReplicaFault {
+    ReplicaFault { kind: error.kind(), what: format!("the log cannot be written: {error}") }
 }
 
 /// Writes a batch and syncs it to disk.
 pub(crate) fn write_and_sync(
     wal: &mut Wal,
-    batch: &Batch,
+    batch: &WriteBatch,
     metrics: &Metrics,
     clock: &dyn Clock,
 ) -> Result<(), z4_wal::Error> {
@@ -155,11 +155,11 @@ fn measure_log(wal: &Wal, metrics: &Metrics) {
 }
 
 /// Carries out an order of the driver, before the log takes the next batch.
-pub(crate) fn obey(wal: &mut Wal, order: LogOrder) {
+pub(crate) fn obey(wal: &mut Wal, order: LogInstruction) {
     match order {
-        LogOrder::Release(shard, through) => wal.release(shard, through),
-        LogOrder::Forget(shard) => wal.forget(shard),
-        LogOrder::DropAside => {
+        LogInstruction::Release(shard, through) => wal.release(shard, through),
+        LogInstruction::Forget(shard) => wal.forget(shard),
+        LogInstruction::DropAside => {
             if let Err(error) = wal.drop_aside() {
                 tracing::warn!(%error, "the damaged log stays until the next start");
             }
@@ -172,7 +172,7 @@ pub(crate) fn release_and_recycle(
     wal: &mut Wal,
     release: &[(ShardId, Index)],
     metrics: &Metrics,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     for (shard, index) in release {
         wal.release(*shard, *index);
     }
@@ -182,19 +182,19 @@ pub(crate) fn release_and_recycle(
 }
 
 /// Removes the log files that were not needed lately. If the disk is too full for that, the next call does it.
-pub(crate) fn shrink(wal: &mut Wal, metrics: &Metrics) -> Result<(), Fault> {
+pub(crate) fn shrink(wal: &mut Wal, metrics: &Metrics) -> Result<(), ReplicaFault> {
     let result = wal.shrink();
     measure_log(wal, metrics);
     match result {
-        Err(error) if error.kind() != Kind::Overloaded => Err(log_fault(&error)),
+        Err(error) if error.kind() != ErrorKind::Overloaded => Err(log_fault(&error)),
         _ => Ok(()),
     }
 }
 
 /// Marks the last batch as complete. If the disk is too full for that, the next batch does it.
-pub(crate) fn seal(wal: &mut Wal) -> Result<(), Fault> {
+pub(crate) fn seal(wal: &mut Wal) -> Result<(), ReplicaFault> {
     match wal.seal() {
-        Err(error) if error.kind() != Kind::Overloaded => Err(log_fault(&error)),
+        Err(error) if error.kind() != ErrorKind::Overloaded => Err(log_fault(&error)),
         _ => Ok(()),
     }
 }
@@ -226,7 +226,7 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
 ) -> std::io::Result<(LogThread, JoinHandle<()>)> {
     let (jobs, queue) = channel();
     let thread = shared.spawn("z4-log", move |shared| {
-        Turn::default().begin(Urgency::First);
+        ThreadIoPriority::default().begin(IoPriority::First);
         let mut held = None;
         while let Some((job, log)) = next_job(&queue, &mut held) {
             let wal = &mut *log.lock();
@@ -234,7 +234,7 @@ pub(crate) fn start_log<M: StateMachine + 'static>(
                 LogJob::Write(batch) => {
                     match write_and_sync(wal, &batch, &shared.metrics, &*shared.clock) {
                         Ok(()) => shared.tell(DriverMessage::Persisted),
-                        Err(error) if error.kind() == Kind::Overloaded => {
+                        Err(error) if error.kind() == ErrorKind::Overloaded => {
                             tracing::warn!(%error, "the log cannot grow; requests wait until there is disk space");
                             held = Some((LogJob::Write(batch), Arc::clone(&log)));
                             shared.tell(DriverMessage::LogFull);
@@ -270,13 +270,13 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
     store: Store,
     mut vacuum: VacuumScheduler,
     shared: Shared<M>,
-) -> std::io::Result<(Sender<CheckpointJob>, Turn, JoinHandle<()>)> {
+) -> std::io::Result<(Sender<CheckpointJob>, ThreadIoPriority, JoinHandle<()>)> {
     let (jobs, queue) = channel();
-    let turn = Turn::default();
+    let turn = ThreadIoPriority::default();
     let turn_here = turn.clone();
     measure_base(&store, &shared.metrics);
     let thread = shared.spawn("z4-checkpoint", move |shared| {
-        turn_here.begin(Urgency::Last);
+        turn_here.begin(IoPriority::Last);
         let mut pause = MAINTAIN_EVERY;
         loop {
             let job = queue.recv_timeout(pause);
@@ -309,12 +309,12 @@ pub(crate) fn start_checkpoints<M: StateMachine + 'static>(
 pub(crate) fn start_snapshots<M: StateMachine + 'static>(
     store: Store,
     shared: Shared<M>,
-) -> std::io::Result<(Sender<SnapshotWork>, Turn, JoinHandle<()>)> {
-    let (jobs, queue) = channel::<SnapshotWork>();
-    let turn = Turn::default();
+) -> std::io::Result<(Sender<SnapshotJob>, ThreadIoPriority, JoinHandle<()>)> {
+    let (jobs, queue) = channel::<SnapshotJob>();
+    let turn = ThreadIoPriority::default();
     let turn_here = turn.clone();
     let thread = shared.spawn("z4-snapshot", move |shared| {
-        turn_here.begin(Urgency::Last);
+        turn_here.begin(IoPriority::Last);
         for work in queue {
             work.count(&shared.metrics);
             let done = work.run(&store);
@@ -333,12 +333,12 @@ fn measure_base(store: &Store, metrics: &Metrics) {
 }
 
 pub(crate) fn start_spares<M: StateMachine + 'static>(
-    maker: SpareMaker,
+    maker: SegmentPreallocator,
     shared: Shared<M>,
 ) -> std::io::Result<(Sender<()>, JoinHandle<()>)> {
     let (jobs, queue) = channel();
     let thread = shared.spawn("z4-spares", move |_| {
-        Turn::default().begin(Urgency::Last);
+        ThreadIoPriority::default().begin(IoPriority::Last);
         for () in queue {
             // If the disk is full, the log works without new files. It gives a warning when it cannot.
             if let Err(error) = maker.make() {

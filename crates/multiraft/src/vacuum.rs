@@ -21,7 +21,7 @@ use z4_store::Store;
 use z4_types::Millis;
 
 use crate::Driver;
-use crate::disk_space::Fullness;
+use crate::disk_space::DiskFullness;
 use crate::machine::StateMachine;
 use crate::runner::DriverMessage;
 use crate::threads::Shared;
@@ -68,7 +68,7 @@ impl VacuumScheduler {
         }
 
         // On a full disk, the log could not replace the spare files that a vacuum deletes.
-        let has_room = shared.metrics.disk_fullness() < Fullness::Full;
+        let has_room = shared.metrics.disk_fullness() < DiskFullness::Full;
         match self.stage {
             VacuumStage::Waiting if now_ns >= self.due_ns && has_room => {
                 self.due_ns = now_ns.saturating_add(self.interval_ns);

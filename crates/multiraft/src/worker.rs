@@ -11,8 +11,8 @@
 //! # Our solution
 //! The machine is a value that travels. While there is nothing to do, it rests with its replica. When entries are
 //! committed or questions arrive, the driver packs them into a job, together with the machine and a *draft* of the rows
-//! ([`z4_store::Draft`]). Some thread runs the job. The result brings back the machine, the answers, and the changes of
-//! all entries that were completed.
+//! ([`z4_store::DraftRows`]). Some thread runs the job. The result brings back the machine, the answers, and the
+//! changes of all entries that were completed.
 //!
 //! ```text
 //! driver ── job: machine, draft, entries 8 to 10, questions ──> a thread of the pool (or the simulator)
@@ -41,7 +41,7 @@ mod readers;
 pub(crate) mod tests;
 
 pub(crate) use guard::Watchdog;
-pub(crate) use job::{Done, Loaded, Round, RoundDone};
-pub use job::{Factory, MachineDone, MachineJob, MachineSetup};
+pub(crate) use job::{JobOutput, LoadedMachine, Round, RoundDone};
+pub use job::{MachineFactory, MachineJob, MachineJobResult, MachineSetup};
 pub(crate) use pool::Pool;
 pub(crate) use readers::Readers;

@@ -16,8 +16,8 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 use z4_types::{hex, unhex};
 
-use crate::error::Invalid;
-use crate::source::Source;
+use crate::error::InvalidCredential;
+use crate::source::SecretSource;
 use crate::verifier::PROVIDER;
 
 pub(crate) type Certificate = CertificateDer<'static>;
@@ -39,16 +39,16 @@ impl fmt::Display for CaHash {
 }
 
 impl FromStr for CaHash {
-    type Err = Invalid;
+    type Err = InvalidCredential;
 
-    fn from_str(text: &str) -> Result<Self, Invalid> {
+    fn from_str(text: &str) -> Result<Self, InvalidCredential> {
         let bytes = unhex(text).and_then(|bytes| bytes.try_into().ok());
-        bytes.map(Self).ok_or_else(|| Invalid("the hash of a CA has 64 hexadecimal digits".into()))
+        bytes.map(Self).ok_or_else(|| InvalidCredential("the hash of a CA has 64 hexadecimal digits".into()))
     }
 }
 
 /// What z4 reads from a certificate.
-pub(crate) struct Facts {
+pub(crate) struct CertificateInfo {
     /// Empty unless the subject has exactly one.
     pub(crate) common_name: String,
     pub(crate) dns_names: Vec<String>,
@@ -56,7 +56,7 @@ pub(crate) struct Facts {
     pub(crate) not_after: UnixTime,
 }
 
-impl Facts {
+impl CertificateInfo {
     pub(crate) fn of(certificate: &[u8]) -> Result<Self, rustls::Error> {
         let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
             .map_err(|_| rustls::CertificateError::BadEncoding)?;
@@ -83,15 +83,21 @@ impl Facts {
 }
 
 /// Reads the certificates in a PEM file. There must be at least one.
-pub(crate) fn read_certificates(source: &Source, what: &str) -> Result<Vec<Certificate>, Invalid> {
+pub(crate) fn read_certificates(
+    source: &SecretSource,
+    what: &str,
+) -> Result<Vec<Certificate>, InvalidCredential> {
     let all: Result<Vec<_>, _> = Certificate::pem_slice_iter(source.read(what)?.as_bytes()).collect();
     all.ok()
-        .filter(|all| !all.is_empty() && all.iter().all(|each| Facts::of(each).is_ok()))
+        .filter(|all| !all.is_empty() && all.iter().all(|each| CertificateInfo::of(each).is_ok()))
         .ok_or_else(|| source.invalid(what, "it must have one or more complete certificates in PEM format"))
 }
 
 /// Reads a chain of certificates, and the key of the first one.
-pub(crate) fn read_identity(certificate: &Source, key: &Source) -> Result<CertifiedKey, Invalid> {
+pub(crate) fn read_identity(
+    certificate: &SecretSource,
+    key: &SecretSource,
+) -> Result<CertifiedKey, InvalidCredential> {
     let chain = read_certificates(certificate, "the certificate")?;
     let private = PrivateKeyDer::from_pem_slice(key.read("the key")?.as_bytes()).map_err(|_| {
         key.invalid("the key", "it must be a private key in PEM format, without a passphrase")

@@ -11,10 +11,10 @@ use rustls::server::ParsedCertificate;
 
 use crate::certificate::{CaHash, Certificate, read_certificates, read_identity, roots};
 use crate::dial::within;
-use crate::error::{Error, Invalid};
+use crate::error::{Error, InvalidCredential};
 use crate::resolver::dial;
-use crate::secret::{Secret, is_ca_of_secret};
-use crate::source::Source;
+use crate::secret::{ClusterSecret, is_ca_of_secret};
+use crate::source::SecretSource;
 use crate::stream::{Stream, server_name};
 use crate::verifier::{Verifier, verify_host_of_secret, verify_server};
 
@@ -32,11 +32,11 @@ pub struct ClientTls {
     /// The hashes of trusted CAs. Hosts send the CA itself.
     pub hashes: Vec<CaHash>,
     /// Trusted CAs, in PEM format.
-    pub ca: Option<Source>,
+    pub ca: Option<SecretSource>,
     /// Cluster secrets. Their CAs are trusted, and without a `certificate` the client is an admin.
-    pub secrets: Option<Source>,
+    pub secrets: Option<SecretSource>,
     /// A certificate that names a user, and its key, in PEM format.
-    pub certificate: Option<(Source, Source)>,
+    pub certificate: Option<(SecretSource, SecretSource)>,
 }
 
 impl ClientTls {
@@ -44,7 +44,7 @@ impl ClientTls {
     ///
     /// # Errors
     /// What is wrong with the first one that cannot.
-    pub fn check(&self) -> Result<(), Invalid> {
+    pub fn check(&self) -> Result<(), InvalidCredential> {
         self.config("localhost", &[]).map(drop)
     }
 
@@ -73,20 +73,20 @@ impl ClientTls {
         within(timeout, stream.connect(config, address)).await.map_err(Error::of_handshake)
     }
 
-    fn config(&self, address: &str, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Invalid> {
-        let secrets = self.secrets.as_ref().map(Secret::read_all).transpose()?.unwrap_or_default();
+    fn config(&self, address: &str, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, InvalidCredential> {
+        let secrets = self.secrets.as_ref().map(ClusterSecret::read_all).transpose()?.unwrap_or_default();
         let identity = match &self.certificate {
             Some((certificate, key)) => Some(Arc::new(read_identity(certificate, key)?)),
             None => secrets.first().map(|secret| secret.host_identity("admin", &[], UnixTime::now())),
         };
         let hashes: Vec<CaHash> =
-            secrets.iter().map(Secret::ca_hash).chain(self.hashes.iter().copied()).collect();
+            secrets.iter().map(ClusterSecret::ca_hash).chain(self.hashes.iter().copied()).collect();
         let system = || {
             SYSTEM_CAS
                 .map(Path::new)
                 .into_iter()
                 .find(|path| path.exists())
-                .map(|path| Source::File(path.into()))
+                .map(|path| SecretSource::File(path.into()))
         };
         let ca = self.ca.clone().or_else(|| system().filter(|_| hashes.is_empty()));
         let cas = ca.map(|ca| read_certificates(&ca, "the CA")).transpose()?.unwrap_or_default();

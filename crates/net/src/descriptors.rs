@@ -3,8 +3,8 @@
 //! Sockets and files count against the same limit. A host that cannot open its next log file has to stop, so anybody
 //! who can open enough connections could stop it. Two rules prevent that.
 //!
-//! Each port has a [`Share`] of the limit. When that is used up, the port does what it does at its own limit, such as
-//! closing an idle connection. So a crowd on one port does not close the others.
+//! Each port has a [`ConnectionClass`] of the limit. When that is used up, the port does what it does at its own limit,
+//! such as closing an idle connection. So a crowd on one port does not close the others.
 //!
 //! Shares are not enough, because closing a connection takes a moment, and a large base has many files. So the last
 //! descriptors are a reserve. The system always gives out the lowest free number. A new socket with a high number
@@ -40,7 +40,7 @@ pub fn connections_shed() -> u64 {
 
 /// A kind of connections. From 65,536 descriptors on, only the service port can be short of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Share {
+pub enum ConnectionClass {
     /// Connections to the service port.
     Service,
     /// SQL connections that have logged in.
@@ -55,7 +55,7 @@ pub enum Share {
     Webhooks,
 }
 
-impl Share {
+impl ConnectionClass {
     /// Returns how many connections of this kind there are descriptors for.
     #[must_use]
     pub fn places(self) -> usize {

@@ -21,7 +21,7 @@ pub enum Error {
 /// A secret, a certificate or a key cannot be used. The text never contains any of them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Invalid(pub(crate) String);
+pub struct InvalidCredential(pub(crate) String);
 
 impl Error {
     /// Converts the error of a TLS handshake.

@@ -4,9 +4,9 @@
 //! written once, here. Clippy refuses tokio's own `accept` and `connect` in the other crates.
 //!
 //! # TLS
-//! A secured host has a [`Tls`], made from a cluster [`Secret`] or from the operator's files. It turns an accepted
-//! stream into an encrypted one, and [`Stream::remote`] then says what the other side has proved. Clients have a
-//! [`ClientTls`].
+//! A secured host has a [`HostTls`], made from a cluster [`ClusterSecret`] or from the operator's files. It turns an
+//! accepted stream into an encrypted one, and [`Stream::remote`] then says what the other side has proved. Clients have
+//! a [`ClientTls`].
 //!
 //! ```text
 //! secret ──signs──> a host's certificate (for servers)  ──> Proof::Host: a peer, or an admin on the other ports
@@ -14,7 +14,7 @@
 //! ```
 //!
 //! # Not here
-//! - Which connection a port closes when it has used up its [`Share`]. Each port has its own rules for that.
+//! - Which connection a port closes when it has used up its [`ConnectionClass`]. Each port has its own rules for that.
 //! - TCP keepalive. The protocols that need to notice a dead connection send their own pings.
 //! - Tokens, and what a user may do: `z4-service`.
 //!
@@ -38,13 +38,13 @@ mod verifier;
 
 pub use certificate::CaHash;
 pub use client::ClientTls;
-pub use descriptors::{Share, connections_shed, set_descriptor_limit};
+pub use descriptors::{ConnectionClass, connections_shed, set_descriptor_limit};
 pub use dial::{connect, machine};
-pub use error::{Error, Invalid};
+pub use error::{Error, InvalidCredential};
 pub use listener::Listener;
-pub use material::{Files, TlsConfig};
+pub use material::{CertificateFiles, TlsConfig};
 pub use resolver::{Resolver, dial};
-pub use secret::{Secret, UserCertificate};
-pub use source::{Source, is_secret};
-pub use stream::{Proof, Reader, Remote, Stream, Writer};
-pub use tls::{Protocol, Tls};
+pub use secret::{ClusterSecret, UserCertificate};
+pub use source::{SecretSource, is_secret};
+pub use stream::{RemotePeer, Stream, StreamReader, StreamWriter, TlsIdentity};
+pub use tls::{AlpnProtocol, HostTls};

@@ -6,11 +6,11 @@ use rustls::ClientConfig;
 use rustls::pki_types::UnixTime;
 use rustls::sign::CertifiedKey;
 
-use crate::certificate::{Certificate, Facts, read_certificates, read_identity, roots};
-use crate::error::{Invalid, explain};
-use crate::secret::Secret;
-use crate::source::Source;
-use crate::trust::Trust;
+use crate::certificate::{Certificate, CertificateInfo, read_certificates, read_identity, roots};
+use crate::error::{InvalidCredential, explain};
+use crate::secret::ClusterSecret;
+use crate::source::SecretSource;
+use crate::trust::TrustedCas;
 use crate::verifier::{Acceptor, Verifier, verify_server};
 
 /// The name of the protocol between hosts in a TLS handshake.
@@ -24,14 +24,14 @@ const RENEW_SECONDS: u64 = 86_400;
 pub struct TlsConfig {
     /// The name of the host.
     pub host: String,
-    /// The cluster secrets. See [`Secret::read_all`].
-    pub secrets: Option<Source>,
+    /// The cluster secrets. See [`ClusterSecret::read_all`].
+    pub secrets: Option<SecretSource>,
     /// Further secrets, which only seal. Their CAs are not trusted.
-    pub sealing_secrets: Option<Source>,
+    pub sealing_secrets: Option<SecretSource>,
     /// DNS names and IP addresses under which clients reach the host, for the certificate that the secret signs.
     pub names: Vec<String>,
     /// The operator's own certificate.
-    pub files: Option<Files>,
+    pub files: Option<CertificateFiles>,
     /// Without a secret, a certificate is a host's only if it is valid for one of these DNS names (in lower case) or IP
     /// addresses. `*.example.com` stands for all names one level below that.
     pub peer_names: Vec<String>,
@@ -42,28 +42,28 @@ pub struct TlsConfig {
 
 /// The operator's own certificate, in PEM format.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub struct CertificateFiles {
     /// The certificate of the host, and the rest of its chain.
-    pub certificate: Source,
+    pub certificate: SecretSource,
     /// Its private key.
-    pub key: Source,
+    pub key: SecretSource,
     /// The CAs that sign the certificates of hosts and users.
-    pub ca: Option<Source>,
+    pub ca: Option<SecretSource>,
 }
 
 /// What the secrets and files contain. Contents are compared, and not dates, because Kubernetes swaps links.
-pub(crate) struct Contents {
-    secrets: Vec<Secret>,
-    sealing_secrets: Vec<Secret>,
+pub(crate) struct CredentialContents {
+    secrets: Vec<ClusterSecret>,
+    sealing_secrets: Vec<ClusterSecret>,
     identity: Option<CertifiedKey>,
     cas: Vec<Certificate>,
 }
 
 /// Everything that handshakes need. It is replaced as a whole.
-pub(crate) struct Material {
-    contents: Contents,
+pub(crate) struct TlsMaterial {
+    contents: CredentialContents,
     made_at: UnixTime,
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<TrustedCas>,
     pub(crate) for_clients: Acceptor,
     pub(crate) for_hosts: Acceptor,
     pub(crate) to_hosts: Arc<ClientConfig>,
@@ -73,19 +73,21 @@ pub(crate) struct Material {
     pub(crate) not_after: UnixTime,
 }
 
-impl Contents {
-    pub(crate) fn read(config: &TlsConfig) -> Result<Self, Invalid> {
+impl CredentialContents {
+    pub(crate) fn read(config: &TlsConfig) -> Result<Self, InvalidCredential> {
         let (files, secrets) = (config.files.as_ref(), config.secrets.as_ref());
         let ca = files.and_then(|files| files.ca.as_ref());
         if secrets.is_none() && ca.is_none() {
-            return Err(Invalid("hosts cannot check each other: set Z4_TLS_CA, or a cluster secret".into()));
+            return Err(InvalidCredential(
+                "hosts cannot check each other: set Z4_TLS_CA, or a cluster secret".into(),
+            ));
         }
         Ok(Self {
-            secrets: secrets.map(Secret::read_all).transpose()?.unwrap_or_default(),
+            secrets: secrets.map(ClusterSecret::read_all).transpose()?.unwrap_or_default(),
             sealing_secrets: config
                 .sealing_secrets
                 .as_ref()
-                .map(Secret::read_all)
+                .map(ClusterSecret::read_all)
                 .transpose()?
                 .unwrap_or_default(),
             identity: files.map(|files| read_identity(&files.certificate, &files.key)).transpose()?,
@@ -98,10 +100,11 @@ impl Contents {
     }
 
     /// Returns why the operator's certificate cannot be used at the time `now`, if that is so.
-    pub(crate) fn check(&self, now: UnixTime) -> Result<(), Invalid> {
+    pub(crate) fn check(&self, now: UnixTime) -> Result<(), InvalidCredential> {
         let Some((leaf, rest)) = self.chain().and_then(<[_]>::split_first) else { return Ok(()) };
-        let invalid = |why: &str| Invalid(format!("cannot use the certificate in Z4_TLS_CERT: {why}"));
-        let facts = Facts::of(leaf).map_err(|error| invalid(&explain(&error)))?;
+        let invalid =
+            |why: &str| InvalidCredential(format!("cannot use the certificate in Z4_TLS_CERT: {why}"));
+        let facts = CertificateInfo::of(leaf).map_err(|error| invalid(&explain(&error)))?;
         if !(facts.not_before..=facts.not_after).contains(&now) {
             return Err(invalid("it has expired, or is not valid yet; renew it, or check the clock"));
         }
@@ -114,9 +117,9 @@ impl Contents {
     }
 }
 
-impl Material {
-    /// `contents` must have passed [`Contents::check`].
-    pub(crate) fn new(config: &TlsConfig, contents: Contents, now: UnixTime) -> Self {
+impl TlsMaterial {
+    /// `contents` must have passed [`CredentialContents::check`].
+    pub(crate) fn new(config: &TlsConfig, contents: CredentialContents, now: UnixTime) -> Self {
         let secret_cas: Vec<_> = contents.secrets.iter().map(|secret| secret.ca.clone()).collect();
         let signed =
             contents.secrets.first().map(|secret| secret.host_identity(&config.host, &config.names, now));
@@ -124,7 +127,7 @@ impl Material {
             Some(identity) => with_root(identity, &contents.cas, now),
             None => (signed.clone().expect("there is a secret or a certificate"), secret_cas.clone()),
         };
-        let trust = Arc::new(Trust::new(&secret_cas, &contents.cas, &config.peer_names, &shown.cert[0]));
+        let trust = Arc::new(TrustedCas::new(&secret_cas, &contents.cas, &config.peer_names, &shown.cert[0]));
         let hosts = || {
             let trust = Arc::clone(&trust);
             Verifier::new(move |leaf, rest, now| trust.host(leaf, rest, now).map(drop))
@@ -139,7 +142,7 @@ impl Material {
         };
         let as_host = signed.unwrap_or_else(|| Arc::clone(&shown));
         Self {
-            not_after: Facts::of(&shown.cert[0]).map_or(now, |facts| facts.not_after),
+            not_after: CertificateInfo::of(&shown.cert[0]).map_or(now, |facts| facts.not_after),
             for_clients: anybody.into_server(shown),
             for_hosts: hosts().into_server(Arc::clone(&as_host)),
             to_hosts: hosts().into_client(Some(as_host), &[PEER_PROTOCOL]),
@@ -151,11 +154,16 @@ impl Material {
     }
 
     pub(crate) fn sealing_keys(&self) -> Vec<[u8; 32]> {
-        self.contents.secrets.iter().chain(&self.contents.sealing_secrets).map(Secret::sealing_key).collect()
+        self.contents
+            .secrets
+            .iter()
+            .chain(&self.contents.sealing_secrets)
+            .map(ClusterSecret::sealing_key)
+            .collect()
     }
 
     /// Returns whether this is still what `contents` would give at the time `now`.
-    pub(crate) fn is_current(&self, contents: &Contents, now: UnixTime) -> bool {
+    pub(crate) fn is_current(&self, contents: &CredentialContents, now: UnixTime) -> bool {
         let own = &self.contents;
         (&own.secrets, own.chain(), &own.cas) == (&contents.secrets, contents.chain(), &contents.cas)
             && own.sealing_secrets == contents.sealing_secrets
@@ -163,11 +171,12 @@ impl Material {
     }
 
     /// Returns an error if other hosts accept this certificate as a host's, and would not accept the one in `contents`.
-    pub(crate) fn check_successor(&self, contents: &Contents) -> Result<(), Invalid> {
-        let is_named =
-            |contents: &Contents| contents.chain().is_some_and(|chain| self.trust.has_peer_name(&chain[0]));
+    pub(crate) fn check_successor(&self, contents: &CredentialContents) -> Result<(), InvalidCredential> {
+        let is_named = |contents: &CredentialContents| {
+            contents.chain().is_some_and(|chain| self.trust.has_peer_name(&chain[0]))
+        };
         if contents.secrets.is_empty() && is_named(&self.contents) && !is_named(contents) {
-            return Err(Invalid(
+            return Err(InvalidCredential(
                 "cannot use the new certificate in Z4_TLS_CERT: it is valid for none of the peer names, so the other hosts would refuse it; \
                  give it the names of the old one".into()));
         }

@@ -16,9 +16,9 @@ use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use z4_types::hex;
 
-use crate::certificate::{CaHash, Certificate, Facts, pem};
-use crate::error::Invalid;
-use crate::source::Source;
+use crate::certificate::{CaHash, Certificate, CertificateInfo, pem};
+use crate::error::InvalidCredential;
+use crate::source::SecretSource;
 use crate::verifier::PROVIDER;
 
 /// What every secret begins with, so that people and scanners can recognize one.
@@ -36,7 +36,7 @@ const HOST_DAYS: u32 = 59;
 
 /// A cluster secret. Whoever has it can be a host and an admin. `Debug` shows nothing of it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret {
+pub struct ClusterSecret {
     /// PKCS#8.
     key: Vec<u8>,
     pub(crate) ca: Certificate,
@@ -50,7 +50,7 @@ pub struct UserCertificate {
     pub key: String,
 }
 
-impl Secret {
+impl ClusterSecret {
     /// Makes a new secret.
     ///
     /// # Panics
@@ -74,7 +74,7 @@ impl Secret {
     ///
     /// # Errors
     /// If the file cannot be read, there is no secret, or one is damaged.
-    pub fn read_all(source: &Source) -> Result<Vec<Self>, Invalid> {
+    pub fn read_all(source: &SecretSource) -> Result<Vec<Self>, InvalidCredential> {
         const WHAT: &str = "the cluster secret";
         let text = source.read(WHAT)?;
         let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
@@ -156,15 +156,15 @@ impl Secret {
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for ClusterSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
+        f.write_str("ClusterSecret")
     }
 }
 
 /// Returns whether this CA comes from a cluster secret. Such a CA signs server certificates for one cluster only.
 pub(crate) fn is_ca_of_secret(ca: &[u8]) -> bool {
-    Facts::of(ca).is_ok_and(|facts| facts.common_name.starts_with(CA_NAME))
+    CertificateInfo::of(ca).is_ok_and(|facts| facts.common_name.starts_with(CA_NAME))
 }
 
 /// The default of rcgen is P-384, which makes each handshake several times as expensive.
@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn a_secret_gives_the_released_sealing_key() {
-        let secret = Secret { key: vec![1; 138], ..Secret::generate() };
+        let secret = ClusterSecret { key: vec![1; 138], ..ClusterSecret::generate() };
         assert_eq!(
             hex(&secret.sealing_key()),
             "6ce8a510aa9aeba94f29928e90083e62ad93bef99104068b6e1a45df54d8fb7e"

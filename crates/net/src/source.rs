@@ -3,33 +3,33 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::error::Invalid;
+use crate::error::InvalidCredential;
 
 /// Where a secret, a certificate or a key comes from. A file is read again when it is needed, so it can be replaced.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Source {
+pub enum SecretSource {
     /// The content itself.
     Text(String),
     /// The file with the content.
     File(PathBuf),
 }
 
-impl Source {
+impl SecretSource {
     /// Returns the content. `what` names it in errors.
-    pub(crate) fn read(&self, what: &str) -> Result<String, Invalid> {
+    pub(crate) fn read(&self, what: &str) -> Result<String, InvalidCredential> {
         match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File(path) => std::fs::read_to_string(path).map_err(|error| self.invalid(what, error)),
         }
     }
 
-    pub(crate) fn invalid(&self, what: &str, why: impl fmt::Display) -> Invalid {
-        Invalid(format!("cannot use {what}{self}: {why}"))
+    pub(crate) fn invalid(&self, what: &str, why: impl fmt::Display) -> InvalidCredential {
+        InvalidCredential(format!("cannot use {what}{self}: {why}"))
     }
 }
 
 /// Shows the name of a file, and nothing of a text.
-impl fmt::Display for Source {
+impl fmt::Display for SecretSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self::File(path) = self else { return Ok(()) };
         // People also put the content where the name of its file belongs.
@@ -40,7 +40,7 @@ impl fmt::Display for Source {
     }
 }
 
-impl fmt::Debug for Source {
+impl fmt::Debug for SecretSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Source{self}")
     }

@@ -17,21 +17,21 @@ use crate::certificate::Certificate;
 use crate::dial::machine;
 use crate::error::advice;
 use crate::read_ahead::ReadAhead;
-use crate::tls::Tls;
+use crate::tls::HostTls;
 use crate::verifier::Acceptor;
 
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;
 
 /// The half of a [`Stream`] that reads.
-pub type Reader = Box<dyn AsyncRead + Send + Unpin>;
+pub type StreamReader = Box<dyn AsyncRead + Send + Unpin>;
 /// The half of a [`Stream`] that writes.
-pub type Writer = Box<dyn AsyncWrite + Send + Unpin>;
+pub type StreamWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// An open connection. Dropping it closes the connection. What is written may stay in a buffer until it is flushed.
 pub struct Stream {
     wire: Wire,
-    remote: Remote,
+    remote: RemotePeer,
     trust_check: Option<TrustCheck>,
 }
 
@@ -45,16 +45,16 @@ type Buffered = Join<ReadAhead, OwnedWriteHalf>;
 
 /// The other side of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Remote {
+pub struct RemotePeer {
     /// Its address.
     pub address: SocketAddr,
     /// What it has proved about itself.
-    pub proof: Proof,
+    pub proof: TlsIdentity,
 }
 
 /// What the other side has proved to a host in the TLS handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Proof {
+pub enum TlsIdentity {
     /// There was no handshake, and the connection is not encrypted.
     Plaintext,
     /// The connection is encrypted, but the other side has shown no certificate.
@@ -67,7 +67,7 @@ pub enum Proof {
 
 /// Who has accepted the other side's proof, and how often it had lost trust in something by then.
 pub(crate) struct TrustCheck {
-    pub(crate) tls: Tls,
+    pub(crate) tls: HostTls,
     pub(crate) checked: u64,
 }
 
@@ -90,14 +90,14 @@ impl Stream {
         }
         Self {
             wire: Wire::Plain(socket),
-            remote: Remote { address, proof: Proof::Plaintext },
+            remote: RemotePeer { address, proof: TlsIdentity::Plaintext },
             trust_check: None,
         }
     }
 
     /// Returns the other side.
     #[must_use]
-    pub fn remote(&self) -> &Remote {
+    pub fn remote(&self) -> &RemotePeer {
         &self.remote
     }
 
@@ -114,7 +114,7 @@ impl Stream {
 
     /// Returns two halves that can be used at the same time. Dropping both closes the connection.
     #[must_use]
-    pub fn split(self) -> (Reader, Writer) {
+    pub fn split(self) -> (StreamReader, StreamWriter) {
         match self {
             // These halves need no lock.
             Self { wire: Wire::Plain(socket), trust_check: None, .. } => {
@@ -172,7 +172,7 @@ impl Stream {
     fn encrypted(socket: TlsStream<Buffered>, address: SocketAddr) -> Self {
         Self {
             wire: Wire::Encrypted(Box::new(socket)),
-            remote: Remote { address, proof: Proof::Nothing },
+            remote: RemotePeer { address, proof: TlsIdentity::Nothing },
             trust_check: None,
         }
     }
@@ -185,8 +185,8 @@ impl Stream {
         }
     }
 
-    pub(crate) fn vouched(self, proof: Proof, trust_check: TrustCheck) -> Self {
-        Self { remote: Remote { proof, ..self.remote }, trust_check: Some(trust_check), ..self }
+    pub(crate) fn vouched(self, proof: TlsIdentity, trust_check: TrustCheck) -> Self {
+        Self { remote: RemotePeer { proof, ..self.remote }, trust_check: Some(trust_check), ..self }
     }
 
     /// Fails if the other side is no longer what it has proved to be.

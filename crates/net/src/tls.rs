@@ -19,9 +19,9 @@ use tokio::sync::watch;
 
 use crate::certificate::{CaHash, Certificate, pem};
 use crate::dial::{connect, within};
-use crate::error::{Error, Invalid, explain};
-use crate::material::{Contents, Material, PEER_PROTOCOL, TlsConfig};
-use crate::stream::{Proof, Stream, TrustCheck};
+use crate::error::{Error, InvalidCredential, explain};
+use crate::material::{CredentialContents, PEER_PROTOCOL, TlsConfig, TlsMaterial};
+use crate::stream::{Stream, TlsIdentity, TrustCheck};
 use crate::verifier::Acceptor;
 
 /// How long a client may take for its handshake.
@@ -33,7 +33,7 @@ const ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 
 /// What a port for clients speaks inside TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub enum AlpnProtocol {
     /// HTTP/2 or HTTP/1.1.
     Http,
     /// Only HTTP/1.1.
@@ -42,36 +42,36 @@ pub enum Protocol {
 
 /// The TLS of a host. Clones are cheap, and share everything.
 #[derive(Clone)]
-pub struct Tls(Arc<Shared>);
+pub struct HostTls(Arc<Shared>);
 
 struct Shared {
     config: TlsConfig,
-    material: RwLock<Arc<Material>>,
+    material: RwLock<Arc<TlsMaterial>>,
     renewals: watch::Sender<()>,
     /// Grows whenever something that was trusted no longer is.
     distrusts: AtomicU64,
     allows_plain_hosts: AtomicBool,
     /// Why the present files are not in use.
-    problem: Mutex<Option<Invalid>>,
+    problem: Mutex<Option<InvalidCredential>>,
     refused: AtomicU64,
     /// The period of `LOG_GAP_SECONDS` in which a refusal was last logged.
     logged: AtomicU64,
 }
 
-impl Tls {
+impl HostTls {
     /// Reads the secrets and files of a host.
     ///
     /// # Errors
     /// If they cannot be read, or do not fit together.
-    pub fn open(config: TlsConfig) -> Result<Self, Invalid> {
+    pub fn open(config: TlsConfig) -> Result<Self, InvalidCredential> {
         Self::open_at(config, UnixTime::now())
     }
 
-    pub(crate) fn open_at(config: TlsConfig, now: UnixTime) -> Result<Self, Invalid> {
-        let contents = Contents::read(&config)?;
+    pub(crate) fn open_at(config: TlsConfig, now: UnixTime) -> Result<Self, InvalidCredential> {
+        let contents = CredentialContents::read(&config)?;
         contents.check(now)?;
         Ok(Self(Arc::new(Shared {
-            material: RwLock::new(Arc::new(Material::new(&config, contents, now))),
+            material: RwLock::new(Arc::new(TlsMaterial::new(&config, contents, now))),
             config,
             renewals: watch::Sender::new(()),
             distrusts: AtomicU64::new(0),
@@ -86,7 +86,7 @@ impl Tls {
     /// secret has signed. Call it every second. It blocks the thread while it reads.
     pub fn refresh(&self) {
         let (old, now) = (self.material(), UnixTime::now());
-        let read = Contents::read(&self.0.config).and_then(|contents| {
+        let read = CredentialContents::read(&self.0.config).and_then(|contents| {
             contents.check(now)?;
             old.check_successor(&contents).map(|()| contents)
         });
@@ -94,7 +94,7 @@ impl Tls {
         match read {
             Ok(contents) if old.is_current(&contents, now) => *problem = None,
             Ok(contents) => {
-                let new = Arc::new(Material::new(&self.0.config, contents, now));
+                let new = Arc::new(TlsMaterial::new(&self.0.config, contents, now));
                 *self.0.material.write() = Arc::clone(&new);
                 self.0.renewals.send_replace(());
                 self.0.distrusts.fetch_add((!new.keeps_trust_of(&old)).into(), Release);
@@ -115,9 +115,9 @@ impl Tls {
         self.0.renewals.subscribe()
     }
 
-    /// Returns why the last [`Tls::refresh`] could not use the secrets or files.
+    /// Returns why the last [`HostTls::refresh`] could not use the secrets or files.
     #[must_use]
-    pub fn problem(&self) -> Option<Invalid> {
+    pub fn problem(&self) -> Option<InvalidCredential> {
         self.0.problem.lock().clone()
     }
 
@@ -148,7 +148,7 @@ impl Tls {
         self.material().sealing_keys()
     }
 
-    /// Returns the hashes of the CAs in [`Tls::ca_pem`].
+    /// Returns the hashes of the CAs in [`HostTls::ca_pem`].
     #[must_use]
     pub fn ca_hashes(&self) -> Vec<CaHash> {
         self.material().public_cas.iter().map(|ca| CaHash::of(ca)).collect()
@@ -167,17 +167,17 @@ impl Tls {
     }
 
     /// Does the handshake with a client that has just connected. If it does not begin with TLS, returns the stream as
-    /// it is, with [`Proof::Plaintext`].
+    /// it is, with [`TlsIdentity::Plaintext`].
     ///
     /// # Errors
     /// If the handshake fails, or takes more than ten seconds.
-    pub async fn accept_client(&self, stream: Stream, protocol: Protocol) -> io::Result<Stream> {
+    pub async fn accept_client(&self, stream: Stream, protocol: AlpnProtocol) -> io::Result<Stream> {
         within(HANDSHAKE_MAX, async {
             if !stream.begins_with_tls().await? {
                 return Ok(stream);
             }
             let protocols: &[&[u8]] =
-                if protocol == Protocol::Http { &[b"h2", b"http/1.1"] } else { &[b"http/1.1"] };
+                if protocol == AlpnProtocol::Http { &[b"h2", b"http/1.1"] } else { &[b"http/1.1"] };
             self.accept(stream, Vec::new(), &self.material().for_clients, protocols).await
         })
         .await
@@ -187,7 +187,7 @@ impl Tls {
     /// what was already read of the handshake.
     ///
     /// # Errors
-    /// As [`Tls::accept_client`].
+    /// As [`HostTls::accept_client`].
     pub async fn upgrade(&self, stream: Stream, read: Vec<u8>) -> io::Result<Stream> {
         within(HANDSHAKE_MAX, self.accept(stream, read, &self.material().for_clients, &[])).await
     }
@@ -261,12 +261,12 @@ impl Tls {
     }
 
     /// Returns what `chain` proves now. It is empty for a host without TLS.
-    pub(crate) fn proof(&self, chain: &[Certificate]) -> io::Result<Proof> {
+    pub(crate) fn proof(&self, chain: &[Certificate]) -> io::Result<TlsIdentity> {
         let proof = match chain.split_first() {
             Some((leaf, rest)) => {
                 self.material().trust.holder(leaf, rest, UnixTime::now()).map_err(|why| explain(&why))
             }
-            None if self.0.allows_plain_hosts.load(Relaxed) => Ok(Proof::Plaintext),
+            None if self.0.allows_plain_hosts.load(Relaxed) => Ok(TlsIdentity::Plaintext),
             None => Err("all hosts are secured now, so they need TLS".into()),
         };
         proof.map_err(|why| io::Error::new(ErrorKind::PermissionDenied, why))
@@ -286,14 +286,14 @@ impl Tls {
         io::Error::new(ErrorKind::PermissionDenied, why)
     }
 
-    fn material(&self) -> Arc<Material> {
+    fn material(&self) -> Arc<TlsMaterial> {
         Arc::clone(&self.0.material.read())
     }
 }
 
-impl fmt::Debug for Tls {
+impl fmt::Debug for HostTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Tls").field(&self.0.config).finish()
+        f.debug_tuple("HostTls").field(&self.0.config).finish()
     }
 }
 

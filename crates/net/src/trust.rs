@@ -10,12 +10,12 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{Error, RootCertStore};
 
-use crate::certificate::{Certificate, Facts, roots};
-use crate::stream::Proof;
+use crate::certificate::{Certificate, CertificateInfo, roots};
+use crate::stream::TlsIdentity;
 use crate::verifier::{PROVIDER, verify_host_of_secret, verify_server};
 
 /// The CAs that a host trusts.
-pub(crate) struct Trust {
+pub(crate) struct TrustedCas {
     /// The CAs of the cluster secrets.
     secrets: Arc<RootCertStore>,
     /// Those, and the operator's own.
@@ -26,7 +26,7 @@ pub(crate) struct Trust {
     own: Certificate,
 }
 
-impl Trust {
+impl TrustedCas {
     pub(crate) fn new(
         secrets: &[Certificate],
         others: &[Certificate],
@@ -43,30 +43,31 @@ impl Trust {
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Proof, Error> {
+    ) -> Result<TlsIdentity, Error> {
         self.host(leaf, rest, now).or_else(|_| {
             let users =
                 WebPkiClientVerifier::builder_with_provider(self.all.clone(), PROVIDER.clone()).build();
             users.map_err(|error| Error::General(error.to_string()))?.verify_client_cert(leaf, rest, now)?;
-            Ok(Proof::User(Facts::of(leaf)?.common_name.into()))
+            Ok(TlsIdentity::User(CertificateInfo::of(leaf)?.common_name.into()))
         })
     }
 
-    /// Does the same as [`Trust::holder`], but accepts only hosts.
+    /// Does the same as [`TrustedCas::holder`], but accepts only hosts.
     pub(crate) fn host(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Proof, Error> {
+    ) -> Result<TlsIdentity, Error> {
         if !self.secrets.is_empty() {
-            return verify_host_of_secret(&self.secrets, leaf).map(|name| Proof::Host(Some(name.into())));
+            return verify_host_of_secret(&self.secrets, leaf)
+                .map(|name| TlsIdentity::Host(Some(name.into())));
         }
         verify_server(&self.all, leaf, rest, now)?;
         if *leaf == self.own || self.has_peer_name(leaf) {
-            return Ok(Proof::Host(None));
+            return Ok(TlsIdentity::Host(None));
         }
-        let facts = Facts::of(leaf)?;
+        let facts = CertificateInfo::of(leaf)?;
         Err(Error::General(format!(
             "the other side's certificate ({:?}, for {:?}) is not valid for any of the peer names {:?}; if it is a host's, \
              add one of its names to Z4_TLS_PEER_NAMES",
@@ -76,7 +77,7 @@ impl Trust {
 
     /// Returns whether a certificate is valid for one of the peer names.
     pub(crate) fn has_peer_name(&self, leaf: &CertificateDer<'_>) -> bool {
-        let (Ok(parsed), Ok(facts)) = (ParsedCertificate::try_from(leaf), Facts::of(leaf)) else {
+        let (Ok(parsed), Ok(facts)) = (ParsedCertificate::try_from(leaf), CertificateInfo::of(leaf)) else {
             return false;
         };
         let is_for = |name: &String| match name.strip_prefix("*.") {

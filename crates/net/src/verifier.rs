@@ -15,7 +15,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::certificate::Facts;
+use crate::certificate::CertificateInfo;
 
 #[allow(
     deprecated,
@@ -129,7 +129,7 @@ pub(crate) fn verify_host_of_secret(
     secrets: &RootCertStore,
     leaf: &CertificateDer<'_>,
 ) -> Result<String, Error> {
-    let facts = Facts::of(leaf)?;
+    let facts = CertificateInfo::of(leaf)?;
     verify_server(secrets, leaf, &[], facts.not_before).map(|()| facts.common_name)
 }
 

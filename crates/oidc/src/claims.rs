@@ -17,7 +17,7 @@ const KEPT_CHARS: usize = 30;
 
 /// How claims give a name and roles.
 #[derive(Debug, Clone)]
-pub struct Mapping {
+pub struct ClaimMapping {
     /// The claim with the name, such as `sub` or `email`.
     pub name_claim: String,
     /// The claim with one text or a list of them, such as `groups` or `realm_access.roles`.
@@ -26,7 +26,7 @@ pub struct Mapping {
     pub role_map: Vec<(String, String)>,
 }
 
-impl Mapping {
+impl ClaimMapping {
     /// Returns who the claims are about, or why they name nobody.
     pub(crate) fn identity(&self, prefix: &str, claims: &Value) -> Result<Identity, String> {
         let name = claim(claims, &self.name_claim).as_str().filter(|name| !name.is_empty());
@@ -83,8 +83,12 @@ mod tests {
 
     use super::*;
 
-    fn mapping(name_claim: &str, roles_claim: &str) -> Mapping {
-        Mapping { name_claim: name_claim.into(), roles_claim: Some(roles_claim.into()), role_map: Vec::new() }
+    fn mapping(name_claim: &str, roles_claim: &str) -> ClaimMapping {
+        ClaimMapping {
+            name_claim: name_claim.into(),
+            roles_claim: Some(roles_claim.into()),
+            role_map: Vec::new(),
+        }
     }
 
     #[test]
@@ -115,7 +119,7 @@ mod tests {
     #[test]
     fn with_a_map_a_group_named_admin_gives_nothing() {
         let mapped =
-            Mapping { role_map: vec![("staff".into(), "viewer".into())], ..mapping("sub", "groups") };
+            ClaimMapping { role_map: vec![("staff".into(), "viewer".into())], ..mapping("sub", "groups") };
         assert_eq!(mapped.roles(&json!({ "groups": ["admin", "staff"] })), ["viewer".to_owned()].into());
     }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use z4_service::{SignIn, Verified};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::config::Config;
 use crate::http::{TIMEOUT, read, secure_url};
@@ -163,7 +163,7 @@ impl CodeFlow {
 
 fn failed(why: impl std::fmt::Display) -> Failure {
     Failure::new(
-        Kind::Unauthenticated,
+        ErrorKind::Unauthenticated,
         reason::LOGIN_FAILED,
         format!("the sign-in has failed: {why}; begin again"),
     )

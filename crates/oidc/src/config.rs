@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::claims::Mapping;
+use crate::claims::ClaimMapping;
 
 /// The settings `Z4_OIDC_…`.
 #[derive(Debug, Clone)]
@@ -10,7 +10,7 @@ pub struct Config {
     /// The URL of the identity provider, exactly as in the claim `iss`.
     pub issuer: Option<String>,
     /// How its claims give a name and roles.
-    pub mapping: Mapping,
+    pub mapping: ClaimMapping,
     /// The dashboard's client id there. Without it, browsers cannot sign in.
     pub client_id: Option<String>,
     /// The file with the secret of that client. It is read for each sign-in.

@@ -13,11 +13,11 @@ use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use z4_service::{Service, Verified};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
-use crate::claims::Mapping;
+use crate::claims::ClaimMapping;
 use crate::http::{Http, TIMEOUT, secure_url};
-use crate::keys::{Keys, Published, date};
+use crate::keys::{IssuerMetadata, Keys, date};
 
 /// How often keys are fetched. So a key that the issuer has withdrawn works for this long at most.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -32,7 +32,7 @@ pub(crate) struct Issuer {
     pub(crate) url: String,
     /// What the names of its users begin with.
     prefix: &'static str,
-    mapping: Mapping,
+    mapping: ClaimMapping,
     pub(crate) http: Http,
     file: PathBuf,
     state: watch::Sender<State>,
@@ -52,14 +52,14 @@ impl Issuer {
     pub(crate) fn new(
         url: &str,
         prefix: &'static str,
-        mapping: Mapping,
+        mapping: ClaimMapping,
         http: Http,
         data_dir: &Path,
     ) -> Result<Self, String> {
         secure_url(url)?;
         let file = data_dir.join(format!("{prefix}-keys.json"));
         let saved =
-            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<Published>(&bytes).ok());
+            std::fs::read(&file).ok().and_then(|bytes| serde_json::from_slice::<IssuerMetadata>(&bytes).ok());
         let keys = Keys::new(saved.filter(|saved| saved.issuer == url).unwrap_or_default());
         Ok(Self {
             url: url.to_owned(),
@@ -130,7 +130,7 @@ impl Issuer {
 
     async fn fetch(&self) -> Result<Keys, String> {
         let discovery = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
-        let mut published: Published = self.http.get(&discovery).await?;
+        let mut published: IssuerMetadata = self.http.get(&discovery).await?;
         if published.issuer != self.url {
             return Err(format!(
                 "it calls itself {:?}; use exactly that URL",
@@ -138,7 +138,7 @@ impl Issuer {
             ));
         }
 
-        published.keys = self.http.get::<Published>(&published.jwks_uri).await?.keys;
+        published.keys = self.http.get::<IssuerMetadata>(&published.jwks_uri).await?.keys;
         let keys = Keys::new(published);
         if keys.is_empty() {
             return Err("it has no keys for signatures".into());
@@ -164,7 +164,7 @@ impl Issuer {
     }
 
     /// Saves the keys in the background, so that no login waits for the disk.
-    fn save(&self, published: &Published) {
+    fn save(&self, published: &IssuerMetadata) {
         let path = self.file.clone();
         let json = serde_json::to_vec(published).expect("it was JSON before");
         let write = move || {
@@ -184,10 +184,10 @@ impl Issuer {
 }
 
 pub(crate) fn refused(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, format!("the JWT is refused: {why}"))
+    Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, format!("the JWT is refused: {why}"))
 }
 
 pub(crate) fn unavailable(what: &str) -> Failure {
     let what = format!("{what}, and the issuer does not answer; try again, or use a token of z4");
-    Failure::new(Kind::Unavailable, reason::ISSUER_UNAVAILABLE, what).with_retry_after(PAUSE)
+    Failure::new(ErrorKind::Unavailable, reason::ISSUER_UNAVAILABLE, what).with_retry_after(PAUSE)
 }

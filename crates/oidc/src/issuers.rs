@@ -7,9 +7,9 @@ use jsonwebtoken::dangerous::insecure_decode_claims;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use z4_service::{Service, SignIn, SingleSignOn, Verified};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
-use crate::claims::Mapping;
+use crate::claims::ClaimMapping;
 use crate::code_flow::CodeFlow;
 use crate::config::{Config, Error};
 use crate::http::Http;
@@ -22,14 +22,14 @@ const PROVIDER: &str = "oidc";
 pub(crate) const KUBERNETES: &str = "k8s";
 
 /// The issuers that a host trusts.
-pub struct Issuers {
+pub struct TrustedIssuers {
     all: Vec<Arc<Issuer>>,
     audience: String,
     code_flow: Option<CodeFlow>,
 }
 
 struct Running {
-    issuers: Issuers,
+    issuers: TrustedIssuers,
     clock: Box<dyn Fn() -> Millis + Send + Sync>,
 }
 
@@ -39,7 +39,7 @@ struct Unverified {
     iss: String,
 }
 
-impl Issuers {
+impl TrustedIssuers {
     /// Checks the settings, and reads the saved keys. It asks no issuer, so a host can start while they are down.
     ///
     /// # Errors
@@ -106,7 +106,9 @@ impl Issuers {
 
     fn code_flow(&self) -> Result<&CodeFlow, Failure> {
         let what = "browsers cannot sign in here, because Z4_OIDC_CLIENT_ID is not set; log in with a token";
-        self.code_flow.as_ref().ok_or_else(|| Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what))
+        self.code_flow
+            .as_ref()
+            .ok_or_else(|| Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what))
     }
 }
 
@@ -122,7 +124,7 @@ fn kubernetes(url: &str, config: &Config) -> Result<Arc<Issuer>, String> {
     let http = Http::new(&cas, Some(account.join("token")))?;
 
     // Service accounts get their roles only from the table of users.
-    let mapping = Mapping { name_claim: "sub".into(), roles_claim: None, role_map: Vec::new() };
+    let mapping = ClaimMapping { name_claim: "sub".into(), roles_claim: None, role_map: Vec::new() };
     Issuer::new(url, KUBERNETES, mapping, http, &config.data_dir).map(Arc::new)
 }
 

@@ -19,7 +19,7 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 /// The parts of the discovery document that we use, and the keys. It is also the format of the saved file.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Published {
+pub(crate) struct IssuerMetadata {
     pub(crate) issuer: String,
     pub(crate) jwks_uri: String,
     pub(crate) authorization_endpoint: String,
@@ -31,7 +31,7 @@ pub(crate) struct Published {
 
 /// The keys of an issuer at one time.
 pub(crate) struct Keys {
-    pub(crate) published: Published,
+    pub(crate) published: IssuerMetadata,
     /// The usable keys, with their ids.
     signing: Vec<(Option<String>, DecodingKey)>,
     /// The JWTs that these keys have verified, by their SHA-256. They are forgotten with the keys.
@@ -39,7 +39,7 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn new(published: Published) -> Self {
+    pub(crate) fn new(published: IssuerMetadata) -> Self {
         let signing = published
             .keys
             .iter()

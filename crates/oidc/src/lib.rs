@@ -27,6 +27,6 @@ mod issuers;
 mod keys;
 mod signatures;
 
-pub use claims::Mapping;
+pub use claims::ClaimMapping;
 pub use config::{Config, Error};
-pub use issuers::Issuers;
+pub use issuers::TrustedIssuers;

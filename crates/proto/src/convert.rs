@@ -18,7 +18,7 @@ use z4_types::limits::{
 };
 
 use crate::{reason, v1};
-use z4_types::{Duration, Failure, Millis, QueueName, RequestId, TaskId};
+use z4_types::{DurationMs, Failure, Millis, QueueName, RequestId, TaskId};
 
 /// The first second that a Timestamp can have: 0001-01-01T00:00:00Z.
 const SECONDS_MIN: i64 = -62_135_596_800;
@@ -67,7 +67,7 @@ pub fn timestamp(time: Millis) -> Timestamp {
 ///
 /// # Errors
 /// `Invalid` if it is negative or longer than 10,000 years, or if the nanoseconds are not within a second.
-pub fn duration(span: PbDuration, field: &str) -> Result<Duration, Failure> {
+pub fn duration(span: PbDuration, field: &str) -> Result<DurationMs, Failure> {
     let bad = |what| Err(Failure::invalid(field, reason::DURATION_OUT_OF_RANGE, what));
     if span.seconds < 0 || span.nanos < 0 {
         return bad("a duration cannot be negative");
@@ -78,12 +78,12 @@ pub fn duration(span: PbDuration, field: &str) -> Result<Duration, Failure> {
         );
     }
     let nanos = u64::from(span.nanos.unsigned_abs());
-    Ok(Duration(span.seconds.unsigned_abs() * 1_000 + nanos.div_ceil(NANOS_PER_MS)))
+    Ok(DurationMs(span.seconds.unsigned_abs() * 1_000 + nanos.div_ceil(NANOS_PER_MS)))
 }
 
 /// Converts a duration to a protobuf Duration. Durations that are too long for it become its maximum.
 #[must_use]
-pub fn pb_duration(span: Duration) -> PbDuration {
+pub fn pb_duration(span: DurationMs) -> PbDuration {
     PbDuration {
         seconds: i64::try_from(span.0 / 1_000).map_or(DURATION_SECONDS_MAX, |s| s.min(DURATION_SECONDS_MAX)),
         nanos: i32::try_from(span.0 % 1_000 * NANOS_PER_MS).expect("below one second"),
@@ -94,8 +94,8 @@ pub fn pb_duration(span: Duration) -> PbDuration {
 ///
 /// # Errors
 /// `Invalid` if it is not a valid duration, or not between 100 ms and 12 h.
-pub fn lease_duration(span: Option<PbDuration>, field: &str) -> Result<Duration, Failure> {
-    let Some(span) = span else { return Ok(Duration(LEASE_MS_DEFAULT)) };
+pub fn lease_duration(span: Option<PbDuration>, field: &str) -> Result<DurationMs, Failure> {
+    let Some(span) = span else { return Ok(DurationMs(LEASE_MS_DEFAULT)) };
     let span = duration(span, field)?;
     if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(&span.0) {
         return Err(Failure::invalid(
@@ -112,8 +112,8 @@ pub fn lease_duration(span: Option<PbDuration>, field: &str) -> Result<Duration,
 ///
 /// # Errors
 /// As [`lease_duration`].
-pub fn lease_wish(span: Option<PbDuration>, field: &str) -> Result<Duration, Failure> {
-    if span.is_none() { Ok(Duration(0)) } else { lease_duration(span, field) }
+pub fn lease_wish(span: Option<PbDuration>, field: &str) -> Result<DurationMs, Failure> {
+    if span.is_none() { Ok(DurationMs(0)) } else { lease_duration(span, field) }
 }
 
 /// Converts a queue name.

@@ -4,8 +4,9 @@
 //! them has something to send. So if eight answers become ready at the same moment, they take eight system calls,
 //! wake up the other side eight times, and cause eight separate requests in return.
 //!
-//! [`Gather`] lets all other tasks that can run now go first, and writes after that. Then everything that they have to
-//! send needs only one call. It never waits for messages that may not come: if nothing else can run, it writes at once.
+//! [`CoalescingSocket`] lets all other tasks that can run now go first, and writes after that. Then everything that
+//! they have to send needs only one call. It never waits for messages that may not come: if nothing else can run, it
+//! writes at once.
 //!
 //! ```text
 //!   task 1 ─► HTTP/2 ─► Gather lets the others run         task 1 ─┐
@@ -33,6 +34,10 @@ use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint};
 use z4_net::ClientTls;
 
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::CoalescingSocket as Gather;
+
 /// Pieces of up to this many bytes are copied into the buffer. Larger ones, such as the frames of a batch of tasks,
 /// are written without a copy.
 const SMALL_BYTES: usize = 4 << 10;
@@ -41,7 +46,7 @@ const GATHERED_BYTES: usize = 16 << 10;
 
 /// A socket that collects small messages for a moment and sends them together. See the documentation of the module.
 #[derive(Debug)]
-pub struct Gather<S> {
+pub struct CoalescingSocket<S> {
     stream: S,
     /// Small pieces that were not written yet.
     small: BytesMut,
@@ -49,7 +54,7 @@ pub struct Gather<S> {
     waited: bool,
 }
 
-impl<S: AsyncWrite + Unpin> Gather<S> {
+impl<S: AsyncWrite + Unpin> CoalescingSocket<S> {
     /// Returns a socket that collects the small writes to `stream`.
     pub fn new(stream: S) -> Self {
         Self { stream, small: BytesMut::new(), waited: false }
@@ -72,7 +77,7 @@ impl<S: AsyncWrite + Unpin> Gather<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescingSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, piece: &[u8]) -> Poll<io::Result<usize>> {
         let this = &mut *self;
         if piece.len() <= SMALL_BYTES {
@@ -120,7 +125,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gather<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gather<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescingSocket<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -156,7 +161,7 @@ pub async fn connect(endpoint: &Endpoint) -> Result<Channel, tonic::transport::E
 struct Dial(Option<Duration>, Option<ClientTls>);
 
 impl Service<Uri> for Dial {
-    type Response = TokioIo<Gather<z4_net::Stream>>;
+    type Response = TokioIo<CoalescingSocket<z4_net::Stream>>;
     type Error = z4_net::Error;
     type Future = BoxFuture<Self::Response, Self::Error>;
 
@@ -172,7 +177,7 @@ impl Service<Uri> for Dial {
                 Some(tls) => tls.dial(address, &[b"h2"], timeout).await?,
                 None => z4_net::dial(address, timeout).await?,
             };
-            Ok(TokioIo::new(Gather::new(stream)))
+            Ok(TokioIo::new(CoalescingSocket::new(stream)))
         })
     }
 }
@@ -208,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn small_writes_are_joined_and_large_ones_keep_their_order() {
         let (ours, mut theirs) = tokio::io::duplex(1 << 20);
-        let mut gather = Gather::new(Counting(ours, 0));
+        let mut gather = CoalescingSocket::new(Counting(ours, 0));
         let mut sent = Vec::new();
         for piece in [vec![1; 9], vec![2; 100], vec![3; 1_000]] {
             gather.write_all(&piece).await.expect("taken");
@@ -231,7 +236,7 @@ mod tests {
     #[tokio::test]
     async fn tasks_that_can_run_do_so_before_anything_is_sent() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let mut gather = Gather::new(ours);
+        let mut gather = CoalescingSocket::new(ours);
         let other = tokio::spawn(async {});
         gather.write_all(b"a").await.expect("taken");
         assert!(other.is_finished(), "other tasks have run");

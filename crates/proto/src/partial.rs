@@ -8,14 +8,18 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::v1;
 use crate::v1::tasks_server::Tasks;
 
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::PartialTasksService as PartialTasks;
+
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Defines [`PartialTasks`] from the list of the calls that are not streams.
+/// Defines [`PartialTasksService`] from the list of the calls that are not streams.
 macro_rules! partial_tasks {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
         /// The same as [`Tasks`], but only the two streams are required. Whatever implements this, implements that.
         #[tonic::async_trait]
-        pub trait PartialTasks: Send + Sync + 'static {
+        pub trait PartialTasksService: Send + Sync + 'static {
             /// The replies of `push`.
             type PushStream: Stream<Item = Result<v1::PushReply, Status>> + Send;
             /// The replies of `pull`.
@@ -36,21 +40,21 @@ macro_rules! partial_tasks {
         }
 
         #[tonic::async_trait]
-        impl<T: PartialTasks> Tasks for T {
-            type PushStream = <T as PartialTasks>::PushStream;
-            type PullStream = <T as PartialTasks>::PullStream;
+        impl<T: PartialTasksService> Tasks for T {
+            type PushStream = <T as PartialTasksService>::PushStream;
+            type PullStream = <T as PartialTasksService>::PullStream;
 
             async fn push(&self, requests: Request<Streaming<v1::PushRequest>>) -> Answer<Self::PushStream> {
-                PartialTasks::push(self, requests).await
+                PartialTasksService::push(self, requests).await
             }
 
             async fn pull(&self, requests: Request<Streaming<v1::PullRequest>>) -> Answer<Self::PullStream> {
-                PartialTasks::pull(self, requests).await
+                PartialTasksService::pull(self, requests).await
             }
 
             $(
                 async fn $call(&self, request: Request<v1::$request>) -> Answer<v1::$response> {
-                    PartialTasks::$call(self, request).await
+                    PartialTasksService::$call(self, request).await
                 }
             )*
         }

@@ -1,8 +1,8 @@
 //! What a removal takes with it, for `z4t` and the dashboard (ADR-0043).
 //!
 //! When a task is cancelled or purged, the tasks that wait for it are cancelled, and then those that wait for these.
-//! `ListFollowers` answers one step of that. [`Followers`] says what to ask next, and puts the answers together. It
-//! does no IO, so that each tool can use its own client.
+//! `ListFollowers` answers one step of that. [`DependentGraph`] says what to ask next, and puts the answers together.
+//! It does no IO, so that each tool can use its own client.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,13 @@ use z4_types::limits::BATCH_TASKS_MAX;
 
 use crate::v1::{Follower, ListFollowersRequest, ListFollowersResponse};
 
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::DependentGraph as Followers;
+
 /// All tasks that are cancelled together with some others.
 #[derive(Debug, Default)]
-pub struct Followers {
+pub struct DependentGraph {
     /// The followers by id, without the tasks that we began with.
     pub cancelled: BTreeMap<String, Follower>,
     /// The tasks that wait for any of them, and run in spite of the failure.
@@ -28,14 +32,14 @@ pub struct Followers {
 
 type Edges = BTreeMap<String, Vec<String>>;
 
-impl Followers {
+impl DependentGraph {
     /// Begins with the tasks that would be removed.
     pub fn of(ids: impl IntoIterator<Item = String>) -> Self {
         let first = BTreeSet::from_iter(ids);
         Self { unasked: first.iter().cloned().collect(), first, ..Self::default() }
     }
 
-    /// Returns the next request, or `None` if all followers are known. Give its answer to [`Followers::add`].
+    /// Returns the next request, or `None` if all followers are known. Give its answer to [`DependentGraph::add`].
     pub fn next_request(&mut self) -> Option<ListFollowersRequest> {
         if self.request.page_token.is_empty() {
             self.request.ids = self.unasked.split_off(self.unasked.len().saturating_sub(BATCH_TASKS_MAX));

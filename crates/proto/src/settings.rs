@@ -4,14 +4,18 @@
 
 mod text;
 
-use z4_types::queue_settings::{SETTINGS, Setting};
+use z4_types::queue_settings::{SETTINGS, SettingSpec};
 
 use crate::{Duration, v1};
 pub use text::{parse_breaker, parse_label, parse_retry};
 
-/// The value of a setting. There is a variant for each [`Kind`](z4_types::queue_settings::Kind).
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::SettingValue as Value;
+
+/// The value of a setting. There is a variant for each [`SettingKind`](z4_types::queue_settings::SettingKind).
 #[derive(Debug, Clone, PartialEq)]
-pub enum Value {
+pub enum SettingValue {
     /// A duration.
     Duration(Duration),
     /// A whole number.
@@ -37,13 +41,13 @@ pub enum Value {
 impl v1::QueueSettings {
     /// Returns the value of one of the [`SETTINGS`], if it is set.
     #[must_use]
-    pub fn get(&self, setting: &Setting) -> Option<Value> {
+    pub fn get(&self, setting: &SettingSpec) -> Option<SettingValue> {
         // The copy is small, and saves us a second list of all fields.
         self.clone().field(setting).value()
     }
 
     /// Returns the settings that are set, with their values.
-    pub fn values(&self) -> impl Iterator<Item = (&'static Setting, Value)> {
+    pub fn values(&self) -> impl Iterator<Item = (&'static SettingSpec, SettingValue)> {
         SETTINGS.iter().filter_map(|setting| Some((setting, self.get(setting)?)))
     }
 
@@ -51,11 +55,11 @@ impl v1::QueueSettings {
     ///
     /// # Panics
     /// If the value does not fit the kind of the setting.
-    pub fn set(&mut self, setting: &Setting, value: Value) {
+    pub fn set(&mut self, setting: &SettingSpec, value: SettingValue) {
         self.field(setting).set(value);
     }
 
-    fn field(&mut self, setting: &Setting) -> &mut dyn Field {
+    fn field(&mut self, setting: &SettingSpec) -> &mut dyn Field {
         match setting.path {
             "retry" => &mut self.retry,
             "max_attempts" => &mut self.max_attempts,
@@ -91,20 +95,20 @@ impl v1::QueueSettings {
 
 /// A field of the message, whatever its type is.
 trait Field {
-    fn value(&self) -> Option<Value>;
-    fn set(&mut self, value: Value);
+    fn value(&self) -> Option<SettingValue>;
+    fn set(&mut self, value: SettingValue);
 }
 
-/// Says which variant of [`Value`] holds each type of field.
+/// Says which variant of [`SettingValue`] holds each type of field.
 macro_rules! fields {
     ($($type:ty => $variant:ident,)*) => {$(
         impl Field for Option<$type> {
-            fn value(&self) -> Option<Value> {
-                self.clone().map(|value| Value::$variant(value.into()))
+            fn value(&self) -> Option<SettingValue> {
+                self.clone().map(|value| SettingValue::$variant(value.into()))
             }
 
-            fn set(&mut self, value: Value) {
-                let Value::$variant(value) = value else { panic!("{value:?} is of the wrong kind") };
+            fn set(&mut self, value: SettingValue) {
+                let SettingValue::$variant(value) = value else { panic!("{value:?} is of the wrong kind") };
                 *self = Some(value.try_into().expect("a count is at most the `max` of its kind"));
             }
         }
@@ -131,7 +135,7 @@ mod tests {
 
     use prost::Message as _;
     use prost_types::FileDescriptorSet;
-    use z4_types::queue_settings::Kind;
+    use z4_types::queue_settings::SettingKind;
 
     use super::*;
 
@@ -157,16 +161,16 @@ mod tests {
     fn each_setting_has_a_field_of_its_own_and_of_its_kind() {
         for setting in SETTINGS {
             let value = match setting.kind {
-                Kind::Duration => Value::Duration(Duration::default()),
-                Kind::Count { max } => Value::Count(max),
-                Kind::Text { .. } | Kind::Secret { .. } => Value::Text("dead".into()),
-                Kind::Labels => Value::Labels(v1::Labels::default()),
-                Kind::Switch => Value::Switch(false),
-                Kind::Reasons => Value::Reasons(v1::ReasonList::default()),
-                Kind::Rate { .. } => Value::Rate(v1::Rate::default()),
-                Kind::Retention { .. } => Value::Retention(v1::Retention::default()),
-                Kind::Retry => Value::Retry(v1::RetryPolicy::default()),
-                Kind::Breaker => Value::Breaker(v1::Breaker::default()),
+                SettingKind::Duration => SettingValue::Duration(Duration::default()),
+                SettingKind::Count { max } => SettingValue::Count(max),
+                SettingKind::Text { .. } | SettingKind::Secret { .. } => SettingValue::Text("dead".into()),
+                SettingKind::Labels => SettingValue::Labels(v1::Labels::default()),
+                SettingKind::Switch => SettingValue::Switch(false),
+                SettingKind::Reasons => SettingValue::Reasons(v1::ReasonList::default()),
+                SettingKind::Rate { .. } => SettingValue::Rate(v1::Rate::default()),
+                SettingKind::Retention { .. } => SettingValue::Retention(v1::Retention::default()),
+                SettingKind::Retry => SettingValue::Retry(v1::RetryPolicy::default()),
+                SettingKind::Breaker => SettingValue::Breaker(v1::Breaker::default()),
             };
             let mut settings = v1::QueueSettings::default();
             settings.set(setting, value.clone());

@@ -3,13 +3,13 @@
 //! A [`Failure`] contains all that a server knows about an error and a client needs. If a whole call fails, it is sent
 //! as a `tonic::Status` with `google.rpc` details (ErrorInfo, RetryInfo, BadRequest). In batches and streams it is sent
 //! as the message `z4.v1.Failure`. [`code_of`] maps our error kinds to gRPC codes. If a host is not the leader, the
-//! metadata of ErrorInfo names the [`Leader`].
+//! metadata of ErrorInfo names the [`LeaderHint`].
 //!
 //! ```
 //! use z4_proto::status::FailureExt as _;
-//! use z4_types::{Failure, Kind, reason};
+//! use z4_types::{Failure, ErrorKind, reason};
 //!
-//! let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, "the inbox of shard 3 is full; back off")
+//! let failure = Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "the inbox of shard 3 is full; back off")
 //!     .with_retry_after(std::time::Duration::from_millis(50));
 //! let status = failure.to_status();
 //! assert_eq!(status.code(), tonic::Code::ResourceExhausted);
@@ -26,7 +26,7 @@ use std::error::Error as _;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, ErrorInfo, StatusExt as _};
-use z4_types::{Failure, Kind, Leader, TaskId};
+use z4_types::{ErrorKind, Failure, LeaderHint, TaskId};
 
 use crate::{reason, v1};
 
@@ -39,47 +39,47 @@ const TASK_ID: &str = "taskId";
 
 /// Returns the gRPC code for an error kind.
 #[must_use]
-pub fn code_of(kind: Kind) -> Code {
+pub fn code_of(kind: ErrorKind) -> Code {
     match kind {
-        Kind::Invalid => Code::InvalidArgument,
-        Kind::Unsupported => Code::Unimplemented,
-        Kind::Unauthenticated => Code::Unauthenticated,
-        Kind::Denied => Code::PermissionDenied,
-        Kind::NotFound => Code::NotFound,
-        Kind::AlreadyExists => Code::AlreadyExists,
-        Kind::Conflict => Code::Aborted,
-        Kind::Unavailable => Code::Unavailable,
-        Kind::Overloaded => Code::ResourceExhausted,
-        Kind::OutcomeUnknown => Code::DeadlineExceeded,
-        Kind::Corrupt => Code::DataLoss,
+        ErrorKind::Invalid => Code::InvalidArgument,
+        ErrorKind::Unsupported => Code::Unimplemented,
+        ErrorKind::Unauthenticated => Code::Unauthenticated,
+        ErrorKind::Denied => Code::PermissionDenied,
+        ErrorKind::NotFound => Code::NotFound,
+        ErrorKind::AlreadyExists => Code::AlreadyExists,
+        ErrorKind::Conflict => Code::Aborted,
+        ErrorKind::Unavailable => Code::Unavailable,
+        ErrorKind::Overloaded => Code::ResourceExhausted,
+        ErrorKind::OutcomeUnknown => Code::DeadlineExceeded,
+        ErrorKind::Corrupt => Code::DataLoss,
         _ => Code::Internal,
     }
 }
 
 /// Returns the error kind for a gRPC code, the reverse of [`code_of`]. Codes that z4 never sends get the most similar
 /// kind.
-fn kind_of(code: Code) -> Kind {
+fn kind_of(code: Code) -> ErrorKind {
     match code {
-        Code::InvalidArgument | Code::OutOfRange => Kind::Invalid,
-        Code::Unauthenticated => Kind::Unauthenticated,
-        Code::PermissionDenied => Kind::Denied,
-        Code::Unimplemented => Kind::Unsupported,
-        Code::NotFound => Kind::NotFound,
-        Code::AlreadyExists => Kind::AlreadyExists,
-        Code::Aborted | Code::FailedPrecondition => Kind::Conflict,
-        Code::Unavailable => Kind::Unavailable,
-        Code::ResourceExhausted => Kind::Overloaded,
-        Code::DeadlineExceeded | Code::Cancelled => Kind::OutcomeUnknown,
-        Code::DataLoss => Kind::Corrupt,
-        Code::Internal | Code::Unknown | Code::Ok => Kind::Internal,
+        Code::InvalidArgument | Code::OutOfRange => ErrorKind::Invalid,
+        Code::Unauthenticated => ErrorKind::Unauthenticated,
+        Code::PermissionDenied => ErrorKind::Denied,
+        Code::Unimplemented => ErrorKind::Unsupported,
+        Code::NotFound => ErrorKind::NotFound,
+        Code::AlreadyExists => ErrorKind::AlreadyExists,
+        Code::Aborted | Code::FailedPrecondition => ErrorKind::Conflict,
+        Code::Unavailable => ErrorKind::Unavailable,
+        Code::ResourceExhausted => ErrorKind::Overloaded,
+        Code::DeadlineExceeded | Code::Cancelled => ErrorKind::OutcomeUnknown,
+        Code::DataLoss => ErrorKind::Corrupt,
+        Code::Internal | Code::Unknown | Code::Ok => ErrorKind::Internal,
     }
 }
 
 /// Returns the kind of an error that z4 itself sent. Some reasons tell more than the gRPC code does.
-fn own_kind(code: Code, reason: &str) -> Kind {
+fn own_kind(code: Code, reason: &str) -> ErrorKind {
     match reason {
-        reason::EVENTS_COMPACTED => Kind::Conflict,
-        reason::OUTCOME_UNKNOWN => Kind::OutcomeUnknown,
+        reason::EVENTS_COMPACTED => ErrorKind::Conflict,
+        reason::OUTCOME_UNKNOWN => ErrorKind::OutcomeUnknown,
         _ => kind_of(code),
     }
 }
@@ -197,21 +197,21 @@ fn from_foreign(status: &Status) -> Failure {
     let (kind, name) = match status.code() {
         // The connection was never made, so the server cannot have seen the call.
         Code::Unavailable if caused_by::<tonic::ConnectError>(status) => {
-            (Kind::Unavailable, reason::UNREACHABLE)
+            (ErrorKind::Unavailable, reason::UNREACHABLE)
         }
-        Code::DeadlineExceeded => (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
+        Code::DeadlineExceeded => (ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED),
         // When tonic's own timer cancels a call, it reports "cancelled".
         Code::Cancelled if caused_by::<tonic::TimeoutExpired>(status) => {
-            (Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED)
+            (ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED)
         }
         Code::Unavailable | Code::Cancelled | Code::Unknown | Code::Internal => {
-            (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)
+            (ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)
         }
-        Code::Unauthenticated => (Kind::Unauthenticated, reason::UNAUTHENTICATED),
-        Code::PermissionDenied => (Kind::Denied, reason::PERMISSION_DENIED),
-        Code::Unimplemented => (Kind::Unsupported, reason::UNSUPPORTED),
-        Code::ResourceExhausted => (Kind::Overloaded, reason::OVERLOADED),
-        Code::DataLoss => (Kind::Corrupt, reason::CORRUPT),
+        Code::Unauthenticated => (ErrorKind::Unauthenticated, reason::UNAUTHENTICATED),
+        Code::PermissionDenied => (ErrorKind::Denied, reason::PERMISSION_DENIED),
+        Code::Unimplemented => (ErrorKind::Unsupported, reason::UNSUPPORTED),
+        Code::ResourceExhausted => (ErrorKind::Overloaded, reason::OVERLOADED),
+        Code::DataLoss => (ErrorKind::Corrupt, reason::CORRUPT),
         code => (kind_of(code), reason::FIELD_INVALID),
     };
     Failure::new(kind, name, with_causes(status))
@@ -219,10 +219,10 @@ fn from_foreign(status: &Status) -> Failure {
 
 /// Reads the leader's name and address from the metadata of an error. Returns `None` if there is no address, because
 /// the name alone is of no use.
-fn leader_of<'a>(value: impl Fn(&str) -> Option<&'a String>) -> Option<Box<Leader>> {
+fn leader_of<'a>(value: impl Fn(&str) -> Option<&'a String>) -> Option<Box<LeaderHint>> {
     let address = value(LEADER_ADDRESS).filter(|address| !address.is_empty())?.clone();
     let host = value(LEADER_HOST).cloned().unwrap_or_default();
-    Some(Box::new(Leader { host, address }))
+    Some(Box::new(LeaderHint { host, address }))
 }
 
 /// Reads from the metadata of an error which task is the reason for it.
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_failure_can_be_sent_as_a_status_or_as_a_message() {
-        for &kind in Kind::ALL {
+        for &kind in ErrorKind::ALL {
             let plain = Failure::new(kind, reason::LEASE_LOST, "gone");
             let full =
                 plain.clone().with_retry_after(Duration::from_millis(1_250)).with_field("tasks[3].ttl");
@@ -283,10 +283,10 @@ mod tests {
     #[test]
     fn a_status_that_z4_did_not_send_usually_means_an_unknown_outcome() {
         let kind = |code| Failure::from_status(&Status::new(code, "x")).kind;
-        assert_eq!(kind(Code::Unavailable), Kind::OutcomeUnknown);
-        assert_eq!(kind(Code::Unknown), Kind::OutcomeUnknown);
-        assert_eq!(kind(Code::DeadlineExceeded), Kind::OutcomeUnknown);
-        assert_eq!(kind(Code::Unimplemented), Kind::Unsupported);
-        assert_eq!(kind(Code::Unauthenticated), Kind::Unauthenticated);
+        assert_eq!(kind(Code::Unavailable), ErrorKind::OutcomeUnknown);
+        assert_eq!(kind(Code::Unknown), ErrorKind::OutcomeUnknown);
+        assert_eq!(kind(Code::DeadlineExceeded), ErrorKind::OutcomeUnknown);
+        assert_eq!(kind(Code::Unimplemented), ErrorKind::Unsupported);
+        assert_eq!(kind(Code::Unauthenticated), ErrorKind::Unauthenticated);
     }
 }

@@ -16,8 +16,10 @@ mod protobuf;
 
 use std::sync::Arc;
 
-use z4_access::{Access, Password, Quota, Scope, Target, Token, User, Verbs};
-use z4_types::{BUCKETS, BucketSet, ClusterId, HostId, Index, Life, Millis, ShardId, ShardKind, Term};
+use z4_access::{AccessTable, GrantTarget, PasswordHash, Quota, RoleScope, StoredToken, User, VerbSet};
+use z4_types::{
+    BUCKETS, BucketSet, ClusterId, ClusterIncarnation, HostId, Index, Millis, ShardId, ShardKind, Term,
+};
 
 pub use protobuf::Malformed;
 use protobuf::{Field, Message, Value, Wire, enums, messages, one_of, values, wrappers};
@@ -69,12 +71,12 @@ messages! {
     VoterMove { 1 shard, 2 from, 3 to }
     Change { 1 sequence, 2 time, 3 kind, 4 host, 5 shard, 6 text, 7 user }
     Note { 1 number, 2 kind, 3 text }
-    Access { 1 version, 2 users, 3 roles, 4 last_used, 5 wrapped_keys }
+    AccessTable { 1 version, 2 users, 3 roles, 4 last_used, 5 wrapped_keys }
     User { 1 roles, 2 tokens, 3 password, 4 quota }
     z4_access::Role { 1 grants }
-    Scope { 1 targets }
-    Token { 1 sha256, 2 sha1, 3 created_at, 4 expires_at, 5 sealed }
-    Password { 1 salt, 2 iterations, 3 token }
+    RoleScope { 1 targets }
+    StoredToken { 1 sha256, 2 sha1, 3 created_at, 4 expires_at, 5 sealed }
+    PasswordHash { 1 salt, 2 iterations, 3 token }
     Quota { 1 pushes_per_second, 2 tasks, 3 bytes, 4 connections }
 }
 
@@ -135,7 +137,7 @@ one_of! {
         7 Prepare { 1 closes, 2 carried }
         8 BeginEmpty
     }
-    z4_access::Command, "this command about users is unknown" {
+    z4_access::AccessCommand, "this command about users is unknown" {
         1 CreateUser { 1 name, 2 user }
         2 RemoveUser { 1 name }
         3 GrantRole { 1 user, 2 role, 3 scope }
@@ -150,7 +152,7 @@ one_of! {
         12 NoteUses { 1 uses }
         13 WrapKeys { 1 keys }
     }
-    Target, "this target of a role is unknown" {
+    GrantTarget, "this target of a role is unknown" {
         1 Queues(1 pattern)
         2 Keys { 1 key, 2 end }
         3 Shards(1 pattern)
@@ -170,14 +172,14 @@ enums! {
     HostStatus, "unknown status of a host" { 1 Active, 2 Draining, 3 Removed, 4 Learner, 5 Standby }
 }
 
-wrappers! { ClusterId, HostId, Index, Life, Millis, ShardId, Term, Verbs }
+wrappers! { ClusterId, HostId, Index, ClusterIncarnation, Millis, ShardId, Term, VerbSet }
 
 values! {
     ShardKind: |kind| Wire::Bytes(kind.as_str().as_bytes().into()),
         |wire| Self::new(&String::from_wire(wire)?).map_err(|_| Malformed("this is not a kind of shard"));
     BucketSet: |set| Wire::Bytes(set.as_bytes().into()),
         |wire| Self::from_bytes(wire.bytes()).ok_or(Malformed("this is not a set of buckets"));
-    Arc<Access>: |access| Access::to_wire(access), |wire| Access::from_wire(wire).map(Self::new);
+    Arc<AccessTable>: |access| AccessTable::to_wire(access), |wire| AccessTable::from_wire(wire).map(Self::new);
 }
 
 impl Registry {

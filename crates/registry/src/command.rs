@@ -264,7 +264,7 @@ pub enum Command {
     /// A step of an upgrade.
     Upgrade(crate::UpgradeCommand),
     /// Changes users or roles.
-    Access(z4_access::Command),
+    Access(z4_access::AccessCommand),
     /// Writes a change of another shard to the feed.
     Note {
         /// What happens, for programs.

@@ -10,7 +10,7 @@
 //! # Not here
 //! - Replacing the shards: `commands/recovery.rs`.
 
-use z4_types::{BucketSet, ClusterId, ClusterVersion, Life, Millis};
+use z4_types::{BucketSet, ClusterId, ClusterIncarnation, ClusterVersion, Millis};
 
 use crate::{Refusal, Registry};
 
@@ -49,7 +49,7 @@ impl Registry {
 
     /// Returns whether this cluster is `life`, or was restored from it.
     #[must_use]
-    pub fn descends_from(&self, life: Life) -> bool {
+    pub fn descends_from(&self, life: ClusterIncarnation) -> bool {
         self.life() == Some(life) || self.recovery.predecessors.contains(&life)
     }
 
@@ -122,12 +122,12 @@ mod tests {
     #[test]
     fn a_cluster_continues_exactly_the_lives_whose_data_it_has() {
         let third = restored(cluster(3, 2), &restored(cluster(2, 2), &cluster(1, 1)));
-        assert_eq!(third.recovery.predecessors, [Life(1), Life(2)]);
-        assert_eq!(restored(third, &cluster(9, 2)).recovery.predecessors, [Life(9)]);
+        assert_eq!(third.recovery.predecessors, [ClusterIncarnation(1), ClusterIncarnation(2)]);
+        assert_eq!(restored(third, &cluster(9, 2)).recovery.predecessors, [ClusterIncarnation(9)]);
 
         let last = (2..100).fold(cluster(1, 2), |backup, life| restored(cluster(life, 2), &backup));
         assert_eq!(last.recovery.predecessors.len(), PREDECESSORS_MAX);
-        assert!(last.descends_from(Life(98)));
+        assert!(last.descends_from(ClusterIncarnation(98)));
     }
 
     #[test]

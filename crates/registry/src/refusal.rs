@@ -1,7 +1,7 @@
 //! Why a command is refused. This is a value, the same on every replica. Its text tells the caller what to do next.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{HostId, Kind, ShardId, ShardKind};
+use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 
 /// Why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -140,11 +140,11 @@ pub enum Refusal {
         "there are {0} policies, and there is no room for this one; replace several by one with a more general pattern"
     )]
     TooManyPolicies(usize),
-    /// A change of users or roles is not possible: the parts of a [`z4_access::Refusal`].
+    /// A change of users or roles is not possible: the parts of a [`z4_access::AccessRefusal`].
     #[error("{text}")]
     Access {
         /// What the caller should do.
-        kind: Kind,
+        kind: ErrorKind,
         /// The name of the reason.
         reason: String,
         /// What is wrong.
@@ -152,8 +152,8 @@ pub enum Refusal {
     },
 }
 
-impl From<z4_access::Refusal> for Refusal {
-    fn from(refusal: z4_access::Refusal) -> Self {
+impl From<z4_access::AccessRefusal> for Refusal {
+    fn from(refusal: z4_access::AccessRefusal) -> Self {
         Self::Access { kind: refusal.kind(), reason: refusal.reason.into(), text: refusal.text }
     }
 }
@@ -190,7 +190,7 @@ impl Refusal {
 
     /// Returns what the caller should do.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Invalid(_)
             | Self::AlreadyMember { .. }
@@ -203,14 +203,14 @@ impl Refusal {
             | Self::TooManyShards(_)
             | Self::TooManyPolicies(_)
             | Self::UnknownKind { .. }
-            | Self::Unplaceable { .. } => Kind::Invalid,
-            Self::ShardExists { .. } | Self::ReplicaExists { .. } => Kind::AlreadyExists,
+            | Self::Unplaceable { .. } => ErrorKind::Invalid,
+            Self::ShardExists { .. } | Self::ReplicaExists { .. } => ErrorKind::AlreadyExists,
             Self::NotFound(_)
             | Self::NoPolicy(_)
             | Self::NoShard(_)
             | Self::NoReplica { .. }
-            | Self::ChangesGone { .. } => Kind::NotFound,
-            Self::StillMoving(_) | Self::TooManyMoves => Kind::Unavailable,
+            | Self::ChangesGone { .. } => ErrorKind::NotFound,
+            Self::StillMoving(_) | Self::TooManyMoves => ErrorKind::Unavailable,
             Self::Access { kind, .. } => *kind,
         }
     }

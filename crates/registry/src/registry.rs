@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_access::Access;
-use z4_types::{ClusterId, ClusterVersion, Life, Millis, ShardId};
+use z4_access::AccessTable;
+use z4_types::{ClusterId, ClusterIncarnation, ClusterVersion, Millis, ShardId};
 
 use crate::buckets::Buckets;
 use crate::command::Command;
@@ -50,7 +50,7 @@ pub struct Registry {
     /// Hosts that may join when they start, by address. Invariant: none of them is the address of a member.
     pub invited: Vec<Invitation>,
     /// The users and roles.
-    pub access: Arc<Access>,
+    pub access: Arc<AccessTable>,
     /// The last change in another shard that was written to the feed.
     pub note: Note,
     /// What is known about rescues, restores and backups.
@@ -128,8 +128,8 @@ impl Registry {
 
     /// Returns the random identity of this life of the cluster. A new cluster has none until it has elected a leader.
     #[must_use]
-    pub fn life(&self) -> Option<Life> {
-        (self.first_instance != 0).then_some(Life(self.first_instance))
+    pub fn life(&self) -> Option<ClusterIncarnation> {
+        (self.first_instance != 0).then_some(ClusterIncarnation(self.first_instance))
     }
 
     /// Returns the version that hosts use for log entries and for calls to each other.

@@ -10,7 +10,7 @@ use z4_host::{Config, Host};
 use z4_multiraft::LogMode;
 use z4_service::{Arrival, Caller, Service, Subscription, with_tasks};
 use z4_tasks::command::{NewTask, Settlement, Verdict};
-use z4_types::{ClusterVersion, Duration, QueueName};
+use z4_types::{ClusterVersion, DurationMs, QueueName};
 
 fn main() {
     let mut args = std::env::args().filter(|word| word != "--bench").skip(1);
@@ -71,7 +71,7 @@ fn main() {
                 queue: queue.clone(),
                 name: format!("c{n}"),
                 id: String::new(),
-                lease: Duration::from_secs(60),
+                lease: DurationMs::from_secs(60),
                 keep_leases: false,
                 held: None,
                 is_managed: true,

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use z4_access::{Access, Rights, Scope, User};
+use z4_access::{AccessTable, RoleScope, User, UserRights};
 use z4_host::Handle;
 
 use crate::browsers::Browsers;
@@ -29,7 +29,7 @@ pub(crate) struct Account {
     /// The name of the user. Callers who are not in the table have one in angle brackets, which no user can have.
     pub(crate) name: Arc<str>,
     pub(crate) user: User,
-    pub(crate) rights: Rights,
+    pub(crate) rights: UserRights,
     pub(crate) claim: z4_host::Claim,
     /// None if the user may fill all queues, and so has no share of them.
     pub(crate) tenant: Option<Arc<z4_tasks::Tenant>>,
@@ -49,7 +49,7 @@ pub(crate) struct Table {
     pub(crate) version: u64,
     pub(crate) by_name: BTreeMap<Arc<str>, Arc<Account>>,
     pub(crate) by_token: BTreeMap<Vec<u8>, Arc<Account>>,
-    access: Arc<Access>,
+    access: Arc<AccessTable>,
     /// Invariant: a guest is added only under the lock of [`Accounts::table`], so that no change of roles misses it.
     guests: Mutex<BTreeMap<Arc<Identity>, Arc<Account>>>,
 }
@@ -71,7 +71,13 @@ pub(crate) struct Accounts {
 }
 
 impl Account {
-    fn new(handle: &Handle, name: &str, user: User, rights: Rights, old: Option<&Arc<Self>>) -> Arc<Self> {
+    fn new(
+        handle: &Handle,
+        name: &str,
+        user: User,
+        rights: UserRights,
+        old: Option<&Arc<Self>>,
+    ) -> Arc<Self> {
         let usage = old.map(|old| Arc::clone(&old.usage)).unwrap_or_default();
         let losses = old.map_or(0, |old| old.losses + u64::from(!rights.covers(&old.rights)));
         let (is_replaced, replacement) = Default::default();
@@ -122,13 +128,16 @@ impl Accounts {
 
     pub(crate) fn new(handle: &Handle) -> Self {
         let special = |name, rights| Account::new(handle, name, User::default(), rights, None);
-        let is_open = handle.tls().is_none_or(z4_net::Tls::allows_anonymous);
+        let is_open = handle.tls().is_none_or(z4_net::HostTls::allows_anonymous);
         Self {
             handle: handle.clone(),
             table: RwLock::default(),
-            anonymous: special("<anonymous>", if is_open { Rights::all() } else { Rights::default() }),
-            secret_holder: special("<secret>", Rights::all()),
-            host: special("<host>", Rights::all()),
+            anonymous: special(
+                "<anonymous>",
+                if is_open { UserRights::all() } else { UserRights::default() },
+            ),
+            secret_holder: special("<secret>", UserRights::all()),
+            host: special("<host>", UserRights::all()),
             has_caught_up: AtomicBool::new(false),
             uses: TokenUses::default(),
             browsers: Browsers::default(),
@@ -180,7 +189,7 @@ impl Accounts {
         Arc::clone(&table)
     }
 
-    fn next_table(&self, table: &Table, access: &Arc<Access>) -> Table {
+    fn next_table(&self, table: &Table, access: &Arc<AccessTable>) -> Table {
         let mut next = Table { version: access.version, access: Arc::clone(access), ..Table::default() };
 
         // Most versions only note the uses of tokens. Then no rights have to be worked out again.
@@ -208,7 +217,13 @@ impl Accounts {
     }
 
     /// Returns the account for a user. That is `old` itself if nothing has changed.
-    fn renew(&self, access: &Access, name: &str, user: &User, old: Option<&Arc<Account>>) -> Arc<Account> {
+    fn renew(
+        &self,
+        access: &AccessTable,
+        name: &str,
+        user: &User,
+        old: Option<&Arc<Account>>,
+    ) -> Arc<Account> {
         let rights = access.rights(user);
         match old {
             Some(old) if old.user == *user && old.rights == rights => Arc::clone(old),
@@ -218,7 +233,7 @@ impl Accounts {
 }
 
 /// Returns a user with those of the claimed roles that exist.
-fn guest(access: &Access, identity: &Identity) -> User {
+fn guest(access: &AccessTable, identity: &Identity) -> User {
     let roles = identity.roles.iter().filter(|role| access.role(role).is_some());
-    User { roles: roles.map(|role| (role.clone(), Scope::default())).collect(), ..User::default() }
+    User { roles: roles.map(|role| (role.clone(), RoleScope::default())).collect(), ..User::default() }
 }

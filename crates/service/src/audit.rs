@@ -15,9 +15,9 @@ use z4_host::{Change, Repeat};
 use z4_registry::Command;
 use z4_tasks::command::{Target, Which};
 use z4_tasks::outcome::{Outcome, Refusal};
-use z4_types::queue_settings::{self, SETTINGS, Setting};
+use z4_types::queue_settings::{self, SETTINGS, SettingSpec};
 use z4_types::values::things;
-use z4_types::{Duration, FailedChange, Failure, Kind, QueueName, TaskChangeText, cut, reason};
+use z4_types::{DurationMs, ErrorKind, FailedChangeAudit, Failure, QueueName, TaskChangeText, cut, reason};
 
 use crate::admission::Proposable;
 use crate::call::Call;
@@ -46,17 +46,17 @@ impl Call<'_> {
         change: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         Box::pin(self.write_note(kind, &text)).await.map_err(|failure| match failure.kind {
-            Kind::OutcomeUnknown => {
+            ErrorKind::OutcomeUnknown => {
                 let what = "nothing was changed, because the audit trail cannot be written: the registry has no majority; try again";
-                Failure::new(Kind::Unavailable, reason::NO_LEADER, what)
+                Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what)
             }
             _ => failure,
         })?;
         let changed = change.await;
         if let Err(failure) = &changed {
-            let is_certain = failure.kind != Kind::OutcomeUnknown;
-            let failed = FailedChange { is_certain, reason: &failure.reason, change: &text };
-            drop(Box::pin(self.write_note(FailedChange::KIND, &failed.to_string())).await);
+            let is_certain = failure.kind != ErrorKind::OutcomeUnknown;
+            let failed = FailedChangeAudit { is_certain, reason: &failure.reason, change: &text };
+            drop(Box::pin(self.write_note(FailedChangeAudit::KIND, &failed.to_string())).await);
         }
         changed
     }
@@ -176,7 +176,7 @@ pub(crate) fn set_fields(settings: &impl Serialize) -> String {
     serde_json::to_value(settings).map(|settings| described(SETTINGS, &settings)).unwrap_or_default()
 }
 
-fn described(table: &[Setting], settings: &Value) -> String {
+fn described(table: &[SettingSpec], settings: &Value) -> String {
     let mut text = String::new();
     for (name, value) in settings.as_object().into_iter().flatten() {
         let kind = table.iter().find(|setting| setting.name == name).map(|setting| setting.kind);
@@ -187,20 +187,26 @@ fn described(table: &[Setting], settings: &Value) -> String {
 
 /// Shows a setting of this kind, or one of its parts. `serde` makes plain numbers of durations and rates, so only the
 /// kind tells their units.
-fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> String {
-    use queue_settings::Kind;
+fn field(kind: Option<queue_settings::SettingKind>, name: &str, value: &Value) -> String {
+    use queue_settings::SettingKind;
 
     let is_duration = match kind {
-        Some(Kind::Duration) => true,
-        Some(Kind::Retention { .. }) => name == "age",
-        Some(Kind::Retry) => matches!(name, "initial" | "cap"),
-        Some(Kind::Breaker) => matches!(name, "window" | "cool_down"),
-        Some(Kind::Count { .. } | Kind::Switch | Kind::Text { .. } | Kind::Reasons | Kind::Rate { .. })
+        Some(SettingKind::Duration) => true,
+        Some(SettingKind::Retention { .. }) => name == "age",
+        Some(SettingKind::Retry) => matches!(name, "initial" | "cap"),
+        Some(SettingKind::Breaker) => matches!(name, "window" | "cool_down"),
+        Some(
+            SettingKind::Count { .. }
+            | SettingKind::Switch
+            | SettingKind::Text { .. }
+            | SettingKind::Reasons
+            | SettingKind::Rate { .. },
+        )
         | None => false,
         Some(_) if value.is_null() => false,
-        Some(Kind::Secret { .. }) => return format!(" {name}={}", queue_settings::HIDDEN),
+        Some(SettingKind::Secret { .. }) => return format!(" {name}={}", queue_settings::HIDDEN),
         // As JSON, because the name of a label can have any characters.
-        Some(Kind::Labels) => return format!(" {name}={value}"),
+        Some(SettingKind::Labels) => return format!(" {name}={value}"),
     };
     match (value, value.as_u64()) {
         (Value::Null, _) => String::new(),
@@ -212,7 +218,7 @@ fn field(kind: Option<queue_settings::Kind>, name: &str, value: &Value) -> Strin
         (_, Some(rate)) if name == "billionths" => format!(" per_second={}", rate as f64 / 1e9),
         // Existing trails have zero in days, and one search should find both old and new entries.
         (_, Some(0)) if is_duration => format!(" {name}=0d"),
-        (_, Some(ms)) if is_duration => format!(" {name}={}", Duration(ms).in_one_unit()),
+        (_, Some(ms)) if is_duration => format!(" {name}={}", DurationMs(ms).in_one_unit()),
         _ => format!(" {name}={value}"),
     }
 }
@@ -231,13 +237,13 @@ mod tests {
             breaker: Some(Breaker {
                 deliveries: 20,
                 failure_percent: 95,
-                window: Duration(1_500),
-                cool_down: Duration(60_000),
+                window: DurationMs(1_500),
+                cool_down: DurationMs(60_000),
             }),
             rate: Some(Rate { billionths: 5_500_000_000, burst: 10 }),
-            retention: Some(Retention { age: Duration(0), count: Some(1_000) }),
+            retention: Some(Retention { age: DurationMs(0), count: Some(1_000) }),
             retry: Some(Retry::default()),
-            ttl: Some(Duration(5_400_000)),
+            ttl: Some(DurationMs(5_400_000)),
             ..Settings::default()
         };
         let expected = " breaker=(cool_down=1m deliveries=20 failure_percent=95 window=1500ms) \
@@ -248,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_new_setting_needs_no_edit_in_the_audit_trail() {
-        let new = Setting { name: "nap", kind: queue_settings::Kind::Duration, ..SETTINGS[0] };
+        let new = SettingSpec { name: "nap", kind: queue_settings::SettingKind::Duration, ..SETTINGS[0] };
         assert_eq!(described(&[new], &json!({ "nap": 240_000 })), " nap=4m");
     }
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::iter::once;
 
 use futures_util::future::join_all;
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Resource, TargetKind, Verb};
 use z4_host::{Pauses, Repeat};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Batch, BatchCounts, BatchStep, OpenBatch, Part, Parts};
-use z4_types::{BucketId, Failure, Kind, QueueName, TaskId};
+use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId};
 
 use crate::call::Call;
 use crate::refusals::{accepted, bad_token, refused};
@@ -198,7 +198,7 @@ impl Batches<'_> {
         let mut pauses = Pauses::default();
         loop {
             match self.0.propose(bucket, Repeat::Safe, proposal.clone(), outcome!(Changed)).await {
-                Err(failure) if failure.kind == Kind::Unavailable => {
+                Err(failure) if failure.kind == ErrorKind::Unavailable => {
                     self.0.pause(&mut pauses, failure).await?
                 }
                 answer => return accepted(answer?),
@@ -238,7 +238,7 @@ impl Batches<'_> {
         {
             return Err(self.0.session.deny(
                 Verb::Change,
-                Realm::Queues,
+                TargetKind::Queues,
                 &format!("all queues of batch {id}"),
             ));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::credential::Credential;
 use crate::tokens::TokenDigest;
@@ -52,7 +52,7 @@ impl Browsers {
 
         if sessions.len() >= SESSIONS_MAX {
             let what = "too many browsers are logged in on this host; use the dashboard of another one";
-            return Err(Failure::new(Kind::Overloaded, reason::OVERLOADED, what));
+            return Err(Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, what));
         }
         sessions.insert(cookie, session);
         Ok(())

@@ -11,13 +11,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use z4_host::bug_log::{BugRecord, FailedWork, WorkScope};
-use z4_types::{Duration, Millis, ShardId};
+use z4_types::{DurationMs, Millis, ShardId};
 
 use crate::service::Service;
 use crate::step::Step;
 
 /// A bug is a warning for this long after it was last hit. That is longer than any quarantine.
-const WARNING_AGE: Duration = Duration::from_secs(3_600);
+const WARNING_AGE: DurationMs = DurationMs::from_secs(3_600);
 /// More warnings would hide other problems. The bug report has all.
 const WARNINGS_MAX: usize = 8;
 /// The replicas publish their bugs at this rate.

@@ -14,10 +14,10 @@ mod verify;
 use std::time::Duration;
 
 use tokio::time::timeout_at;
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Resource, TargetKind, Verb};
 use z4_host::{Error, Handle, Pauses, Placement, Registry, Repeat};
 use z4_registry::{BucketCommand, Command};
-use z4_types::{Failure, HostId, Kind, Millis, QueueName, ShardId, reason};
+use z4_types::{ErrorKind, Failure, HostId, Millis, QueueName, ShardId, reason};
 
 use crate::call::Call;
 use crate::refusals::defect;
@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
     /// Returns the shard that has this name or number. Unless the `newest` registry is required, this works without a
     /// majority.
     pub async fn find_shard(self, shard: &str, newest: bool) -> Result<ShardId, Failure> {
-        self.0.authorize(Verb::Monitor, Resource::Any(Realm::Shards))?;
+        self.0.authorize(Verb::Monitor, Resource::Any(TargetKind::Shards))?;
         let handle = self.0.handle();
         let deadline = if newest { self.0.deadline } else { self.0.deadline.part(2).sooner(NEWEST_WAIT) };
         let caught_up = self.0.until(deadline).cluster().catch_up().await;
@@ -186,7 +186,9 @@ impl<'a> Cluster<'a> {
         let newest = timeout_at(self.0.deadline.part(2).at(), handle.newest_registry()).await;
         if newest.unwrap_or(Err(Error::NotLeader(ShardId(0))))?.sequence > handle.registry().sequence {
             let what = "this host is still catching up with the cluster; try again, or use another host";
-            return Err(Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(NEWEST_WAIT));
+            return Err(
+                Failure::new(ErrorKind::Unavailable, reason::STARTING, what).with_retry_after(NEWEST_WAIT)
+            );
         }
         Ok(())
     }
@@ -202,7 +204,7 @@ impl<'a> Cluster<'a> {
             let what = format!(
                 "host {to} did not take over shard {shard} in time; check who leads it with `z4t shard list`, then try again"
             );
-            call.pause(&mut pauses, Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what))
+            call.pause(&mut pauses, Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what))
                 .await?;
         }
         Ok(())
@@ -223,7 +225,7 @@ impl<'a> Cluster<'a> {
     /// Changes begin with a read. So without a majority their caller hears that nothing was done, and not that the
     /// outcome is unknown.
     async fn begin_change(self) -> Result<(), Failure> {
-        self.0.authorize(Verb::Operate, Resource::Any(Realm::Shards))?;
+        self.0.authorize(Verb::Operate, Resource::Any(TargetKind::Shards))?;
         self.catch_up().await.map_err(|failure| self.advised(failure))
     }
 
@@ -231,7 +233,7 @@ impl<'a> Cluster<'a> {
     fn advised(self, failure: Failure) -> Failure {
         match self.0.handle().majority_advice().filter(|_| failure.kind.is_temporary()) {
             Some(advice) => {
-                let done = if failure.kind == Kind::OutcomeUnknown {
+                let done = if failure.kind == ErrorKind::OutcomeUnknown {
                     "the change was not confirmed"
                 } else {
                     "nothing was done"
@@ -250,7 +252,7 @@ impl<'a> Cluster<'a> {
         if self.0.session.account()?.rights.allows(verb, Resource::Shard(name)) {
             return Ok(());
         }
-        Err(self.0.session.deny(verb, Realm::Shards, &Resource::Shard(shard)))
+        Err(self.0.session.deny(verb, TargetKind::Shards, &Resource::Shard(shard)))
     }
 }
 
@@ -265,6 +267,6 @@ fn look_up(registry: &Registry, shard: &str) -> Result<ShardId, Failure> {
     let found = registry.shard_named(shard).or_else(|| registry.shard(ShardId(shard.parse().ok()?)));
     found.map(|found| found.id).ok_or_else(|| {
         let what = format!("there is no shard {shard:.100}; `z4t shard list` shows the shards");
-        Failure::new(Kind::NotFound, reason::SHARD_NOT_FOUND, what)
+        Failure::new(ErrorKind::NotFound, reason::SHARD_NOT_FOUND, what)
     })
 }

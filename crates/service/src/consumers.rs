@@ -28,7 +28,7 @@ use z4_host::{Attempt, Error, Purpose, Repeat};
 use z4_task_shard::{Delivery, Departure, Origin, Terms};
 use z4_tasks::Owner;
 use z4_types::limits::{CONSUMER_CREDIT_BYTES_MAX, CONSUMER_CREDIT_TASKS_MAX, LEASE_TASKS_MAX};
-use z4_types::{BucketId, Failure, QueueName, Token, reason};
+use z4_types::{BucketId, Failure, LeaseToken, QueueName, reason};
 
 use crate::service::Service;
 use crate::session::Session;
@@ -61,7 +61,7 @@ pub struct Lease {
     /// The name of the consumer, which `explain` shows. If it is empty, it is "unnamed".
     pub consumer: String,
     /// The duration of the leases, or zero for that of the queue.
-    pub duration: z4_types::Duration,
+    pub duration: z4_types::DurationMs,
     /// The largest number of tasks. Zero means one.
     pub tasks: u32,
     /// About how many bytes the tasks may have together. Zero means 2 MiB.
@@ -79,7 +79,7 @@ impl Lease {
         Self {
             queue,
             consumer: String::new(),
-            duration: z4_types::Duration(0),
+            duration: z4_types::DurationMs(0),
             tasks: 0,
             bytes: 0,
             wait: Duration::ZERO,
@@ -98,13 +98,13 @@ pub struct Subscription {
     /// The id with which the consumer connects again. If it is empty, the host chooses one.
     pub id: String,
     /// The duration of the leases, or zero for that of the queue.
-    pub lease: z4_types::Duration,
+    pub lease: z4_types::DurationMs,
     /// Grows with each connection of this id; see [`Terms::epoch`].
     pub epoch: u64,
     /// Whether the leases stay valid when the consumer is gone.
     pub keep_leases: bool,
     /// If the consumer was connected before: the leases that it knows. Its others are given back.
-    pub held: Option<Vec<Token>>,
+    pub held: Option<Vec<LeaseToken>>,
     /// Whether the consumer is managed (ADR-0032). The door must then drop it if its connection falls silent.
     pub is_managed: bool,
     /// Where the consumer runs. The service fills in the user and the time.
@@ -118,7 +118,7 @@ pub struct Consumer {
     /// The id with which it can connect again.
     pub id: String,
     /// The duration of its leases. It stays the same, because clients extend their leases by it.
-    pub lease: z4_types::Duration,
+    pub lease: z4_types::DurationMs,
     unused: Arc<Unused>,
     seat: Seat,
     session: Session,
@@ -137,7 +137,7 @@ static LEASE: Step<(Opening, u32, u64, Duration), Vec<Delivery>> =
         Box::pin(lease(here, opening, (tasks, bytes), wait))
     });
 
-static LEASE_DURATION: Step<QueueName, z4_types::Duration> =
+static LEASE_DURATION: Step<QueueName, z4_types::DurationMs> =
     Step::new("queues.lease_duration", |here, queue| {
         Box::pin(async move {
             let (_, setup) =

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
-use z4_net::Remote;
+use z4_net::RemotePeer;
 use z4_types::{Failure, HostId, Millis, ShardId, hex};
 
 use crate::browsers::BrowserSession;
@@ -66,7 +66,7 @@ impl Service {
     ///
     /// # Errors
     /// As [`Service::login`].
-    pub async fn login_by_cookie(&self, remote: &Remote, cookie: &str) -> Result<Session, Failure> {
+    pub async fn login_by_cookie(&self, remote: &RemotePeer, cookie: &str) -> Result<Session, Failure> {
         if !self.accepts_credentials(remote) {
             return self.login(remote, None).await;
         }

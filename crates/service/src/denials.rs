@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use z4_access::{Realm, Verb};
+use z4_access::{TargetKind, Verb};
 use z4_env::LogLimiter;
 
 use z4_types::Failure;
@@ -19,7 +19,7 @@ pub struct DenialCounts {
     /// Calls without a valid login, by the reason of their failure.
     pub logins: BTreeMap<String, u64>,
     /// Calls of users who lacked a verb on this kind of resource.
-    pub rights: BTreeMap<(Verb, Realm), u64>,
+    pub rights: BTreeMap<(Verb, TargetKind), u64>,
     /// Pushes and connections above a quota.
     pub quotas: u64,
     /// Tasks whose queue had too many tasks or groups already.
@@ -48,7 +48,7 @@ impl Denials {
     }
 
     /// Counts the refusal of a user. `lacks` is `None` for a quota.
-    pub(crate) fn count_user(&self, uptime: Duration, lacks: Option<(Verb, Realm)>, failure: &Failure) {
+    pub(crate) fn count_user(&self, uptime: Duration, lacks: Option<(Verb, TargetKind)>, failure: &Failure) {
         match lacks {
             Some(right) => *self.counts().rights.entry(right).or_default() += 1,
             None => self.counts().quotas += 1,

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use z4_tasks::Periods;
-use z4_types::{Duration, Failure, Millis, reason};
+use z4_types::{DurationMs, Failure, Millis, reason};
 
 /// The largest number of periods.
 const PERIODS_MAX: u32 = 1_000;
@@ -21,7 +21,7 @@ pub struct Horizon {
     /// When the first period begins. It is rounded down to ten seconds. `None`: now.
     pub from: Option<Millis>,
     /// The length of a period: a multiple of ten seconds.
-    pub period: Duration,
+    pub period: DurationMs,
     /// How many periods there are.
     pub periods: u32,
 }
@@ -63,7 +63,7 @@ impl Horizon {
                 "periods",
                 format!("can be at most {DAYS_MAX} days long together; ask for fewer or shorter ones"),
             )
-        } else if from.is_some_and(|from| from > now + Duration(DAYS_AHEAD_MAX * DAY_MS)) {
+        } else if from.is_some_and(|from| from > now + DurationMs(DAYS_AHEAD_MAX * DAY_MS)) {
             ("from", format!("can be at most {DAYS_AHEAD_MAX} days from now; for later tasks, list them"))
         } else {
             return Ok(());

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use z4_host::Repeat;
 use z4_tasks::command::Due;
 use z4_tasks::{Cleanup, Offer, Sender, Source, SourceRow, Taken};
-use z4_types::{BucketId, Failure, Kind, Millis, QueueName, reason};
+use z4_types::{BucketId, ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::admission::{Admitted, offers};
 use crate::call::Call;
@@ -136,7 +136,7 @@ impl Call<'_> {
         self.service().require_open()?;
         if self.handle().registry().policies.is_held {
             let what = "the cluster is held after a restore; when you are ready, run `z4t restore --release`";
-            return Err(Failure::new(Kind::Unavailable, reason::RESTORING, what));
+            return Err(Failure::new(ErrorKind::Unavailable, reason::RESTORING, what));
         }
         Ok(())
     }

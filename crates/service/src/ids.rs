@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_access::{Realm, Resource, Rights, Verb};
+use z4_access::{Resource, TargetKind, UserRights, Verb};
 use z4_types::{Failure, QueueName, TaskId};
 
 use crate::call::Call;
@@ -34,8 +34,9 @@ impl Call<'_> {
         ids: impl Iterator<Item = TaskId> + Send,
     ) -> Result<(), Failure> {
         let account = self.session.account()?;
-        let allows =
-            |rights: &Rights, resource: Resource<'_>| verbs.iter().any(|verb| rights.allows(*verb, resource));
+        let allows = |rights: &UserRights, resource: Resource<'_>| {
+            verbs.iter().any(|verb| rights.allows(*verb, resource))
+        };
         if allows(&account.rights, Resource::Queues("*")) {
             return Ok(());
         }
@@ -52,7 +53,7 @@ impl Call<'_> {
             let mut fact = facts.fact(id).filter(|(queue, _)| {
                 verbs.contains(&Verb::Consume) && allows(&account.rights, Resource::Queue(queue.as_str()))
             });
-            if fact.is_none() && allows(&account.rights, Resource::Any(Realm::Queues)) {
+            if fact.is_none() && allows(&account.rights, Resource::Any(TargetKind::Queues)) {
                 fact = Box::pin(self.aside().ask(id.bucket(), &QUEUE_OF, id)).await?;
                 fact.iter().for_each(|(queue, next)| facts.learn(number, queue, *next));
             }
@@ -61,7 +62,7 @@ impl Call<'_> {
             }) {
                 return Err(self.session.deny(
                     verbs[0],
-                    Realm::Queues,
+                    TargetKind::Queues,
                     &format_args!("the queue of task {id}, if there is one"),
                 ));
             }

@@ -17,10 +17,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use z4_access::{Realm, Resource, Verb};
-use z4_host::{Answered, Config, Error, Mode, Repeat, Request};
+use z4_access::{Resource, TargetKind, Verb};
+use z4_host::{Answered, Config, Error, ProposalMode, Repeat, Request};
 use z4_kv::{Body, Command, KeyRange, KvAnswer, Operation, Put, Question, Txn, decode_answer};
-use z4_types::{Failure, Index, Kind, RequestId, ShardId, Term, reason};
+use z4_types::{ErrorKind, Failure, Index, RequestId, ShardId, Term, reason};
 
 use crate::call::Call;
 use crate::ledger::{Area, ROW_OVERHEAD};
@@ -88,10 +88,10 @@ impl Keys<'_> {
             Command::Put(put) => self.may_put(put, &mut leases),
             Command::Delete(delete) => self.may_change(&delete.range, delete.previous),
             Command::Txn(txn) => self.may_run(txn, &mut leases).and(self.0.session.require_login()),
-            Command::Grant { .. } => self.0.authorize(Verb::Change, Resource::Any(Realm::Keys)),
+            Command::Grant { .. } => self.0.authorize(Verb::Change, Resource::Any(TargetKind::Keys)),
             Command::Renew { id } | Command::Revoke { id } => {
                 leases.insert(*id);
-                self.0.authorize(Verb::Change, Resource::Any(Realm::Keys))
+                self.0.authorize(Verb::Change, Resource::Any(TargetKind::Keys))
             }
             Command::Compact { .. } => self.0.authorize(Verb::Change, Resource::ALL_KEYS),
             Command::EndLeases | Command::Sweep | Command::Retain(_) => {
@@ -160,7 +160,7 @@ impl Keys<'_> {
         let request = Request { command: encoded, grows: command.grows(), id };
         if request.command.len() > COMMAND_BYTES_MAX {
             let what = format!("the request has more than {COMMAND_BYTES_MAX} bytes, the limit");
-            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+            return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         if request.grows && self.0.session.account()?.user.quota.bytes > 0 {
             Box::pin(self.count_kept_values(command)).await?;
@@ -169,8 +169,8 @@ impl Keys<'_> {
 
         let way = self.0.route(self.0.service().key_store()?, Repeat::Safe);
         // This future is large. Without the box, each of the callers would copy it.
-        let reply =
-            self.read(Box::pin(self.0.handle().router().propose(way, request, Mode::default())).await)?;
+        let reply = self
+            .read(Box::pin(self.0.handle().router().propose(way, request, ProposalMode::default())).await)?;
         if let Ok(answer) = &reply {
             self.0.service().0.keys.changed.fetch_max(answer.revision.0, Relaxed);
         }
@@ -291,7 +291,7 @@ impl Keys<'_> {
             Body::LeaseState { keys, .. }
                 if !keys.iter().all(|key| self.0.session.allows(verb, Resource::Keys(key, &[]))) =>
             {
-                Err(self.0.session.deny(verb, Realm::Keys, &"all keys of the lease"))
+                Err(self.0.session.deny(verb, TargetKind::Keys, &"all keys of the lease"))
             }
             _ => Ok(()),
         }
@@ -310,7 +310,7 @@ impl Keys<'_> {
             Question::History { ranges, .. } => {
                 ranges.iter().try_for_each(|range| self.may(Verb::Read, range))
             }
-            Question::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(Realm::Keys)),
+            Question::Lease { .. } => self.0.authorize(Verb::Read, Resource::Any(TargetKind::Keys)),
             Question::Leases | Question::Hash { .. } => self.0.authorize(Verb::Read, Resource::ALL_KEYS),
             Question::Status => Ok(()),
         }

@@ -134,7 +134,7 @@ pub use usage::CountedConnection;
 pub use users::Users;
 pub use webhooks::Webhooks;
 pub use workers::{Consuming, Handler, Sources, WORKER_QUEUES_MAX, Worker};
-pub use z4_access::{Names, Realm, Resource, Verb};
+pub use z4_access::{NameSet, Resource, TargetKind, Verb};
 pub use z4_host::{Claim, Held, Pauses, Pool, PoolKind, Purpose, WEBHOOK_CONNECTION_BYTES};
 pub use z4_registry::UpgradeCommand;
 pub use z4_task_shard::{AttemptStats, Delivery, Durations, Recall, TaskMetrics, TypeKey, with_tasks};

@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
 use tokio::time::{Instant, sleep_until};
-use z4_access::Token;
+use z4_access::StoredToken;
 use z4_host::ELECTION_WAIT;
-use z4_net::{Proof, Remote};
-use z4_types::{Failure, Kind, Millis, reason};
+use z4_net::{RemotePeer, TlsIdentity};
+use z4_types::{ErrorKind, Failure, Millis, reason};
 
 use crate::credential::Credential;
 use crate::passwords::WRONG_PASSWORD_WAIT;
@@ -64,16 +64,16 @@ impl Service {
     /// `Unauthenticated`, with the reason `TLS_REQUIRED`, `UNAUTHENTICATED` if the client has shown nothing, or
     /// `LOGIN_FAILED`. `Unavailable` if this host has just started, and may not know the user yet, or if the
     /// issuer of a JWT is needed and does not answer.
-    pub async fn login(&self, remote: &Remote, token: Option<&[u8]>) -> Result<Session, Failure> {
+    pub async fn login(&self, remote: &RemotePeer, token: Option<&[u8]>) -> Result<Session, Failure> {
         let Some(tls) = self.handle().tls() else { return Ok(self.session(Caller::Anonymous)) };
         match (&remote.proof, token) {
-            (Proof::Plaintext, _) | (Proof::Nothing, None) if tls.allows_anonymous() => {
+            (TlsIdentity::Plaintext, _) | (TlsIdentity::Nothing, None) if tls.allows_anonymous() => {
                 Ok(self.session(Caller::Anonymous))
             }
-            (Proof::Plaintext, _) => Err(self.refuse_login(remote.address, tls_required())),
-            (Proof::Nothing, None) => Err(self.refuse_login(remote.address, no_login())),
-            (Proof::Host(_), None) => Ok(self.session(Caller::SecretHolder)),
-            (Proof::User(name), None) => {
+            (TlsIdentity::Plaintext, _) => Err(self.refuse_login(remote.address, tls_required())),
+            (TlsIdentity::Nothing, None) => Err(self.refuse_login(remote.address, no_login())),
+            (TlsIdentity::Host(_), None) => Ok(self.session(Caller::SecretHolder)),
+            (TlsIdentity::User(name), None) => {
                 let what = "the common name of the client's certificate is not that of a user; create the user with `z4t user create`";
                 self.enter(remote, Credential::Name(Arc::clone(name)), None, &what)
             }
@@ -95,7 +95,7 @@ impl Service {
     /// As [`Service::login`].
     pub async fn login_by_code(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         secret: &str,
         state: &str,
         code: &str,
@@ -117,9 +117,9 @@ impl Service {
     /// As [`Service::login`].
     pub async fn login_by_challenge(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         name: &str,
-        is_proved: impl Fn(&Token) -> bool,
+        is_proved: impl Fn(&StoredToken) -> bool,
     ) -> Result<Session, Failure> {
         if !self.accepts_credentials(remote) {
             return self.login(remote, None).await;
@@ -138,9 +138,10 @@ impl Service {
     ///
     /// # Errors
     /// As [`Service::login`].
-    pub fn access_key(&self, remote: &Remote, id: &str) -> Result<Option<AccessKey>, Failure> {
-        let number = Token::number_in(id);
-        let is_made_up = number.is_none() && self.handle().tls().is_some_and(z4_net::Tls::allows_anonymous);
+    pub fn access_key(&self, remote: &RemotePeer, id: &str) -> Result<Option<AccessKey>, Failure> {
+        let number = StoredToken::number_in(id);
+        let is_made_up =
+            number.is_none() && self.handle().tls().is_some_and(z4_net::HostTls::allows_anonymous);
         if !self.accepts_credentials(remote) || is_made_up {
             return Ok(None);
         }
@@ -168,8 +169,13 @@ impl Service {
     ///
     /// # Errors
     /// As [`Service::login`]. `Overloaded` if too many passwords are being checked.
-    pub async fn token_for(&self, remote: &Remote, name: &str, password: &str) -> Result<String, Failure> {
-        if remote.proof == Proof::Plaintext {
+    pub async fn token_for(
+        &self,
+        remote: &RemotePeer,
+        name: &str,
+        password: &str,
+    ) -> Result<String, Failure> {
+        if remote.proof == TlsIdentity::Plaintext {
             return Err(self.refuse_login(remote.address, tls_required()));
         }
         if is_jwt(password.as_bytes()) && self.login(remote, Some(password.as_bytes())).await.is_ok() {
@@ -190,11 +196,11 @@ impl Service {
     }
 
     /// Returns whether anybody can log in on this connection.
-    pub(crate) fn accepts_credentials(&self, remote: &Remote) -> bool {
-        self.is_secured() && remote.proof != Proof::Plaintext
+    pub(crate) fn accepts_credentials(&self, remote: &RemotePeer) -> bool {
+        self.is_secured() && remote.proof != TlsIdentity::Plaintext
     }
 
-    fn issuers(&self, remote: &Remote) -> Result<&dyn SingleSignOn, Failure> {
+    fn issuers(&self, remote: &RemotePeer) -> Result<&dyn SingleSignOn, Failure> {
         let what =
             "this host accepts no JWTs, because Z4_OIDC_ISSUER is not set; use a token from `z4t user token`";
         self.single_sign_on().ok_or_else(|| self.refuse_login(remote.address, login_failed(what)))
@@ -202,7 +208,7 @@ impl Service {
 
     fn enter_as(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         identity: &Arc<Identity>,
         expires_at: Option<Millis>,
     ) -> Result<Session, Failure> {
@@ -218,7 +224,7 @@ impl Service {
     /// Every login of a user ends here. `if_unknown` is the message for a credential that has no account.
     pub(crate) fn enter(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         credential: Credential,
         expires_at: Option<Millis>,
         if_unknown: &dyn Display,
@@ -248,7 +254,7 @@ impl Service {
         Ok(Session::new(self, account, login))
     }
 
-    fn unknown_login(&self, remote: &Remote, what: &str) -> Failure {
+    fn unknown_login(&self, remote: &RemotePeer, what: &str) -> Failure {
         // A worker that is told "wrong token" gives up.
         match self.require_all_users_known() {
             Ok(()) => self.refuse_login(remote.address, login_failed(what)),
@@ -265,7 +271,7 @@ impl Service {
         if !self.0.accounts.has_caught_up.load(Acquire) || is_outlier {
             let what = "this host does not know this login, but it has not heard from its cluster yet; try again, or use another host";
             return Err(
-                Failure::new(Kind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT)
+                Failure::new(ErrorKind::Unavailable, reason::STARTING, what).with_retry_after(ELECTION_WAIT)
             );
         }
         Ok(())
@@ -293,12 +299,12 @@ impl Display for NoRole<'_> {
 }
 
 pub(crate) fn login_failed(what: &str) -> Failure {
-    Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
+    Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what)
 }
 
 fn tls_required() -> Failure {
     let what = "this cluster is secured, and the connection has no TLS; set Z4_URL to the one that `z4t user create` has printed, \
                 or give your client the CA (`z4t ca`) and a token. If there is no user yet, give z4t the cluster \
                 secret with --secret-file";
-    Failure::new(Kind::Unauthenticated, reason::TLS_REQUIRED, what)
+    Failure::new(ErrorKind::Unauthenticated, reason::TLS_REQUIRED, what)
 }

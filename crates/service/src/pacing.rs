@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::call::Call;
 
@@ -56,7 +56,7 @@ impl<'a> Pacing<'a> {
     pub(crate) fn is_part(&self, failure: &Failure, some: bool) -> bool {
         let passes = failure.kind.is_temporary() || failure.reason == reason::QUEUE_NOT_FOUND;
         // Damage will fail the next call too. But first the caller and the audit trail must learn what was done.
-        let is_damage = failure.kind == Kind::Corrupt;
-        (passes || is_damage) && (some || self.is_first && failure.kind == Kind::OutcomeUnknown)
+        let is_damage = failure.kind == ErrorKind::Corrupt;
+        (passes || is_damage) && (some || self.is_first && failure.kind == ErrorKind::OutcomeUnknown)
     }
 }

@@ -14,13 +14,13 @@ mod webhook;
 pub(crate) use webhook::names_a_receiver;
 
 use futures_util::future::join_all;
-use z4_access::{Realm, Resource, Target, Verb};
+use z4_access::{GrantTarget, Resource, TargetKind, Verb};
 use z4_host::{Error, Repeat};
 use z4_registry::Command as RegistryCommand;
 use z4_task_shard::{Held, QueueCounts, QueueSetup, RowsRef, TasksShown};
 use z4_tasks::command::{Command, Pause, SetGroup, SetMode, SetQueue};
 use z4_tasks::{Fields, GroupCursor, GroupInfo, GroupPage, Settings, check_pattern};
-use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
+use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use crate::audit::set_fields;
 use crate::call::Call;
@@ -92,7 +92,7 @@ impl Here<'_> {
     async fn read_queue<T: Send + 'static>(
         self,
         queue: QueueName,
-        look: impl FnOnce(TasksShown<'_>, &QueueName) -> Result<Option<T>, Fault> + Send + 'static,
+        look: impl FnOnce(TasksShown<'_>, &QueueName) -> Result<Option<T>, ReplicaFault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
         let asked = queue.clone();
         let (now, found) = self.read([BucketId::of(&queue)], move |tasks| look(tasks, &asked)).await?;
@@ -230,9 +230,9 @@ impl Queues<'_> {
     /// Returns the policies that this host knows: their version, and the settings for each pattern. Those that a newer
     /// version has written, and this one cannot read, are left out. So are those for no queue that the caller may read.
     pub fn policies(self) -> Result<(u64, Vec<(String, Settings)>), Failure> {
-        let readable = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let readable = self.0.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         let is_shown = |pattern: &str| {
-            !Target::Queues(pattern.into()).names(Realm::Queues).intersection(&readable).is_empty()
+            !GrantTarget::Queues(pattern.into()).names(TargetKind::Queues).intersection(&readable).is_empty()
         };
         let policies = &self.0.handle().registry().policies;
         let known = policies

@@ -19,10 +19,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use tokio::time::{Instant, sleep, timeout};
-use z4_access::{Quota, Realm, Verb};
+use z4_access::{Quota, TargetKind, Verb};
 use z4_host::Error;
 use z4_task_shard::TaskShard;
-use z4_types::{Failure, HostId, Index, Kind, QueueName, ShardId, ShardKind, reason};
+use z4_types::{ErrorKind, Failure, HostId, Index, QueueName, ShardId, ShardKind, reason};
 
 use crate::accounts::{Account, Table};
 use crate::service::Service;
@@ -82,7 +82,8 @@ impl Session {
             "user {} has a quota of {what}; try again later, or ask an admin for more (`z4t user quota`)",
             self.name()
         );
-        let failure = Failure::new(Kind::Overloaded, reason::QUOTA_EXCEEDED, what).with_retry_after(wait);
+        let failure =
+            Failure::new(ErrorKind::Overloaded, reason::QUOTA_EXCEEDED, what).with_retry_after(wait);
         self.service().0.denials.count_user(self.service().uptime(), None, &failure);
         failure
     }
@@ -110,7 +111,7 @@ async fn report(here: Here<'_>) -> Result<Report, Error> {
     let before = |name: &[u8]| queues.partition_point(|(queue, _)| queue.as_str().as_bytes() < name);
     let of = |account: &Arc<Account>| {
         let ranges =
-            account.rights.names(Verb::Push, Realm::Queues).into_iter().flat_map(|names| names.ranges());
+            account.rights.names(Verb::Push, TargetKind::Queues).into_iter().flat_map(|names| names.ranges());
         let own =
             ranges.flat_map(|(from, to)| &queues[before(from)..to.as_deref().map_or(queues.len(), before)]);
         let stored = own.fold(Amount::default(), |sum, (_, amount)| sum.plus(*amount));

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use z4_access::{Resource, Verb};
 use z4_host::Error;
 use z4_registry::{Command, RecoveryCommand};
-use z4_types::{Failure, HostId, Kind, Renewal, ShardId, reason};
+use z4_types::{CounterFloor, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::step::{Sent, Step};
 use crate::{Call, Service};
@@ -126,7 +126,7 @@ impl Recovery<'_> {
     }
 
     fn next_floor(self) -> u64 {
-        Renewal::floor_at(self.0.handle().wall(), self.0.handle().registry().policies.floor)
+        CounterFloor::floor_at(self.0.handle().wall(), self.0.handle().registry().policies.floor)
     }
 
     fn task_shards(self) -> Vec<ShardId> {
@@ -135,11 +135,11 @@ impl Recovery<'_> {
 }
 
 fn refusal(text: impl Into<String>) -> Failure {
-    Failure::new(Kind::Conflict, reason::RECOVERY_REFUSED, text)
+    Failure::new(ErrorKind::Conflict, reason::RECOVERY_REFUSED, text)
 }
 
 fn too_slow(what: &str) -> Failure {
-    Failure::new(Kind::Unavailable, reason::NO_LEADER, format!("{what}; give the same command again"))
+    Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, format!("{what}; give the same command again"))
 }
 
 async fn blocking<T: Send + 'static>(

@@ -9,7 +9,7 @@ use z4_host::{ELECTION_WAIT, Error};
 use z4_tasks::Invalid;
 use z4_tasks::command::Which;
 use z4_tasks::outcome::Refusal;
-use z4_types::{Failure, Kind, QueueName, reason};
+use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 /// After how long a caller should try again if there are too many queues. Somebody has to delete some, which takes
 /// a while.
@@ -24,33 +24,42 @@ const DISK_WAIT: Duration = Duration::from_secs(5);
 #[must_use]
 pub fn refused(why: &Refusal) -> Failure {
     match why {
-        Refusal::NotFound(_) => Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
+        Refusal::NotFound(_) => Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, why.to_string()),
 
         // A limit comes with a time to wait if waiting can help.
-        Refusal::TooManyQueues(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_QUEUES, why.to_string())
-            .with_retry_after(TOO_MANY_QUEUES_WAIT),
-        Refusal::TooManyGroups(_) => Failure::new(Kind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
-            .with_retry_after(QUEUE_FULL_WAIT),
+        Refusal::TooManyQueues(_) => {
+            Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_QUEUES, why.to_string())
+                .with_retry_after(TOO_MANY_QUEUES_WAIT)
+        }
+        Refusal::TooManyGroups(_) => {
+            Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
+                .with_retry_after(QUEUE_FULL_WAIT)
+        }
         Refusal::TooManyGroupsSet { .. } => {
-            Failure::new(Kind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
+            Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_GROUPS, why.to_string())
         }
         Refusal::NoRoomForResult(_) => {
-            Failure::new(Kind::Overloaded, reason::DISK_FULL, why.to_string()).with_retry_after(DISK_WAIT)
+            Failure::new(ErrorKind::Overloaded, reason::DISK_FULL, why.to_string())
+                .with_retry_after(DISK_WAIT)
         }
         Refusal::Quarantined(_) | Refusal::RowQuarantined(_) => {
-            Failure::new(Kind::Internal, reason::INTERNAL, why.to_string())
+            Failure::new(ErrorKind::Internal, reason::INTERNAL, why.to_string())
         }
-        Refusal::OverBudget => Failure::new(Kind::Overloaded, reason::OVERLOADED, why.to_string())
+        Refusal::OverBudget => Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, why.to_string())
             .with_retry_after(Duration::from_millis(z4_host::RETRY_AFTER.0)),
         Refusal::RequestReused { .. } => Failure::invalid("request_id", reason::REQUEST_ID_REUSED, why),
-        Refusal::BacklogFull { .. } => Failure::new(Kind::Overloaded, reason::QUEUE_FULL, why.to_string())
-            .with_retry_after(QUEUE_FULL_WAIT),
+        Refusal::BacklogFull { .. } => {
+            Failure::new(ErrorKind::Overloaded, reason::QUEUE_FULL, why.to_string())
+                .with_retry_after(QUEUE_FULL_WAIT)
+        }
 
         Refusal::QueueNotFound(queue) => {
             let what = pattern_advice(queue).unwrap_or_else(|| why.to_string());
-            Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, what)
+            Failure::new(ErrorKind::NotFound, reason::QUEUE_NOT_FOUND, what)
         }
-        Refusal::QueueExists(_) => Failure::new(Kind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string()),
+        Refusal::QueueExists(_) => {
+            Failure::new(ErrorKind::AlreadyExists, reason::QUEUE_EXISTS, why.to_string())
+        }
         Refusal::QueueChanged { queue, etag, given } => {
             // Etags and times get a text of their own here, in the form that callers know.
             let etag = etag_text(*etag);
@@ -58,10 +67,10 @@ pub fn refused(why: &Refusal) -> Failure {
             let what = format!(
                 "queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
-            Failure::new(Kind::Conflict, reason::ETAG_MISMATCH, what)
+            Failure::new(ErrorKind::Conflict, reason::ETAG_MISMATCH, what)
         }
         Refusal::QueueNotEmpty { .. } => {
-            Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
         }
 
         // The failure names the task that has the key, so that the caller can use that one.
@@ -70,12 +79,14 @@ pub fn refused(why: &Refusal) -> Failure {
         | Refusal::KeyUsed { id, .. }
         | Refusal::KeyConflict { id, .. }
         | Refusal::KeyOutsideBatch { id, .. } => {
-            Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
+            Failure::new(ErrorKind::AlreadyExists, reason::KEY_TAKEN, why.to_string()).with_task(*id)
         }
         Refusal::KeyNotFound { .. } | Refusal::KeyFree { .. } => {
-            Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
+            Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, why.to_string())
         }
-        Refusal::KeysNotEmpty(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::KeysNotEmpty(_) => {
+            Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
+        }
 
         Refusal::TaskChanged { id, etag, given } => {
             let etag = etag_text(*etag);
@@ -83,23 +94,23 @@ pub fn refused(why: &Refusal) -> Failure {
             let what = format!(
                 "task {id} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
-            Failure::new(Kind::Conflict, reason::TASK_CHANGED, what)
+            Failure::new(ErrorKind::Conflict, reason::TASK_CHANGED, what)
         }
         Refusal::TaskLeased { id, until } => {
             let until = until.rfc3339();
             let what =
                 format!("task {id} is leased until {until}; wait until it is given back, or cancel it");
-            Failure::new(Kind::Conflict, reason::TASK_LEASED, what)
+            Failure::new(ErrorKind::Conflict, reason::TASK_LEASED, what)
         }
 
         Refusal::QueueHasSchedules { .. } => {
-            Failure::new(Kind::Conflict, reason::QUEUE_HAS_SCHEDULES, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::QUEUE_HAS_SCHEDULES, why.to_string())
         }
         Refusal::ScheduleNotFound { .. } => {
-            Failure::new(Kind::NotFound, reason::SCHEDULE_NOT_FOUND, why.to_string())
+            Failure::new(ErrorKind::NotFound, reason::SCHEDULE_NOT_FOUND, why.to_string())
         }
         Refusal::ScheduleExists { .. } => {
-            Failure::new(Kind::AlreadyExists, reason::SCHEDULE_EXISTS, why.to_string())
+            Failure::new(ErrorKind::AlreadyExists, reason::SCHEDULE_EXISTS, why.to_string())
         }
         Refusal::ScheduleChanged { queue, schedule, etag, given } => {
             let etag = etag_text(*etag);
@@ -107,56 +118,64 @@ pub fn refused(why: &Refusal) -> Failure {
             let what = format!(
                 "schedule {schedule:?} of queue {queue} has etag {etag}, not {given}: somebody has changed it; read it again, then repeat your change"
             );
-            Failure::new(Kind::Conflict, reason::ETAG_MISMATCH, what)
+            Failure::new(ErrorKind::Conflict, reason::ETAG_MISMATCH, what)
         }
         Refusal::ScheduleMoved { .. } => {
-            Failure::new(Kind::Conflict, reason::SCHEDULE_MOVED, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::SCHEDULE_MOVED, why.to_string())
         }
         Refusal::ScheduleOverlaps { .. } => {
-            Failure::new(Kind::Conflict, reason::SCHEDULE_OVERLAPS, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::SCHEDULE_OVERLAPS, why.to_string())
         }
         Refusal::TooManySchedules(_) => {
-            Failure::new(Kind::Overloaded, reason::TOO_MANY_SCHEDULES, why.to_string())
+            Failure::new(ErrorKind::Overloaded, reason::TOO_MANY_SCHEDULES, why.to_string())
                 .with_retry_after(TOO_MANY_QUEUES_WAIT)
         }
 
         Refusal::TaskDead(_) | Refusal::TaskNotDead(_) => {
-            Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::TASK_STATE, why.to_string())
         }
         Refusal::TaskBlocked { first, .. } => {
-            Failure::new(Kind::Conflict, reason::TASK_BLOCKED, why.to_string()).with_task(*first)
+            Failure::new(ErrorKind::Conflict, reason::TASK_BLOCKED, why.to_string()).with_task(*first)
         }
         Refusal::AfterUnknown(id)
         | Refusal::AfterForgotten(id)
         | Refusal::AfterFuture(id)
         | Refusal::AfterElsewhere(id) => {
-            Failure::new(Kind::Conflict, reason::AFTER_UNKNOWN, why.to_string()).with_task(*id)
+            Failure::new(ErrorKind::Conflict, reason::AFTER_UNKNOWN, why.to_string()).with_task(*id)
         }
         Refusal::AfterFailed(id) => {
-            Failure::new(Kind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
+            Failure::new(ErrorKind::Conflict, reason::AFTER_FAILED, why.to_string()).with_task(*id)
         }
 
         Refusal::BucketMoved(bucket) => Error::BucketMoved(*bucket).into(),
-        Refusal::QueueAwaited(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
+        Refusal::QueueAwaited(_) => {
+            Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
+        }
         Refusal::FollowUpsRefused(_) => {
-            Failure::new(Kind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::FOLLOW_UPS_REFUSED, why.to_string())
         }
         Refusal::TaskMoving { .. } | Refusal::TaskNotMovable(_) => {
-            Failure::new(Kind::Conflict, reason::TASK_STATE, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::TASK_STATE, why.to_string())
         }
-        Refusal::QueueHasJobs(_) => Failure::new(Kind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string()),
-        Refusal::BatchNotFound(_) => Failure::new(Kind::NotFound, reason::BATCH_NOT_FOUND, why.to_string()),
+        Refusal::QueueHasJobs(_) => {
+            Failure::new(ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY, why.to_string())
+        }
+        Refusal::BatchNotFound(_) => {
+            Failure::new(ErrorKind::NotFound, reason::BATCH_NOT_FOUND, why.to_string())
+        }
         Refusal::BatchFinished(_) | Refusal::BatchNotRejoinable(_) => {
-            Failure::new(Kind::Conflict, reason::BATCH_FINISHED, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::BATCH_FINISHED, why.to_string())
         }
         Refusal::BatchTooWide(_) | Refusal::TooManyBatches(_) => {
-            Failure::new(Kind::Conflict, reason::BATCH_LIMIT, why.to_string())
+            Failure::new(ErrorKind::Conflict, reason::BATCH_LIMIT, why.to_string())
         }
         Refusal::RequeueRunning(_) => {
-            Failure::new(Kind::AlreadyExists, reason::REQUEUE_RUNNING, why.to_string())
+            Failure::new(ErrorKind::AlreadyExists, reason::REQUEUE_RUNNING, why.to_string())
         }
-        Refusal::NoRequeue(_) => Failure::new(Kind::NotFound, reason::REQUEUE_NOT_FOUND, why.to_string()),
-        Refusal::LeaseLost { .. } => Failure::new(Kind::Conflict, reason::LEASE_LOST, why.to_string()),
+        Refusal::NoRequeue(_) => {
+            Failure::new(ErrorKind::NotFound, reason::REQUEUE_NOT_FOUND, why.to_string())
+        }
+        Refusal::LeaseLost { .. } => Failure::new(ErrorKind::Conflict, reason::LEASE_LOST, why.to_string()),
     }
 }
 
@@ -175,7 +194,7 @@ pub(crate) fn valid(checked: Result<(), Invalid>) -> Result<(), Failure> {
 pub(crate) fn of_queue<T>(queue: &QueueName, found: Option<T>) -> Result<T, Failure> {
     found.ok_or_else(|| {
         let what = format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
-        Failure::new(Kind::NotFound, reason::QUEUE_NOT_FOUND, pattern_advice(queue).unwrap_or(what))
+        Failure::new(ErrorKind::NotFound, reason::QUEUE_NOT_FOUND, pattern_advice(queue).unwrap_or(what))
     })
 }
 
@@ -201,25 +220,25 @@ pub(crate) fn of_task<T>(which: &Which, found: Option<T>) -> Result<T, Failure> 
                 format!("queue {queue} has no task with the key {key}: there never was one, or it has ended")
             }
         };
-        Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, what)
+        Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, what)
     })
 }
 
 /// Converts the failure of a read that follows a change. The change is done, so we must not say that nothing was done.
 pub(crate) fn after_change(what: &str, failure: &Failure) -> Failure {
     let what = format!("the {what} was changed, but its new state cannot be read: {}", failure.message);
-    Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
+    Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what)
 }
 
 /// Converts the failure of one part into the failure of the whole batch. The result must not say that nothing was
 /// done, because the other parts may have been done.
 pub(crate) fn in_part(mut failure: Failure) -> Failure {
     // A retry would hit the same bug, so this failure keeps its kind.
-    if failure.kind == Kind::Internal {
+    if failure.kind == ErrorKind::Internal {
         failure.message =
             format!("a part of the batch may have been done. As for the rest: {}", failure.message);
     }
-    if !matches!(failure.kind, Kind::Unavailable | Kind::Overloaded) {
+    if !matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::Overloaded) {
         return failure;
     }
     let what = format!(
@@ -227,7 +246,7 @@ pub(crate) fn in_part(mut failure: Failure) -> Failure {
         failure.message
     );
     let wait = failure.retry_after.unwrap_or(ELECTION_WAIT);
-    Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what).with_retry_after(wait)
+    Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, what).with_retry_after(wait)
 }
 
 /// Returns an etag as clients see it.
@@ -246,7 +265,11 @@ pub fn bad_token() -> Failure {
 /// Returns the failure for something that only a bug in z4 can cause.
 #[must_use]
 pub fn defect(what: &str) -> Failure {
-    Failure::new(Kind::Internal, reason::INTERNAL, format!("this is a bug in z4, please report it: {what}"))
+    Failure::new(
+        ErrorKind::Internal,
+        reason::INTERNAL,
+        format!("this is a bug in z4, please report it: {what}"),
+    )
 }
 
 /// Returns whether a shard no longer has the buckets that it was asked about. It may have been deleted after they had

@@ -17,7 +17,7 @@ use z4_task_shard::{ScheduleChange, SchedulePause, portable_expression};
 use z4_tasks::command::{Command, RunSchedule, SetMode, check_schedule_name};
 use z4_tasks::outcome::{Outcome, Refusal, ScheduleRun};
 use z4_tasks::{Scarce, ScheduleInfo, SchedulePatch, SlotRecord, TemplateField, Tenant};
-use z4_types::{BucketId, BucketSet, Failure, Kind, Millis, QueueName, RequestId, reason};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, Millis, QueueName, RequestId, reason};
 
 use crate::admission::{Admitted, Proposable};
 use crate::call::Call;
@@ -291,7 +291,7 @@ fn not_found(queue: &QueueName, name: &str) -> Failure {
     let what = format!(
         "queue {queue} has no schedule {name:?}; list the queue's schedules, or create this one first"
     );
-    Failure::new(Kind::NotFound, reason::SCHEDULE_NOT_FOUND, what)
+    Failure::new(ErrorKind::NotFound, reason::SCHEDULE_NOT_FOUND, what)
 }
 
 /// Returns whether a change was refused only because the schedule has fired or was changed in the meantime, so that

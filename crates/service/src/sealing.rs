@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use z4_access::Command;
-use z4_types::{Failure, Kind, reason};
+use z4_access::AccessCommand;
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::call::Call;
 use crate::keyring::{Key, OPEN_KEY};
@@ -46,7 +46,7 @@ impl Call<'_> {
         let key = *self.service().own_keys().first().ok_or_else(|| {
             let what = "this host has no secret to seal with; make one with `z4 secret new`, and name its file in \
                         Z4_SEALING_SECRET_FILE on all hosts";
-            Failure::new(Kind::Conflict, reason::SEALING_FAILED, what)
+            Failure::new(ErrorKind::Conflict, reason::SEALING_FAILED, what)
         })?;
         self.wrap_keys(Some(key)).await?;
         Ok(key.seal(purpose, secret.as_bytes()))
@@ -58,7 +58,7 @@ impl Call<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        self.write(self.handle().change(z4_registry::Command::Access(Command::WrapKeys { keys }))).await
+        self.write(self.handle().change(z4_registry::Command::Access(AccessCommand::WrapKeys { keys }))).await
     }
 }
 
@@ -77,7 +77,7 @@ impl Service {
                 "the {purpose} was sealed with another cluster secret; replace it, or add that secret as a second line \
                  to the file of this one for a moment"
             );
-            Failure::new(Kind::Conflict, reason::SEALING_FAILED, what)
+            Failure::new(ErrorKind::Conflict, reason::SEALING_FAILED, what)
         })
     }
 

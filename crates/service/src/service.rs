@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use z4_host::{Error, FOR_CLIENTS, Handle, Pool, PoolKind, WaitingRoom};
 use z4_task_shard::{TaskKind, TaskMetrics};
-use z4_types::{Failure, HostId, Leader, ThreadSafe};
+use z4_types::{Failure, HostId, LeaderHint, ThreadSafe};
 
 use crate::accounts::Accounts;
 use crate::consumers::ConsumerTable;
@@ -53,7 +53,7 @@ impl Service {
         }
         let what = "this cluster is closed until it has been restored, so nothing was done; try again later, or see \
                     `z4t status`";
-        let failure = Failure::new(z4_types::Kind::Unavailable, z4_types::reason::RESTORING, what);
+        let failure = Failure::new(z4_types::ErrorKind::Unavailable, z4_types::reason::RESTORING, what);
         Err(failure.with_retry_after(Duration::from_secs(1)))
     }
 
@@ -158,8 +158,8 @@ impl Service {
         let mut failure = self.with_leader(error);
 
         // "No answer" alone would leave the caller guessing.
-        let is_unanswered =
-            failure.kind == z4_types::Kind::OutcomeUnknown || failure.reason == z4_types::reason::NO_LEADER;
+        let is_unanswered = failure.kind == z4_types::ErrorKind::OutcomeUnknown
+            || failure.reason == z4_types::reason::NO_LEADER;
         if is_unanswered && let Some((host, impairment)) = self.handle().impaired_hosts().pop_first() {
             failure.message += &format!(" (host {host} is impaired: {impairment})");
         }
@@ -171,6 +171,6 @@ impl Service {
         let Some(host) = self.handle().leader(shard).filter(|_| !self.handle().leads(shard)) else {
             return error.into();
         };
-        z4_host::not_leader(shard, Some(Leader { address: self.address_of(&host), host: host.0 }))
+        z4_host::not_leader(shard, Some(LeaderHint { address: self.address_of(&host), host: host.0 }))
     }
 }

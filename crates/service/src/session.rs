@@ -9,9 +9,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_host::{Claim, Handle, Held, PoolKind};
-use z4_types::{Failure, FailureDetail, Kind, Millis, reason};
+use z4_types::{ErrorKind, Failure, FailureDetail, Millis, reason};
 
 use crate::accounts::Account;
 use crate::credential::Credential;
@@ -59,7 +59,7 @@ impl Service {
         let Some(account) = self.0.accounts.find(&credential) else {
             self.require_all_users_known()?;
             let what = format!("user {user} does not exist; create it");
-            return Err(Failure::new(Kind::NotFound, reason::LOGIN_FAILED, what));
+            return Err(Failure::new(ErrorKind::NotFound, reason::LOGIN_FAILED, what));
         };
         Ok(Session::new(self, account, Login { credential, expires_at: None, _token: None }))
     }
@@ -131,13 +131,13 @@ impl Session {
         if may_be_removed && !only_looks {
             let what =
                 "this host is impaired, and cannot check your rights with its cluster; use another host";
-            return Err(Failure::new(Kind::Unavailable, reason::STARTING, what));
+            return Err(Failure::new(ErrorKind::Unavailable, reason::STARTING, what));
         }
 
         // Programs take a missing key for a fact, for example that nobody holds a lock. Queues may be looked at.
         let needs_data = match verb {
             Verb::Push | Verb::Consume | Verb::Change | Verb::Configure => true,
-            Verb::Read => resource.realm() == Realm::Keys,
+            Verb::Read => resource.realm() == TargetKind::Keys,
             _ => false,
         };
         let is_client = !Arc::ptr_eq(&self.account, &self.service.0.accounts.host);
@@ -154,7 +154,7 @@ impl Session {
     ///
     /// # Errors
     /// As [`Session::authorize`], if there are none.
-    pub fn allowed_names(&self, verb: Verb, realm: Realm) -> Result<Names, Failure> {
+    pub fn allowed_names(&self, verb: Verb, realm: TargetKind) -> Result<NameSet, Failure> {
         self.account()?
             .rights
             .names(verb, realm)
@@ -189,7 +189,7 @@ impl Session {
         // `Unauthenticated` would end a worker, although it may have a new token by now.
         let what =
             format!("the token of user {} has expired; make the call again with a new one", self.name());
-        Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what)
+        Failure::new(ErrorKind::Unavailable, reason::RIGHTS_CHANGED, what)
     }
 
     async fn lost_rights(&self) -> Failure {
@@ -205,7 +205,7 @@ impl Session {
                 Ok(_) => {
                     let what =
                         format!("the rights of user {} have changed; make the call again", self.name());
-                    return Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what);
+                    return Failure::new(ErrorKind::Unavailable, reason::RIGHTS_CHANGED, what);
                 }
             }
         }
@@ -224,7 +224,7 @@ impl Session {
         }
         accounts.find(&self.login.credential).map(Cow::Owned).ok_or_else(|| {
             let what = format!("user {} was removed, or the token was revoked", self.name());
-            Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what)
+            Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what)
                 .with_detail(FailureDetail::LoginRevoked)
         })
     }
@@ -240,12 +240,12 @@ impl Session {
     }
 
     /// Counts and returns the refusal of a caller who lacks `verb` on `what`.
-    pub(crate) fn deny(&self, verb: Verb, realm: Realm, what: &dyn std::fmt::Display) -> Failure {
+    pub(crate) fn deny(&self, verb: Verb, realm: TargetKind, what: &dyn std::fmt::Display) -> Failure {
         let what = format!(
             "user {} has no role that allows `{verb}` on {what}; an admin can grant one with `z4t user grant`",
             self.name()
         );
-        let failure = Failure::new(Kind::Denied, reason::PERMISSION_DENIED, what);
+        let failure = Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, what);
         self.service.0.denials.count_user(self.service.uptime(), Some((verb, realm)), &failure);
         failure
     }
@@ -253,5 +253,5 @@ impl Session {
 
 pub(crate) fn no_login() -> Failure {
     let what = "this cluster needs a login, and the call has no token; set Z4_URL or Z4_TOKEN, or send `authorization: Bearer TOKEN`";
-    Failure::new(Kind::Unauthenticated, reason::UNAUTHENTICATED, what)
+    Failure::new(ErrorKind::Unauthenticated, reason::UNAUTHENTICATED, what)
 }

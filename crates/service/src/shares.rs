@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use z4_access::{Names, Realm, Resource, Rights, Verb};
+use z4_access::{NameSet, Resource, TargetKind, UserRights, Verb};
 use z4_host::{Claim, Handle, Purpose};
 use z4_tasks::Tenant;
 
 use crate::tokens::digest_of;
 
 /// Returns the claim of the account with this name and these rights.
-pub(crate) fn claim_of(handle: &Handle, name: &str, rights: &Rights) -> Claim {
+pub(crate) fn claim_of(handle: &Handle, name: &str, rights: &UserRights) -> Claim {
     if handle.tls().is_none() || name == "<host>" {
         return Claim::NO_USER;
     }
@@ -20,14 +20,14 @@ pub(crate) fn claim_of(handle: &Handle, name: &str, rights: &Rights) -> Claim {
 }
 
 /// Returns the queues or keys that count for a user's quota and shares. A consumer does not pay for its backlog.
-pub(crate) fn own_names(rights: &Rights, realm: Realm) -> Names {
+pub(crate) fn own_names(rights: &UserRights, realm: TargetKind) -> NameSet {
     let allowed =
         [Verb::Push, Verb::Change, Verb::Configure].into_iter().filter_map(|verb| rights.names(verb, realm));
     allowed.flat_map(|names| names.ranges().to_vec()).collect()
 }
 
 /// Returns the queues of a user who has only some.
-pub(crate) fn tenant_of(rights: &Rights) -> Option<Arc<Tenant>> {
-    let names = own_names(rights, Realm::Queues);
+pub(crate) fn tenant_of(rights: &UserRights) -> Option<Arc<Tenant>> {
+    let names = own_names(rights, TargetKind::Queues);
     (!names.is_all()).then(|| Arc::new(Tenant(names.ranges().to_vec())))
 }

@@ -7,7 +7,8 @@
 //! # Changing a step
 //! `postcard` writes no field names, so what is sent under a name must never change. Instead, a step has one name for
 //! each cluster version: `tasks.get@2`, `tasks.get@3`, and so on. A host serves all that it supports, and calls the one
-//! of its cluster. Mark a new field with [`z4_types::Since`], and it is left out under the older names (ADR-0040).
+//! of its cluster. Mark a new field with [`z4_types::SinceVersion`], and it is left out under the older names
+//! (ADR-0040).
 
 use std::sync::Arc;
 
@@ -17,14 +18,15 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use z4_host::{
-    Attempt, Claim, Destination, Error, Held, LocalReplicas, PoolKind, Purpose, Repeat, Route, View, reply,
+    Attempt, Claim, Destination, Error, Held, LocalReplicas, PoolKind, Purpose, ReadView, Repeat, Route,
+    reply,
 };
 use z4_task_shard::{TaskProposal, TasksShown, ViewRows, Write, read_tasks};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{Tenant, decode};
 use z4_types::{
-    BucketId, BucketSet, ClusterVersion, Failure, Fault, HostId, Millis, QueueName, ShardId,
+    BucketId, BucketSet, ClusterVersion, Failure, HostId, Millis, QueueName, ReplicaFault, ShardId,
     with_wire_version,
 };
 
@@ -47,7 +49,7 @@ pub(crate) trait Sent: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Sent for T {}
 
-/// The names that a caller may use, as they are sent: see [`z4_access::Names::ranges`].
+/// The names that a caller may use, as they are sent: see [`z4_access::NameSet::ranges`].
 pub(crate) type Ranges = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 /// Where a step runs.
@@ -369,7 +371,7 @@ impl<'a> Here<'a> {
     pub(crate) async fn read<T: Send + 'static>(
         self,
         buckets: impl IntoIterator<Item = BucketId> + Send + 'static,
-        look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
+        look: impl FnOnce(TasksShown<'_>) -> Result<T, ReplicaFault> + Send + 'static,
     ) -> Result<(Millis, T), Error> {
         let (permit, (reply, answer)) = (self.local().reserve(self.claim, 0)?, reply());
         let look = move |tasks: TasksShown<'_>| {
@@ -391,7 +393,7 @@ impl<'a> Here<'a> {
         read: impl Fn(&ViewRows<'_>, Millis) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<T, Error> {
         let held: BucketSet = self.service.handle().registry().buckets.of(self.shard).collect();
-        let checked = move |freshness: z4_host::Freshness, view: &View| {
+        let checked = move |freshness: z4_host::Freshness, view: &ReadView| {
             let served = held.without(&z4_tasks::move_state(&ViewRows(view))?.closed);
             match buckets.without(&served).first() {
                 Some(bucket) => Err(Error::BucketMoved(bucket)),

@@ -46,7 +46,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use z4_host::Handle;
-use z4_types::{BucketId, BucketSet, Failure, Kind, ShardId};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId};
 
 use crate::call::Call;
 use crate::cluster::Cluster;
@@ -100,7 +100,7 @@ impl Call<'_> {
 
 /// Returns whether a failure means that no replica has answered in time.
 fn is_unanswered(failure: &Failure) -> bool {
-    matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown)
+    matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown)
 }
 
 /// Returns the shards that hold these buckets, each with its part of them.

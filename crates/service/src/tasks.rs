@@ -21,13 +21,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Resource, TargetKind, Verb};
 use z4_host::Repeat;
 use z4_task_shard::Explained;
 use z4_tasks::command::{Command, Settlement, Target, UpdateTask, Verdict, Which};
 use z4_tasks::outcome::{Refusal, Settled, Updated};
 use z4_tasks::{AttemptInfo, Cause, TaskInfo};
-use z4_types::{BucketId, Duration, Failure, Millis, QueueName, TaskId};
+use z4_types::{BucketId, DurationMs, Failure, Millis, QueueName, TaskId};
 
 use crate::admission::Admitted;
 use crate::call::Call;
@@ -128,7 +128,7 @@ impl Tasks<'_> {
 
     /// Returns a task as the nearest replica knows it. This works without a leader.
     pub async fn get_stale(self, id: TaskId) -> Result<TaskFound, Failure> {
-        self.0.authorize(Verb::Read, Resource::Any(Realm::Queues))?;
+        self.0.authorize(Verb::Read, Resource::Any(TargetKind::Queues))?;
         match self.0.run(self.0.route(id.bucket(), Repeat::Reads).stale(), &stale::GET, || id).await {
             Ok(found) if self.0.session.allows(Verb::Read, Resource::Queue(found.task.queue.as_str())) => {
                 Ok(self.shown(found))
@@ -209,7 +209,7 @@ impl Tasks<'_> {
     }
 
     /// Gives dead tasks all their attempts again. Each is due after its delay. Returns when that is.
-    pub async fn redrive(self, tasks: Vec<(Target, Duration)>) -> Result<Each<Millis>, Failure> {
+    pub async fn redrive(self, tasks: Vec<(Target, DurationMs)>) -> Result<Each<Millis>, Failure> {
         self.begin_change(("tasks-redriven", "redrive"), tasks.iter().map(|task| &task.0).collect()).await?;
         each(self.0, tasks, |task| task.0.which.bucket(), Command::Redrive, outcome!(Redriven)).await
     }
@@ -242,7 +242,7 @@ impl Tasks<'_> {
             |(bucket, proposal)| self.0.propose(bucket, Repeat::Unsafe, proposal, outcome!(Updated));
         let answers = join_all(prepared.into_iter().map(propose)).await;
         let is_partial = answers.iter().any(|answer| {
-            answer.as_ref().err().is_none_or(|failure| failure.kind == z4_types::Kind::OutcomeUnknown)
+            answer.as_ref().err().is_none_or(|failure| failure.kind == z4_types::ErrorKind::OutcomeUnknown)
         });
         answers
             .into_iter()

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use z4_access::{Access, Command, Token};
+use z4_access::{AccessCommand, AccessTable, StoredToken};
 use z4_host::Handle;
 use z4_types::Millis;
 
@@ -22,7 +22,7 @@ const DAY_MS: u64 = 86_400_000;
 /// We warn in the last tenth of a token's lifetime, but for no longer than this.
 const WARNING_MS_MAX: u64 = 7 * DAY_MS;
 
-/// The tokens that were used on this host since the last round, by [`Token::number`].
+/// The tokens that were used on this host since the last round, by [`StoredToken::number`].
 #[derive(Default)]
 pub(crate) struct TokenUses(Mutex<BTreeMap<u64, InUse>>);
 
@@ -31,7 +31,7 @@ pub(crate) struct TokenUses(Mutex<BTreeMap<u64, InUse>>);
 pub(crate) struct InUse(Arc<()>);
 
 impl TokenUses {
-    pub(crate) fn begin(&self, token: &Token) -> InUse {
+    pub(crate) fn begin(&self, token: &StoredToken) -> InUse {
         self.0.lock().entry(token.number()).or_default().clone()
     }
 
@@ -57,7 +57,7 @@ pub(crate) async fn record(handle: &Handle, uses: &TokenUses) {
         let has_first_use = unwritten.keys().any(|token| !registry.access.last_used.contains_key(token));
         let is_time = !unwritten.is_empty() && written_at.elapsed() >= WRITE_INTERVAL;
         if has_first_use || is_time {
-            let note = z4_registry::Command::Access(Command::NoteUses { uses: unwritten.clone() });
+            let note = z4_registry::Command::Access(AccessCommand::NoteUses { uses: unwritten.clone() });
             if let Ok(Ok(())) = timeout(ROUND, handle.change(note)).await {
                 unwritten.clear();
                 written_at = Instant::now();
@@ -67,8 +67,8 @@ pub(crate) async fn record(handle: &Handle, uses: &TokenUses) {
 }
 
 /// The warning names no user, because those who see it may not be allowed to see the users.
-fn expiry_warning(access: &Access, now: Millis) -> Option<String> {
-    let needs_renewal = |token: &Token| {
+fn expiry_warning(access: &AccessTable, now: Millis) -> Option<String> {
+    let needs_renewal = |token: &StoredToken| {
         let Some(Millis(expires_at)) = token.expires_at else { return false };
         let lifetime = expires_at.saturating_sub(token.created_at.0);
         let warning_period = expires_at - (lifetime / 10).min(WARNING_MS_MAX)..expires_at;
@@ -104,10 +104,11 @@ mod tests {
     #[test]
     fn the_warning_is_for_the_last_week_of_a_token_in_use() {
         let day = |number| Millis(number * DAY_MS);
-        let token = Token { expires_at: Some(day(90)), ..new_token(day(0)).1 };
+        let token = StoredToken { expires_at: Some(day(90)), ..new_token(day(0)).1 };
         let warns = |used, now| {
             let users = [("ann".into(), User { tokens: vec![token.clone()], ..User::default() })].into();
-            let access = Access { users, last_used: [(token.number(), used)].into(), ..Access::default() };
+            let access =
+                AccessTable { users, last_used: [(token.number(), used)].into(), ..AccessTable::default() };
             expiry_warning(&access, now).is_some()
         };
 

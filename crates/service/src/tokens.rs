@@ -8,7 +8,7 @@ use std::num::NonZeroU32;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use ring::pbkdf2;
 use ring::rand::{SystemRandom, generate};
-use z4_access::{Password, Token};
+use z4_access::{PasswordHash, StoredToken};
 use z4_types::{Millis, hex};
 
 /// What every token begins with, so that people and scanners can recognize one.
@@ -20,16 +20,16 @@ const ITERATIONS: u32 = 600_000;
 pub(crate) type TokenDigest = [u8; 32];
 
 /// Returns a new token, and what is stored of it.
-pub(crate) fn new_token(now: Millis) -> (String, Token) {
+pub(crate) fn new_token(now: Millis) -> (String, StoredToken) {
     let token = format!("{PREFIX}{}", hex(&random::<32>()));
     let stored = stored(&token, now);
     (token, stored)
 }
 
 /// Returns what is stored of a password. This is slow.
-pub(crate) fn new_password(password: &str, now: Millis) -> Password {
+pub(crate) fn new_password(password: &str, now: Millis) -> PasswordHash {
     let salt = random::<16>().to_vec();
-    Password {
+    PasswordHash {
         token: stored(&token_of_password(password, &salt, ITERATIONS), now),
         salt,
         iterations: ITERATIONS,
@@ -52,10 +52,10 @@ pub(crate) fn digest_of(token: &[u8]) -> TokenDigest {
     digest(&SHA256, digest(&SHA256, token).as_ref()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-fn stored(token: &str, created_at: Millis) -> Token {
+fn stored(token: &str, created_at: Millis) -> StoredToken {
     let sha1 = |bytes: &[u8]| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().to_vec();
     let token = token.as_bytes();
-    Token {
+    StoredToken {
         sha256: digest_of(token).into(),
         sha1: sha1(&sha1(token)),
         created_at,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, ReplicaStatus};
 use z4_registry::{Command, Refusal, Registry, UpgradeCommand};
-use z4_types::{ClusterVersion, Failure, HostId, Kind, ShardId, reason};
+use z4_types::{ClusterVersion, ErrorKind, Failure, HostId, ShardId, reason};
 
 use crate::Call;
 use crate::step::Step;
@@ -94,7 +94,7 @@ impl Call<'_> {
             .unwrap_or_else(|| "upgrade all hosts, and run `z4t upgrade finish`".into());
         let text =
             format!("{what} needs cluster version {} (z4 {}): {advice}", version.number(), version.release());
-        Err(Failure::new(Kind::Conflict, reason::UPGRADE_NEEDED, text))
+        Err(Failure::new(ErrorKind::Conflict, reason::UPGRADE_NEEDED, text))
     }
 
     /// Returns the registry. Waits a moment if its versions are about to rise, as those of a new cluster are.

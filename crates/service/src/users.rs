@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
-use z4_access::{Access, Command, Password, Resource, Token, Verb};
+use z4_access::{AccessCommand, AccessTable, PasswordHash, Resource, StoredToken, Verb};
 use z4_types::{Failure, HostId, Millis, ShardId, reason};
 
 use crate::call::Call;
@@ -48,28 +48,28 @@ impl<'a> Call<'a> {
 
 impl Users<'_> {
     /// Returns all users and roles, as this host knows them. This works without a majority.
-    pub fn table(self) -> Result<Arc<Access>, Failure> {
+    pub fn table(self) -> Result<Arc<AccessTable>, Failure> {
         self.may_manage()?;
         self.0.handle().router().refuse_if_idle()?;
         Ok(Arc::clone(&self.0.handle().registry().access))
     }
 
     /// Returns a table with only the caller and the caller's roles. Every user may see that.
-    pub fn own(self) -> Result<Access, Failure> {
+    pub fn own(self) -> Result<AccessTable, Failure> {
         let account = self.0.session.account()?;
         let user = &account.user;
         let access = Arc::clone(&self.0.handle().registry().access);
         if account.name.starts_with('<') {
-            return Ok(Access::default());
+            return Ok(AccessTable::default());
         }
 
         let roles =
             user.roles.keys().filter_map(|role| Some((role.clone(), access.roles.get(role)?.clone())));
-        let mut own = Access {
+        let mut own = AccessTable {
             version: access.version,
             users: [(account.name.to_string(), user.clone())].into(),
             roles: roles.collect(),
-            ..Access::default()
+            ..AccessTable::default()
         };
         own.note_uses(&access.last_used);
         Ok(own)
@@ -77,12 +77,15 @@ impl Users<'_> {
 
     /// Returns a new token, and what [`Users::change`] has to store of it.
     #[must_use]
-    pub fn new_token(self) -> (String, Token) {
+    pub fn new_token(self) -> (String, StoredToken) {
         new_token(self.0.handle().wall())
     }
 
     /// Does the same as [`Users::new_token`] for a token that expires after `lifetime`.
-    pub fn new_expiring_token(self, lifetime: z4_types::Duration) -> Result<(String, Token), Failure> {
+    pub fn new_expiring_token(
+        self,
+        lifetime: z4_types::DurationMs,
+    ) -> Result<(String, StoredToken), Failure> {
         self.may_manage()?;
         if !(1_000..=LIFETIME_MS_MAX).contains(&lifetime.0) {
             let what = "must be between a second and 100 years; leave it out for a token that never expires";
@@ -95,19 +98,19 @@ impl Users<'_> {
     }
 
     /// Makes a new token an access key, by adding a sealed copy to what is stored of it.
-    pub async fn make_access_key(self, token: &str, stored: &mut Token) -> Result<(), Failure> {
+    pub async fn make_access_key(self, token: &str, stored: &mut StoredToken) -> Result<(), Failure> {
         self.may_manage()?;
         if !self.0.service().is_secured() {
             let what =
                 "this cluster is not secured, so it accepts any access key; give it a cluster secret first";
-            return Err(Failure::new(z4_types::Kind::Conflict, reason::SEALING_FAILED, what));
+            return Err(Failure::new(z4_types::ErrorKind::Conflict, reason::SEALING_FAILED, what));
         }
         stored.sealed = Some(self.0.seal(crate::sealing::ACCESS_KEY, token).await?);
         Ok(())
     }
 
     /// Returns what [`Users::change`] has to store of a password.
-    pub async fn new_password(self, password: String) -> Result<Password, Failure> {
+    pub async fn new_password(self, password: String) -> Result<PasswordHash, Failure> {
         self.may_manage()?;
         if is_token(&password) {
             return Err(Failure::invalid(
@@ -122,7 +125,7 @@ impl Users<'_> {
 
     /// Changes users or roles. Returns the hosts that have not confirmed the change. Until they hear of it, they go on
     /// as before.
-    pub async fn change(self, command: Command) -> Result<Vec<HostId>, Failure> {
+    pub async fn change(self, command: AccessCommand) -> Result<Vec<HostId>, Failure> {
         let (call, handle) = (self.0, self.0.session.signed_handle());
         self.may_manage()?;
         call.cluster().catch_up().await?;

@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep, timeout};
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Resource, TargetKind, Verb};
 use z4_task_shard::{Delivery, Departure, Origin, Recall, arrived, stop_of};
 use z4_tasks::command::{Report, Verdict};
-use z4_types::{Failure, Kind, Millis, QueueName, reason};
+use z4_types::{ErrorKind, Failure, Millis, QueueName, reason};
 use z4_worker::Stop;
 use z4_worker::dispatch::{
     Dispatcher, Effects, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, RunId, Setback,
@@ -43,11 +43,11 @@ const WAITING_BYTES_MAX: usize = 16 << 20;
 /// How often we look for queues that match a pattern.
 const SEARCH_EVERY: Duration = Duration::from_secs(2);
 /// How often we check that the leaders can be reached. The door asks at least for each of its signs of life.
-const CHECK_EVERY: z4_types::Duration = z4_types::Duration(500);
+const CHECK_EVERY: z4_types::DurationMs = z4_types::DurationMs(500);
 /// A trouble that lasts is mentioned again after this time.
-const WARN_EVERY: z4_types::Duration = z4_types::Duration(60_000);
+const WARN_EVERY: z4_types::DurationMs = z4_types::DurationMs(60_000);
 /// The pause after a refusal that names none.
-const REFUSAL_PAUSE: z4_types::Duration = z4_types::Duration(1_000);
+const REFUSAL_PAUSE: z4_types::DurationMs = z4_types::DurationMs(1_000);
 /// How long we go on storing outcomes after the stream has ended.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
@@ -94,7 +94,7 @@ impl Worker {
     /// # Errors
     /// `Denied` if the user may consume no queue. `Unavailable` if this host is stopping.
     pub fn open(session: Session, id: String, epoch: u32, origin: Origin) -> Result<Self, Failure> {
-        session.call().authorize(Verb::Consume, Resource::Any(Realm::Queues))?;
+        session.call().authorize(Verb::Consume, Resource::Any(TargetKind::Queues))?;
         if session.service().is_stopping() {
             return Err(z4_host::Error::Stopping.into());
         }
@@ -220,7 +220,7 @@ impl Worker {
 
     /// Returns the shortest duration that any of the worker's leases has had.
     #[must_use]
-    pub fn shortest_lease(&self) -> Option<z4_types::Duration> {
+    pub fn shortest_lease(&self) -> Option<z4_types::DurationMs> {
         self.lanes.shortest_lease
     }
 
@@ -379,11 +379,11 @@ impl Worker {
         let Some(queue) = self.dispatcher.unreachable(now, is_isolated) else { return Ok(()) };
         let what =
             format!("this host cannot reach the leader of queue {queue}; open the stream at another host");
-        Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, what))
+        Err(Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what))
     }
 
     fn setback(&mut self, trouble: &str, failure: &Failure) -> Setback {
-        if matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown) {
+        if matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) {
             return Setback::Outage;
         }
         self.warn(&failure.reason, format!("{trouble}, and will try again: {failure}"));

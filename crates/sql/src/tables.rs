@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use z4_types::queue_settings::{Kind, SETTINGS};
+use z4_types::queue_settings::{SETTINGS, SettingKind};
 
 use crate::value::Type::{self, Blob, Double, Int, Json, Text};
 
@@ -172,8 +172,8 @@ static QUEUES: LazyLock<Vec<(&str, Type)>> = LazyLock::new(|| {
     let mut of_settings = Vec::new();
     for setting in SETTINGS {
         let ty = match setting.kind {
-            Kind::Rate { .. } => Double,
-            Kind::Text { .. } => Text,
+            SettingKind::Rate { .. } => Double,
+            SettingKind::Text { .. } => Text,
             _ => Int,
         };
         of_settings.extend(setting.columns.iter().map(|column| (column, ty)));

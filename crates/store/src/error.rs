@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use z4_types::{Fault, Kind};
+use z4_types::{ErrorKind, ReplicaFault};
 
 /// An error of the store. Those about a file name it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -63,7 +63,7 @@ pub enum Error {
         /// What is wrong with the chunk that arrived.
         detail: String,
     },
-    /// Nobody waits for this read any more. See [`View::for_caller`](crate::View::for_caller).
+    /// Nobody waits for this read any more. See [`ReadView::for_caller`](crate::ReadView::for_caller).
     #[error("the read was stopped, because its caller has gone")]
     CallerGone,
 }
@@ -71,15 +71,15 @@ pub enum Error {
 impl Error {
     /// Returns what the caller should do.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Corrupt { .. } => Kind::Corrupt,
-            Self::ChunkRefused { .. } => Kind::Invalid,
-            Self::NewerFormat { .. } => Kind::Unsupported,
-            Self::Full { .. } => Kind::Overloaded,
-            Self::CallerGone => Kind::Unavailable,
+            Self::Corrupt { .. } => ErrorKind::Corrupt,
+            Self::ChunkRefused { .. } => ErrorKind::Invalid,
+            Self::NewerFormat { .. } => ErrorKind::Unsupported,
+            Self::Full { .. } => ErrorKind::Overloaded,
+            Self::CallerGone => ErrorKind::Unavailable,
 
-            Self::SyncFailed { .. } | Self::Io { .. } => Kind::Internal,
+            Self::SyncFailed { .. } | Self::Io { .. } => ErrorKind::Internal,
         }
     }
 
@@ -104,7 +104,7 @@ impl Error {
 }
 
 /// Converts an error to a fault, which stops the replica: without its rows it cannot go on.
-impl From<Error> for Fault {
+impl From<Error> for ReplicaFault {
     fn from(error: Error) -> Self {
         Self { kind: error.kind(), what: error.to_string() }
     }

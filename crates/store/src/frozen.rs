@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use z4_types::ShardId;
 
-use crate::Meta;
+use crate::ShardMeta;
 use crate::delta::Layer;
 
 /// The changes of one shard up to one moment, read-only, and ready to be written to the base by a
 /// checkpoint. Cheap to clone.
 #[derive(Clone)]
 #[doc(alias = "immutable memtable")]
-pub struct Frozen {
+pub struct FrozenChanges {
     pub(crate) shard: ShardId,
     /// The generation of the shard's rows that these changes belong to. If the rows are replaced, the
     /// changes are outdated, and no checkpoint writes them.
@@ -20,10 +20,10 @@ pub struct Frozen {
     pub(crate) id: u64,
     /// The layers of changes, oldest first.
     pub(crate) layers: Arc<[Arc<Layer>]>,
-    pub(crate) meta: Meta,
+    pub(crate) meta: ShardMeta,
 }
 
-impl Frozen {
+impl FrozenChanges {
     /// Returns the shard that these changes belong to.
     #[must_use]
     pub fn shard(&self) -> ShardId {
@@ -33,7 +33,7 @@ impl Frozen {
     /// Returns the shard's metadata at the moment of freezing. The base has the same metadata after the
     /// checkpoint.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.meta
     }
 
@@ -44,9 +44,9 @@ impl Frozen {
     }
 }
 
-impl std::fmt::Debug for Frozen {
+impl std::fmt::Debug for FrozenChanges {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Frozen")
+        f.debug_struct("FrozenChanges")
             .field("shard", &self.shard)
             .field("id", &self.id)
             .field("meta", &self.meta)
@@ -57,12 +57,12 @@ impl std::fmt::Debug for Frozen {
 /// A checkpoint that was written and is durable. Pass it to every shard of the host, then drop it on a thread that
 /// is not busy: this frees the memory of the changes, which takes a while.
 #[derive(Debug, Clone)]
-pub struct Done {
-    pub(crate) frozen: Vec<Frozen>,
+pub struct CompletedCheckpoint {
+    pub(crate) frozen: Vec<FrozenChanges>,
     pub(crate) rows: u64,
 }
 
-impl Done {
+impl CompletedCheckpoint {
     /// Returns how many rows the checkpoint has written, including tombstones.
     #[must_use]
     pub fn rows(&self) -> u64 {
@@ -72,7 +72,7 @@ impl Done {
     /// Returns the changes that the checkpoint has written, shard by shard. Shards that were replaced or deleted
     /// meanwhile are left out.
     #[must_use]
-    pub fn frozen(&self) -> &[Frozen] {
+    pub fn frozen(&self) -> &[FrozenChanges] {
         &self.frozen
     }
 }

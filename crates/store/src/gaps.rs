@@ -13,7 +13,7 @@ const GAPS_MAX: usize = 256;
 
 /// A set of empty key ranges that do not overlap.
 #[derive(Clone, Default)]
-pub(crate) struct Gaps {
+pub(crate) struct EmptyRanges {
     /// In key order. Almost every row access searches them, and they seldom change.
     ranges: Vec<Gap>,
     /// One bit for each possible first byte of a key. If it is not set, no key with this first byte is in an empty
@@ -29,7 +29,7 @@ struct Gap {
     end: Option<Key>,
 }
 
-impl Gaps {
+impl EmptyRanges {
     /// Returns the end of the empty range that contains `key`, if there is one. The inner `None` means that the
     /// range has no end.
     pub(crate) fn end(&self, key: &[u8]) -> Option<Option<&[u8]>> {
@@ -99,7 +99,7 @@ mod tests {
     fn gaps_equal_a_naive_set_of_empty_keys() {
         let mut rng = SeededRng::new(7);
         for _ in 0..200 {
-            let mut gaps = Gaps::default();
+            let mut gaps = EmptyRanges::default();
             let mut empty = [false; 256];
             for _ in 0..100 {
                 let (a, b) = (rng.below(256) as u8, rng.below(256) as u8);

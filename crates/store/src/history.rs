@@ -7,14 +7,14 @@
 //! Sources: ADR-0037.
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_types::{Entry, Index, Malformed, Reader, Term, put_len, put_u64};
+use z4_types::{ByteReader, Index, LogEntry, MalformedBytes, Term, put_len, put_u64};
 
 /// How many terms are remembered. Terms without commands do not count.
 const SPANS_MAX: usize = 32;
 
 /// Which entries with data the last terms have committed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History {
+pub struct TermHistory {
     /// The last committed entry.
     end: (Term, Index),
     /// Oldest first.
@@ -31,11 +31,11 @@ struct Span {
     hash: u64,
 }
 
-impl History {
+impl TermHistory {
     /// Adds the next committed entry, unless it is known. Returns whether it is the first of its term, or the first
     /// with data.
-    pub fn add(&mut self, entry: &Entry) -> bool {
-        let &Entry { index, term, .. } = entry;
+    pub fn add(&mut self, entry: &LogEntry) -> bool {
+        let &LogEntry { index, term, .. } = entry;
         if index <= self.end.1 {
             return false;
         }
@@ -92,11 +92,11 @@ impl History {
         }
     }
 
-    /// Reads what [`History::put`] has written.
+    /// Reads what [`TermHistory::put`] has written.
     ///
     /// # Errors
     /// If the bytes end too early.
-    pub fn take(read: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub fn take(read: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let end = (Term(read.u64("term")?), Index(read.u64("index")?));
         let spans = (0..read.u32("terms")?).map(|_| {
             let (term, first) = (Term(read.u64("term")?), Index(read.u64("first")?));
@@ -111,13 +111,13 @@ mod tests {
     use super::*;
 
     /// Each word is an entry: its term, a colon, and its data.
-    fn history(log: &str) -> History {
-        let mut history = History::default();
+    fn history(log: &str) -> TermHistory {
+        let mut history = TermHistory::default();
         for (index, (term, data)) in
             (1..).map(Index).zip(log.split(' ').filter_map(|word| word.split_once(':')))
         {
             let (term, data) = (Term(term.parse().expect("a term")), data.to_owned().into());
-            history.add(&Entry { index, term, kind: z4_types::EntryKind::Normal, data });
+            history.add(&LogEntry { index, term, kind: z4_types::EntryKind::Normal, data });
         }
         history
     }
@@ -127,7 +127,7 @@ mod tests {
         let log: Vec<String> = (1..100)
             .flat_map(|term| (0..=term % 3).map(move |n| format!("{term}:{}", "x".repeat(n))))
             .collect();
-        let all: Vec<History> = (0..log.len()).map(|length| history(&log[..length].join(" "))).collect();
+        let all: Vec<TermHistory> = (0..log.len()).map(|length| history(&log[..length].join(" "))).collect();
         assert!(all.iter().all(|one| all.iter().all(|other| one.fork(other).is_none())));
     }
 

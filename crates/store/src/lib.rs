@@ -50,14 +50,15 @@
 //! A listing or a backup needs rows that hold still while writes go on. [`ShardStore::view`] sets the active layer
 //! aside, where nobody changes it any more, and starts a new one. That layer, the older ones and the runs of
 //! the base are one consistent point in time. A replica that is too far behind the log is sent the rows of such a view:
-//! see [`SnapshotReader`], [`Staging`] and [`Store::install`].
+//! see [`SnapshotReader`], [`IncomingSnapshot`] and [`Store::install`].
 //!
 //! # Invariants
 //! - A reader sees the newest value of a key: active before set aside, before frozen, before base. Moving rows down
 //!   never changes what a reader sees.
 //! - A row marked fresh exists in no lower layer and not in the base. Only such a row may be deleted without a
 //!   tombstone.
-//! - For each shard, the base holds exactly the rows that come from applying its log entries up to `Meta::applied`.
+//! - For each shard, the base holds exactly the rows that come from applying its log entries up to
+//!   `ShardMeta::applied`.
 //! - The digest depends only on the changes and their order, not on layers or checkpoints.
 //! # Not here
 //! - Threads. Freezing, writing, merging and installing are plain calls; the caller decides which thread makes them.
@@ -83,15 +84,17 @@ mod store;
 mod view;
 mod working_set;
 
-pub use base::{Keys, Patch, Pinned, Row, Salvage, with_urgent_reads};
+pub use base::{KeyRange, PinnedRows, RepairPatch, Row, ShardSalvage, with_urgent_reads};
 pub use error::Error;
-pub use frozen::{Done, Frozen};
-pub use history::History;
-pub use meta::Meta;
-pub use snapshot::{Attachment, ChunkHead, Loader, SnapshotReader, Staged, Staging};
-pub use store::{BaseBytes, Config, Store};
-pub use view::View;
-pub use working_set::{Draft, Savepoint, ShardStore};
+pub use frozen::{CompletedCheckpoint, FrozenChanges};
+pub use history::TermHistory;
+pub use meta::ShardMeta;
+pub use snapshot::{
+    ChunkHeader, IncomingSnapshot, SnapshotAttachment, SnapshotLoader, SnapshotReader, StagedSnapshot,
+};
+pub use store::{Config, DiskUsage, Store};
+pub use view::ReadView;
+pub use working_set::{DraftRows, Savepoint, ShardStore};
 
 /// A function that is called with the key and value of each row. It returns false to end the scan.
-pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;
+pub type RowVisitor<'v> = dyn FnMut(&[u8], &[u8]) -> bool + 'v;

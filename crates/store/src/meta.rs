@@ -1,10 +1,10 @@
 //! What the base stores about a shard besides its rows. `docs/FORMATS.md`, "Manifest", draws the bytes.
 
-use z4_types::{Index, Malformed, Reader, Term, put_long_bytes, put_u64};
+use z4_types::{ByteReader, Index, MalformedBytes, Term, put_long_bytes, put_u64};
 
 /// Metadata of a shard: up to which log entry its rows contain all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Meta {
+pub struct ShardMeta {
     /// Index of the last log entry whose changes the rows contain; 0 for none.
     pub applied: Index,
     /// Term of the last log entry whose changes the rows contain.
@@ -14,10 +14,10 @@ pub struct Meta {
     /// The members of the shard's Raft group, as the consensus crate encodes them. The store does not look inside.
     pub conf: Vec<u8>,
     /// A summary of the log up to that entry.
-    pub history: crate::History,
+    pub history: crate::TermHistory,
 }
 
-impl Meta {
+impl ShardMeta {
     /// Appends the bytes that the manifest and snapshots have.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         for field in [self.applied.0, self.term.0, self.digest] {
@@ -27,10 +27,10 @@ impl Meta {
         self.history.put(out);
     }
 
-    pub(crate) fn take(read: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn take(read: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let (applied, term) = (Index(read.u64("index")?), Term(read.u64("term")?));
         let (digest, conf) = (read.u64("digest")?, read.long_bytes("membership")?.to_vec());
-        Ok(Self { applied, term, digest, conf, history: crate::History::take(read)? })
+        Ok(Self { applied, term, digest, conf, history: crate::TermHistory::take(read)? })
     }
 }
 

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::base::{Cursor, Lookup, Stored};
+use crate::base::{Cursor, Lookup, StoredShard};
 use crate::delta::{Key, Layer, Range, Slot};
-use crate::{Error, Visit};
+use crate::{Error, RowVisitor};
 
 /// A scan that begins with at least this many deleted rows remembers that their key range is empty, so that the next
 /// scan can skip it.
@@ -15,7 +15,7 @@ const HIDDEN_MIN: usize = 4;
 /// How the functions of this module read the base below the layers in memory, and what they may skip.
 pub(crate) trait BaseAccess {
     /// Returns the rows of the base.
-    fn stored(&self) -> Arc<Stored>;
+    fn stored(&self) -> Arc<StoredShard>;
     /// Returns whether it is known, without reading the base, that it does not have `key`.
     fn known_absent(&self, key: &[u8]) -> bool;
     /// Returns a cursor over the rows of the base with `from <= key < to`. May return `None` if there are none.
@@ -78,7 +78,7 @@ pub(crate) fn scan<'l>(
     access: &impl BaseAccess,
     from: &[u8],
     to: Option<&[u8]>,
-    visit: &mut Visit<'_>,
+    visit: &mut RowVisitor<'_>,
 ) -> Result<(), Error> {
     if to.is_some_and(|to| from >= to) {
         return Ok(());

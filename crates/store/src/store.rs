@@ -14,7 +14,7 @@ use z4_env::Disk;
 use z4_types::ShardId;
 
 use crate::base::{self, Base};
-use crate::{Done, Error, Frozen, Meta, ShardStore, View};
+use crate::{CompletedCheckpoint, Error, FrozenChanges, ReadView, ShardMeta, ShardStore};
 
 /// Settings of a store.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Config {
 
 /// The size of the base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BaseBytes {
+pub struct DiskUsage {
     /// Disk space that its runs take, bytes.
     pub allocated: u64,
     /// An estimate of the length of all keys and values, bytes.
@@ -108,7 +108,7 @@ impl Store {
     ///
     /// # Errors
     /// None today. Reserved for a base that cannot be read.
-    pub fn shards(&self) -> Result<BTreeMap<ShardId, Meta>, Error> {
+    pub fn shards(&self) -> Result<BTreeMap<ShardId, ShardMeta>, Error> {
         Ok(self.base().metas())
     }
 
@@ -123,9 +123,9 @@ impl Store {
 
     /// Returns a view of a shard as of its last checkpoint. Unlike [`ShardStore::view`], this costs the shard nothing.
     #[must_use]
-    pub fn checkpointed(&self, id: ShardId) -> View {
+    pub fn checkpointed(&self, id: ShardId) -> ReadView {
         let stored = self.base().generation(id).stored();
-        View::new(id, stored.meta.clone(), Vec::new(), stored)
+        ReadView::new(id, stored.meta.clone(), Vec::new(), stored)
     }
 
     /// Writes the changes of several shards to the base, in one durable transaction. [`ShardStore::freeze`]
@@ -138,9 +138,9 @@ impl Store {
     /// # Errors
     /// `Overloaded` if the disk is full; `Corrupt` or `Internal` otherwise.
     #[doc(alias = "flush")]
-    pub fn checkpoint(&self, frozen: &[Frozen]) -> Result<Done, Error> {
+    pub fn checkpoint(&self, frozen: &[FrozenChanges]) -> Result<CompletedCheckpoint, Error> {
         let (frozen, rows) = self.base().checkpoint(frozen)?;
-        Ok(Done { frozen, rows })
+        Ok(CompletedCheckpoint { frozen, rows })
     }
 
     /// Does one step of the work that keeps reads fast and gives space back to the file system: it merges runs, or
@@ -209,13 +209,13 @@ impl Store {
 
     /// Returns the ranges of keys that the last checkpoint of a shard cannot read. This reads all its damaged runs.
     #[must_use]
-    pub fn gaps(&self, shard: ShardId) -> Vec<crate::Keys> {
+    pub fn gaps(&self, shard: ShardId) -> Vec<crate::KeyRange> {
         self.base().generation(shard).stored().gaps()
     }
 
     /// Reads what is left of one damaged section of a shard's last checkpoint. `turn` chooses among several.
     #[must_use]
-    pub fn salvage(&self, shard: ShardId, turn: usize) -> Option<crate::Patch> {
+    pub fn salvage(&self, shard: ShardId, turn: usize) -> Option<crate::RepairPatch> {
         self.base().salvage(shard, turn)
     }
 
@@ -223,13 +223,13 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::checkpoint`].
-    pub fn patch(&self, patch: crate::Patch) -> Result<(), Error> {
+    pub fn patch(&self, patch: crate::RepairPatch) -> Result<(), Error> {
         self.base().patch(patch)
     }
 
     /// Returns the size of the base.
     #[must_use]
-    pub fn base_bytes(&self) -> BaseBytes {
+    pub fn base_bytes(&self) -> DiskUsage {
         self.base().bytes()
     }
 

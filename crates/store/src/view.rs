@@ -9,23 +9,28 @@ use std::sync::{Arc, Weak};
 
 use z4_types::ShardId;
 
-use crate::base::{Cursor, Pinned, Stored};
+use crate::base::{Cursor, PinnedRows, StoredShard};
 use crate::delta::Layer;
 use crate::stack::{self, BaseAccess};
-use crate::{Error, Meta, Visit};
+use crate::{Error, RowVisitor, ShardMeta};
 
 /// The rows of a shard at one moment. Later changes do not affect it. It is `Send`, so it can be read on any thread.
-pub struct View {
+pub struct ReadView {
     shard: ShardId,
-    meta: Meta,
+    meta: ShardMeta,
     /// The layers of changes that lie over the base, newest first.
     pub(crate) layers: Vec<Arc<Layer>>,
-    stored: Arc<Stored>,
+    stored: Arc<StoredShard>,
     caller: Option<Weak<()>>,
 }
 
-impl View {
-    pub(crate) fn new(shard: ShardId, meta: Meta, layers: Vec<Arc<Layer>>, stored: Arc<Stored>) -> Self {
+impl ReadView {
+    pub(crate) fn new(
+        shard: ShardId,
+        meta: ShardMeta,
+        layers: Vec<Arc<Layer>>,
+        stored: Arc<StoredShard>,
+    ) -> Self {
         Self { shard, meta, layers, stored, caller: None }
     }
 
@@ -47,7 +52,7 @@ impl View {
 
     /// Returns the shard's metadata at the moment of this view.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.meta
     }
 
@@ -63,28 +68,33 @@ impl View {
     /// Visits the rows with `from <= key < to` in key order, until `visit` returns false.
     ///
     /// # Errors
-    /// As [`View::get`].
-    pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
+    /// As [`ReadView::get`].
+    pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), Error> {
         self.scan_while_awaited(from, Some(to), visit)
     }
 
     /// Visits the rows with `from <= key` in key order, until `visit` returns false.
     ///
     /// # Errors
-    /// As [`View::get`].
-    pub fn scan_to_end(&self, from: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
+    /// As [`ReadView::get`].
+    pub fn scan_to_end(&self, from: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), Error> {
         self.scan_while_awaited(from, None, visit)
     }
 
-    fn scan_while_awaited(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Error> {
+    fn scan_while_awaited(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut RowVisitor<'_>,
+    ) -> Result<(), Error> {
         stack::scan(self.layers(), self, from, to, &mut |key, value| self.is_awaited() && visit(key, value))?;
         self.check_caller()
     }
 
-    /// Returns the first rows of `keys`, for a [`Patch`](crate::Patch), and the key before which they are complete.
-    /// They end after `bytes_max`, or at damage.
+    /// Returns the first rows of `keys`, for a [`RepairPatch`](crate::RepairPatch), and the key before which they are
+    /// complete. They end after `bytes_max`, or at damage.
     #[must_use]
-    pub fn intact(&self, keys: &crate::Keys, bytes_max: usize) -> (Vec<crate::Row>, Vec<u8>) {
+    pub fn intact(&self, keys: &crate::KeyRange, bytes_max: usize) -> (Vec<crate::Row>, Vec<u8>) {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         let scanned = self.scan(&keys.start, &keys.end, &mut |key, value| {
             rows.push((key.to_vec(), value.to_vec()));
@@ -120,7 +130,7 @@ impl View {
     /// The keys must be sorted.
     ///
     /// # Errors
-    /// As [`View::get`].
+    /// As [`ReadView::get`].
     pub fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Error> {
         self.check_caller()?;
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(()) };
@@ -136,9 +146,9 @@ impl View {
     /// faster.
     ///
     /// # Errors
-    /// As [`View::get`].
-    pub fn pin(&self, keys: &[impl AsRef<[u8]>], bytes_max: usize) -> Result<Pinned, Error> {
-        Pinned::load(&self.stored, keys, bytes_max)
+    /// As [`ReadView::get`].
+    pub fn pin(&self, keys: &[impl AsRef<[u8]>], bytes_max: usize) -> Result<PinnedRows, Error> {
+        PinnedRows::load(&self.stored, keys, bytes_max)
     }
 
     pub(crate) fn layers(&self) -> impl Iterator<Item = &Layer> {
@@ -146,8 +156,8 @@ impl View {
     }
 }
 
-impl BaseAccess for View {
-    fn stored(&self) -> Arc<Stored> {
+impl BaseAccess for ReadView {
+    fn stored(&self) -> Arc<StoredShard> {
         Arc::clone(&self.stored)
     }
 

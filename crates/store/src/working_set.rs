@@ -27,14 +27,14 @@ use std::sync::Arc;
 
 use z4_types::{Index, ShardId, Term};
 
-use crate::base::{Cursor, Generation, Stored};
+use crate::base::{Cursor, Generation, StoredShard};
 use crate::delta::{Key, Layer, UndoLogSize, rotated};
-use crate::gaps::Gaps;
+use crate::gaps::EmptyRanges;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess};
-use crate::{Done, Error, Frozen, Meta, Store, View, Visit};
+use crate::{CompletedCheckpoint, Error, FrozenChanges, ReadView, RowVisitor, ShardMeta, Store};
 
-pub use draft::Draft;
+pub use draft::DraftRows;
 pub use savepoint::Savepoint;
 
 /// The key of the mark of [`ShardStore::discard`]. It is above those of all state machines.
@@ -48,22 +48,22 @@ pub struct ShardStore {
     shard: ShardId,
     /// The rows in the base. If they are replaced or deleted, these stay as they were, and this store is outdated.
     generation: Arc<Generation>,
-    meta: Meta,
+    meta: ShardMeta,
     active: Layer,
     /// Layers of changes that views use, and that are therefore read-only, oldest first. Those of a failed
     /// checkpoint come before all others.
     rotated: Vec<Arc<Layer>>,
-    frozen: Option<Frozen>,
+    frozen: Option<FrozenChanges>,
     /// Whether rows or metadata have changed since the last time that changes were frozen for a checkpoint.
     changed: bool,
-    /// Whether this is the copy inside a [`Draft`].
+    /// Whether this is the copy inside a [`DraftRows`].
     is_draft: bool,
     /// Whether this is only what [`ShardStore::lend`] has left behind.
     is_lent: bool,
     /// Key ranges in which the base has no rows, apart from those that are still frozen here.
-    empty: RefCell<Gaps>,
+    empty: RefCell<EmptyRanges>,
     /// Key ranges that are known to have no rows, so that scans can skip them.
-    hidden: RefCell<Gaps>,
+    hidden: RefCell<EmptyRanges>,
     /// How many changes the last savepoint has seen. The next one reserves room for as many.
     undo_capacity: UndoLogSize,
 }
@@ -97,7 +97,7 @@ impl ShardStore {
 
     /// Returns the metadata, including changes that are only in memory.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.meta
     }
 
@@ -126,7 +126,7 @@ impl ShardStore {
     }
 
     /// Adds an applied entry to the history of the shard.
-    pub fn note_entry(&mut self, entry: &z4_types::Entry) {
+    pub fn note_entry(&mut self, entry: &z4_types::LogEntry) {
         self.meta.history.add(entry);
     }
 
@@ -141,7 +141,7 @@ impl ShardStore {
 
     /// Returns a view of the rows as of their last checkpoint.
     #[must_use]
-    pub fn checkpointed(&self) -> View {
+    pub fn checkpointed(&self) -> ReadView {
         self.store.checkpointed(self.shard)
     }
 
@@ -216,7 +216,7 @@ impl ShardStore {
     ///
     /// # Errors
     /// As [`ShardStore::get`].
-    pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Error> {
+    pub fn scan(&self, from: &[u8], to: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), Error> {
         let skipped = match self.hidden.borrow().end(from) {
             Some(Some(end)) => Some(Key::new(end)),
             Some(None) => return Ok(()),
@@ -288,7 +288,7 @@ impl ShardStore {
     /// Returns how much memory the changes take that a checkpoint is writing now, bytes.
     #[must_use]
     pub fn frozen_bytes(&self) -> usize {
-        self.frozen.as_ref().map_or(0, Frozen::bytes)
+        self.frozen.as_ref().map_or(0, FrozenChanges::bytes)
     }
 
     /// Returns all changes since the last call, for a checkpoint that writes them to the base. This takes
@@ -297,7 +297,7 @@ impl ShardStore {
     ///
     /// # Panics
     /// Panics if the last checkpoint has not ended yet.
-    pub fn freeze(&mut self) -> Option<Frozen> {
+    pub fn freeze(&mut self) -> Option<FrozenChanges> {
         if self.is_outdated() {
             return None;
         }
@@ -307,7 +307,7 @@ impl ShardStore {
         }
         self.push_active();
         let layers = std::mem::take(&mut self.rotated).into();
-        let frozen = Frozen {
+        let frozen = FrozenChanges {
             shard: self.shard,
             generation: self.generation.number,
             id: self.store.next_id(),
@@ -321,7 +321,7 @@ impl ShardStore {
 
     /// Notes that a checkpoint has ended, and drops the changes that `done` contains from memory. Does nothing if it
     /// has none of this store.
-    pub fn installed(&mut self, done: &Done) {
+    pub fn installed(&mut self, done: &CompletedCheckpoint) {
         if self.frozen.take_if(|mine| done.frozen.iter().any(|frozen| frozen.id == mine.id)).is_some() {
             self.forget_empty_ranges();
         }
@@ -329,7 +329,7 @@ impl ShardStore {
 
     fn forget_empty_ranges(&mut self) {
         let empty = self.empty.get_mut();
-        *empty = Gaps::default();
+        *empty = EmptyRanges::default();
         if self.generation.stored().is_empty() {
             empty.add(&[], None);
         }
@@ -341,7 +341,7 @@ impl ShardStore {
     /// # Panics
     /// Panics if `frozen` is not what the last [`ShardStore::freeze`] of this store returned.
     #[expect(clippy::needless_pass_by_value, reason = "the caller hands the frozen set back")]
-    pub fn abandoned(&mut self, frozen: Frozen) {
+    pub fn abandoned(&mut self, frozen: FrozenChanges) {
         if frozen.generation != self.generation.number {
             return;
         }
@@ -386,13 +386,13 @@ impl ShardStore {
     ///
     /// # Errors
     /// None today. Reserved for a base that cannot be read.
-    pub fn view(&mut self) -> Result<View, Error> {
+    pub fn view(&mut self) -> Result<ReadView, Error> {
         assert!(!self.is_lent, "shard {}: a view needs the working set", self.shard);
         self.push_active();
         rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
         let layers = frozen.chain(&self.rotated).cloned().rev().collect();
-        Ok(View::new(self.shard, self.meta.clone(), layers, self.stored()))
+        Ok(ReadView::new(self.shard, self.meta.clone(), layers, self.stored()))
     }
 
     fn push_active(&mut self) {
@@ -411,14 +411,14 @@ impl ShardStore {
 /// Returns all layers of changes except the newest one, newest first.
 fn older_layers<'l>(
     rotated: &'l [Arc<Layer>],
-    frozen: &'l Option<Frozen>,
+    frozen: &'l Option<FrozenChanges>,
 ) -> impl Iterator<Item = &'l Layer> {
     let frozen = frozen.iter().flat_map(|frozen| frozen.layers.iter().rev());
     rotated.iter().rev().chain(frozen).map(|layer| &**layer)
 }
 
 impl BaseAccess for ShardStore {
-    fn stored(&self) -> Arc<Stored> {
+    fn stored(&self) -> Arc<StoredShard> {
         self.generation.stored()
     }
 

@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_tasks::Revocation;
 use z4_tasks::command::{Report, Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
-use z4_types::Duration;
+use z4_types::DurationMs;
 use z4_worker::dispatch::{self, Answer, Arrived};
 use z4_worker::{Care, Lease, Stop};
 
@@ -49,7 +49,7 @@ pub fn stop_of(why: Revocation) -> Stop {
 pub fn settlement_of<O>(
     Lease { id, token, .. }: Lease,
     verdict: dispatch::Verdict<O>,
-    ttl: Duration,
+    ttl: DurationMs,
     unpack: impl FnOnce(O) -> (Verdict, Report),
 ) -> Settlement {
     let verdict = match verdict {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use z4_host::{Budget, Config, Error, HostRead, HostWrite, NativeKind, NativeMachine, read};
 use z4_store::ShardStore;
-use z4_types::{Fault, ShardId, ShardKind, Time, VersionGate};
+use z4_types::{ReplicaFault, ShardId, ShardKind, ShardTime, VersionGate};
 
 use crate::rows::RowsRef;
 use crate::shard::{TaskMetrics, TaskShard, Write};
@@ -25,7 +25,7 @@ pub struct TasksShown<'a> {
     /// The rows of the shard.
     pub store: &'a mut ShardStore,
     /// The current time of the shard.
-    pub now: Time,
+    pub now: ShardTime,
 }
 
 /// Lets the host run task shards. If it forms a new cluster, that gets this many.
@@ -46,7 +46,7 @@ impl TaskKind {
 }
 
 impl NativeKind for TaskKind {
-    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, Fault> {
+    fn open(&self, store: &ShardStore, gate: VersionGate) -> Result<Box<dyn NativeMachine>, ReplicaFault> {
         let mut shard =
             TaskShard::open(store.id(), store, Arc::clone(&self.metrics), Arc::clone(&self.outbox))?;
         shard.gate = gate;
@@ -74,7 +74,7 @@ impl TasksShown<'_> {
 pub fn read_tasks<T>(
     shard: ShardId,
     reply: impl FnOnce(Result<T, Error>) + Send + 'static,
-    look: impl FnOnce(TasksShown<'_>) -> Result<T, Fault> + Send + 'static,
+    look: impl FnOnce(TasksShown<'_>) -> Result<T, ReplicaFault> + Send + 'static,
 ) -> HostRead {
     read(shard, reply, move |shown| match shown.machine.native() {
         Some(tasks) => look(TasksShown { shard: tasks, store: shown.store, now: shown.now }).map(Ok),

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-use z4_store::{ShardStore, View};
-use z4_tasks::{Fault, Read, Store};
+use z4_store::{ReadView, ShardStore};
+use z4_tasks::{ReplicaFault, RowReader, RowStore};
 
 /// A key above those of all task rows, which begin with a letter.
 const END: &[u8] = &[u8::MAX];
@@ -15,17 +15,17 @@ pub struct Rows<'a>(pub &'a mut ShardStore);
 pub struct RowsRef<'a>(pub &'a ShardStore);
 
 /// The rows of a shard in a frozen view, for reading on any thread.
-pub struct ViewRows<'a>(pub &'a View);
+pub struct ViewRows<'a>(pub &'a ReadView);
 
 /// Converts an error of the store into a fault. Its kind tells a reader whether to try again.
-fn fault(error: z4_store::Error) -> Fault {
-    Fault { kind: error.kind(), what: error.to_string() }
+fn fault(error: z4_store::Error) -> ReplicaFault {
+    ReplicaFault { kind: error.kind(), what: error.to_string() }
 }
 
 macro_rules! read {
     ($name:ident $(, $hints:ident)?) => {
-        impl Read for $name<'_> {
-            fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+        impl RowReader for $name<'_> {
+            fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
                 self.0.get(key).map_err(fault)
             }
 
@@ -34,11 +34,11 @@ macro_rules! read {
                 from: &[u8],
                 to: Option<&[u8]>,
                 visit: &mut (dyn FnMut(&[u8], &[u8]) -> bool + '_),
-            ) -> Result<(), Fault> {
+            ) -> Result<(), ReplicaFault> {
                 self.0.scan(from, to.unwrap_or(END), visit).map_err(fault)
             }
 
-            fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+            fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
                 self.0.get_many(keys, found).map_err(fault)
             }
 
@@ -63,7 +63,7 @@ read!(Rows, read_ahead);
 read!(RowsRef, read_ahead);
 read!(ViewRows);
 
-impl Store for Rows<'_> {
+impl RowStore for Rows<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.0.insert(key, value);
     }

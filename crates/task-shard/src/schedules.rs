@@ -132,7 +132,7 @@ pub fn next_slots(info: &ScheduleInfo, now: Millis, count: usize) -> Result<Vec<
     let schedule = &info.schedule;
     let times =
         Times::read(&schedule.cron, &schedule.zone, schedule.anchor, schedule.end).map_err(unreadable)?;
-    let after = info.next.map_or(now, |next| next - z4_types::Duration(1));
+    let after = info.next.map_or(now, |next| next - z4_types::DurationMs(1));
     Ok(times.list(after, count))
 }
 

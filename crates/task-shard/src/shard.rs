@@ -93,15 +93,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_multiraft::{Admission, Containable, Fault, Refuse as _, Refused, StateMachine};
+use z4_multiraft::{
+    BugContainment, RefusableWrite as _, RefusalReason, ReplicaFault, StateMachine, WriteAdmission,
+};
 use z4_store::ShardStore;
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Leased, Outcome, Pick};
 use z4_tasks::{EntryBuilder, EntryCompressor, Machine, Shares, changes_tasks, encode};
 use z4_types::limits::ENTRY_BYTES_TARGET;
 use z4_types::{
-    BucketId, BucketSet, Entry, Index, Kind, Millis, QueueName, ShardId, TaskId, Term, Time, Token,
-    VersionGate,
+    BucketId, BucketSet, ErrorKind, Index, LeaseToken, LogEntry, Millis, QueueName, ShardId, ShardTime,
+    TaskId, Term, VersionGate,
 };
 
 use crate::rows::{Rows, RowsRef};
@@ -197,18 +199,18 @@ pub struct TaskShard {
     /// The elapsed time before which no Advance command is proposed, because the last one was rejected.
     advance_from: Millis,
     /// The leases whose reports were refused during a quarantine, and whether one was final (`containable.rs`).
-    unsettled: BTreeMap<(TaskId, Token), bool>,
+    unsettled: BTreeMap<(TaskId, LeaseToken), bool>,
     /// How many commands of schedules are proposed and not applied yet. While there are any, schedules propose no
     /// further ones.
     firing: usize,
     /// How far a test has moved the clock. Schedules may catch up for that much longer, so that they miss nothing.
-    clock_moved: z4_types::Duration,
+    clock_moved: z4_types::DurationMs,
     metrics: Arc<TaskMetrics>,
     activity: Activity,
     /// Limits the memory of all deliveries of the host.
     outbox: Arc<Budget>,
     /// What the shard accepts, depending on the free disk space.
-    admission: Admission,
+    admission: WriteAdmission,
     /// Whether the host is stopping. What comes due is then left to the next leader, or a slow host would never be
     /// done.
     is_stopping: bool,
@@ -233,7 +235,7 @@ impl TaskShard {
         store: &ShardStore,
         metrics: Arc<TaskMetrics>,
         outbox: Arc<Budget>,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, ReplicaFault> {
         Ok(Self {
             shard,
             machine: Machine::open(&RowsRef(store))?,
@@ -263,11 +265,11 @@ impl TaskShard {
             advance_from: Millis(0),
             unsettled: BTreeMap::new(),
             firing: 0,
-            clock_moved: z4_types::Duration(0),
+            clock_moved: z4_types::DurationMs(0),
             metrics,
             activity: Activity::default(),
             outbox,
-            admission: Admission::All,
+            admission: WriteAdmission::All,
             is_stopping: false,
         })
     }
@@ -289,7 +291,7 @@ impl TaskShard {
     }
 
     fn propose(&mut self, mut proposal: TaskProposal) {
-        if proposal.grows && self.admission != Admission::All {
+        if proposal.grows && self.admission != WriteAdmission::All {
             return (proposal.reply)(Err(Error::DiskFull));
         }
         if let Some(tenant) = &proposal.tenant
@@ -298,7 +300,7 @@ impl TaskShard {
             return (proposal.reply)(Err(Error::Failed(refusal.into())));
         }
 
-        if self.admission == Admission::BareOnly {
+        if self.admission == WriteAdmission::BareOnly {
             proposal = spent::spare(proposal);
         }
         let TaskProposal { encoded, due_now, reply, user, permit, .. } = proposal;
@@ -312,11 +314,16 @@ impl TaskShard {
     /// Returns whether schedules may create tasks now. They have to wait while the disk is full. If that takes too
     /// long, they skip the tasks.
     fn may_fire(&self) -> bool {
-        self.firing == 0 && self.admission == Admission::All && !self.is_stopping
+        self.firing == 0 && self.admission == WriteAdmission::All && !self.is_stopping
     }
 
     /// Adds the commands for schedules that are due.
-    fn fire_slots(&mut self, rows: &RowsRef<'_>, now: Millis, entry: &mut EntryBuilder) -> Result<(), Fault> {
+    fn fire_slots(
+        &mut self,
+        rows: &RowsRef<'_>,
+        now: Millis,
+        entry: &mut EntryBuilder,
+    ) -> Result<(), ReplicaFault> {
         if !self.may_fire() || self.machine.next_slot(rows)?.is_none_or(|at| at > now) {
             return Ok(());
         }
@@ -336,7 +343,7 @@ impl TaskShard {
     }
 
     /// Ends the leases of consumers that are gone, after everything that they have sent.
-    fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), Fault> {
+    fn end_leases_of_the_gone(&mut self, rows: &RowsRef<'_>, now: Millis) -> Result<(), ReplicaFault> {
         if self.owners.tick(now) {
             let mut words = self.owners.look(rows, now)?;
             // The rows of a bucket that has left or not yet arrived are not ours to change.
@@ -348,7 +355,11 @@ impl TaskShard {
 
     /// Returns commands that lease tasks to waiting consumers: tasks that are due already, and those that this log
     /// entry makes due.
-    fn ask_for_consumers(&mut self, rows: &RowsRef<'_>, now: Time) -> Result<Vec<(Command, Asked)>, Fault> {
+    fn ask_for_consumers(
+        &mut self,
+        rows: &RowsRef<'_>,
+        now: ShardTime,
+    ) -> Result<Vec<(Command, Asked)>, ReplicaFault> {
         let machine = &self.machine;
         self.consumers.ask_all(now.elapsed, |queue, is_shared| {
             let next_due = machine.next_due(rows, queue)?.map(|at| now.elapsed_at(at));
@@ -366,7 +377,7 @@ impl StateMachine for TaskShard {
     fn write(&mut self, write: HostWrite) {
         let write: Write = match write.into_native() {
             Ok(write) => write,
-            Err(other) => return other.refuse(self.shard, Refused::NoSuchShard),
+            Err(other) => return other.refuse(self.shard, RefusalReason::NoSuchShard),
         };
         if let Write::Open { queue, .. } | Write::Watch { queue, .. } = &write
             && let bucket = BucketId::of(queue)
@@ -377,7 +388,7 @@ impl StateMachine for TaskShard {
         match write {
             Write::Propose(proposal) | Write::Freeze(proposal) if self.holds_back(&proposal) => {
                 (proposal.reply)(Err(Error::Peer(
-                    Kind::Unavailable,
+                    ErrorKind::Unavailable,
                     "a backup is beginning; try again".into(),
                 )));
             }
@@ -423,11 +434,11 @@ impl StateMachine for TaskShard {
         }
     }
 
-    fn admit(&mut self, admission: Admission) {
+    fn admit(&mut self, admission: WriteAdmission) {
         self.admission = admission;
     }
 
-    fn entry(&mut self, store: &ShardStore, now: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Bytes>, ReplicaFault> {
         assert!(
             self.packed.is_empty(),
             "the driver tells the index of an entry before it asks for the next one"
@@ -507,7 +518,7 @@ impl StateMachine for TaskShard {
         self.inflight.push_back((index, term, std::mem::take(&mut self.packed)));
     }
 
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, leading: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &LogEntry, leading: bool) -> Result<(), ReplicaFault> {
         let closed = self.machine.move_state().closed;
         let quarantine_end = self.machine.quarantine().next_end();
         let outcomes = self.machine.apply(&mut Rows(store), &entry.data)?;
@@ -555,23 +566,23 @@ impl StateMachine for TaskShard {
         Ok(())
     }
 
-    fn containable(&mut self) -> Option<&mut dyn Containable> {
+    fn containable(&mut self) -> Option<&mut dyn BugContainment> {
         Some(self)
     }
 
     /// Reads the rows of a snapshot. Nobody waits for answers, because this replica is not the leader.
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
         self.machine = Machine::open(&RowsRef(store))?;
         // The snapshot may have skipped an erasure.
         self.metrics.work.forget_errors(|queue| self.machine.stats(queue).is_some());
         Ok(())
     }
 
-    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(&mut self, store: &mut ShardStore, renewal: z4_types::CounterFloor) -> Result<(), ReplicaFault> {
         self.machine.renew(&mut Rows(store), renewal)
     }
 
-    fn describe(&self, keys: &[z4_store::Keys]) -> String {
+    fn describe(&self, keys: &[z4_store::KeyRange]) -> String {
         self.machine.describe(keys)
     }
 
@@ -586,7 +597,7 @@ impl StateMachine for TaskShard {
                 waiter.fail(&Error::Unknown);
             }
         }
-        let refused = Error::from_refused(Refused::NotLeader, self.shard);
+        let refused = Error::from_refused(RefusalReason::NotLeader, self.shard);
         // Damage may have interrupted the building of an entry.
         self.packed.drain(..).for_each(|waiter| waiter.fail(&refused));
         self.holds.clear();
@@ -609,7 +620,7 @@ impl StateMachine for TaskShard {
         self.running.forget(&BucketSet::ALL);
     }
 
-    fn clock_moved(&mut self, by: z4_types::Duration) {
+    fn clock_moved(&mut self, by: z4_types::DurationMs) {
         self.clock_moved.0 += by.0;
     }
 
@@ -629,7 +640,7 @@ impl StateMachine for TaskShard {
         self.jobs.close(&Error::Stopping);
     }
 
-    fn deadline(&mut self, store: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, store: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
         let held = self.wait_for_copy(now.elapsed).or(self.acks_held_until.filter(|_| self.has_only_acks()));
         if (!self.pending.is_empty() && held.is_none())
             || self.courier.must_look()
@@ -647,7 +658,7 @@ impl StateMachine for TaskShard {
         Ok(at.into_iter().chain(slot).chain(looks).min())
     }
 
-    fn time(&self) -> Time {
+    fn time(&self) -> ShardTime {
         self.machine.time()
     }
 }

@@ -9,7 +9,7 @@
 
 use z4_cron::{Expression, Zone};
 use z4_tasks::{Invalid, Schedule};
-use z4_types::{Duration, Failure, Millis, reason};
+use z4_types::{DurationMs, Failure, Millis, reason};
 
 use z4_host::Error;
 
@@ -70,7 +70,7 @@ impl Times {
 
 /// Returns by how much the task for this time is delayed: a part of `jitter` that looks random, but depends only
 /// on the names and the time. So every leader computes the same delay.
-pub(crate) fn delay(queue: &str, name: &str, slot: Millis, jitter: Duration) -> Duration {
+pub(crate) fn delay(queue: &str, name: &str, slot: Millis, jitter: DurationMs) -> DurationMs {
     if jitter.0 == 0 {
         return jitter;
     }
@@ -91,7 +91,7 @@ pub(crate) fn anchored(
     let same = before.filter(|before| before.cron == schedule.cron && before.start == schedule.start);
     schedule.anchor = match (same, schedule.start) {
         (Some(before), _) => before.anchor,
-        (None, Some(start)) => start - expression.period().unwrap_or(Duration(1)),
+        (None, Some(start)) => start - expression.period().unwrap_or(DurationMs(1)),
         (None, None) => now,
     };
     let times =
@@ -101,7 +101,7 @@ pub(crate) fn anchored(
 }
 
 /// Returns an error if the jitter is as long as the time between two tasks: then they could overtake each other.
-fn check_jitter(times: &Times, jitter: Duration, now: Millis) -> Result<(), Error> {
+fn check_jitter(times: &Times, jitter: DurationMs, now: Millis) -> Result<(), Error> {
     if jitter.0 == 0 {
         return Ok(());
     }
@@ -172,7 +172,7 @@ mod tests {
     fn changes_of_other_settings_do_not_move_the_slots() {
         let (mut first, later) = (schedule("@every 1m", None), Millis(100_000));
         anchored(&mut first, None, Millis(1)).expect("fine");
-        let mut second = Schedule { jitter: Duration(5), anchor: Millis(0), ..first.clone() };
+        let mut second = Schedule { jitter: DurationMs(5), anchor: Millis(0), ..first.clone() };
         anchored(&mut second, Some(&first), later).expect("fine");
         assert_eq!(second.anchor, first.anchor);
         second.cron = "@every 2m".into();
@@ -201,7 +201,7 @@ mod tests {
         assert!(refused(schedule("0 0 30 2 *", None)).contains("cron expression, column"));
         let nowhere = Schedule { zone: "Europe/Berlim".into(), ..schedule("@daily", None) };
         assert!(refused(nowhere).contains("Europe/Berlin"));
-        let shaky = Schedule { jitter: Duration(MINUTE), ..schedule("* * * * *", None) };
+        let shaky = Schedule { jitter: DurationMs(MINUTE), ..schedule("* * * * *", None) };
         assert!(refused(shaky).contains("jitter"));
     }
 }

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use z4_tasks::{Periods, ScheduleInfo};
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use crate::times::Times;
 
@@ -53,7 +53,7 @@ impl Upcoming {
         for ((cron, zone, end, next), (schedules, anchor)) in self.alike {
             // A schedule that cannot be read creates nothing: the leader pauses it.
             let Ok(times) = Times::read(&cron, &zone, anchor, end) else { continue };
-            let slot = if next >= start { Some(next) } else { times.next(start - Duration(1)) };
+            let slot = if next >= start { Some(next) } else { times.next(start - DurationMs(1)) };
             first.extend(slot.map(|slot| Reverse((slot, all.len()))));
             all.push((times, schedules));
         }
@@ -67,7 +67,7 @@ impl Upcoming {
                 break;
             }
             let (times, schedules) = &all[which];
-            let (slots, last) = times.count(slot, periods.start_of(period + 1) - Duration(1), 1);
+            let (slots, last) = times.count(slot, periods.start_of(period + 1) - DurationMs(1), 1);
             counts.periods[period] += slots * schedules;
             counts.computed += 1;
             first.extend(times.next(last).map(|next| Reverse((next, which))));
@@ -106,7 +106,7 @@ mod tests {
                 counts: Default::default(),
             });
         }
-        let counts = upcoming.count(Periods::new(Millis(from), Duration(HOUR), 3), Millis(now), most);
+        let counts = upcoming.count(Periods::new(Millis(from), DurationMs(HOUR), 3), Millis(now), most);
         (counts.periods, counts.is_cut)
     }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use z4_tasks::{CommonError, EndedAttempt, Failing, Outcomes};
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 pub(crate) use running::Running;
 pub use stats::{AttemptStats, Durations};
@@ -40,8 +40,8 @@ const TYPES_PER_QUEUE_MAX: usize = 100;
 /// The rows in this many places have metrics of their own. Each makes 33 series.
 const ROWS_IN_METRICS_MAX: usize = 100;
 /// A row is removed if it was not used for this long, or for the shorter time if room is scarce.
-const IDLE_MAX: Duration = Duration::from_secs(86_400);
-const IDLE_MAX_IF_SCARCE: Duration = Duration::from_secs(3_600);
+const IDLE_MAX: DurationMs = DurationMs::from_secs(86_400);
+const IDLE_MAX_IF_SCARCE: DurationMs = DurationMs::from_secs(3_600);
 /// How many rows are checked for that each second. Removing one takes up to a tenth of a millisecond.
 const CHECKED_PER_SECOND: usize = 8;
 /// The row for all other queues. It is never removed.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use z4_tasks::command::{Command, Due, NewTask, SetMode, SetQueue, Settlement, Verdict};
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{EntryBuilder, Machine, MemoryStore, Owner, Patch, Rate, Settings, encode_create, hydrate};
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 
 const BATCH: u32 = 256;
 const ROUNDS: u64 = 4_000;
@@ -69,7 +69,7 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
     let batch: Vec<NewTask> =
         (0..BATCH as usize).map(|n| NewTask { group: group(n * 7), ..task.clone() }).collect();
     let later: Vec<NewTask> =
-        batch.iter().map(|task| NewTask { due: Due::After(Duration(1 << 30)), ..task.clone() }).collect();
+        batch.iter().map(|task| NewTask { due: Due::After(DurationMs(1 << 30)), ..task.clone() }).collect();
     let mut store = MemoryStore::new();
     let mut machine = Machine::open(&store).expect("empty");
     if groups > 0 {
@@ -100,7 +100,7 @@ fn run(backlog: u32, groups: usize, events: u64) -> u128 {
             in_runs: false,
             max: BATCH,
             max_bytes: u64::MAX,
-            ttl: Duration::from_secs(30),
+            ttl: DurationMs::from_secs(30),
         };
         let outcomes =
             timed(&mut spent.lease, || machine.apply(&mut store, &entry(now, &lease)).expect("applies"));

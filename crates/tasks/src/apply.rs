@@ -5,7 +5,7 @@
 //!
 //! Every replica applies the same entries, and must arrive at the same rows and the same outcomes. So nothing here
 //! asks a clock or draws a random number; the time comes from the entry. If the caller made a mistake, the outcome
-//! contains a [`Refusal`](crate::outcome::Refusal). A [`Fault`] means damage or a bug (ADR-0067).
+//! contains a [`Refusal`](crate::outcome::Refusal). A [`ReplicaFault`] means damage or a bug (ADR-0067).
 //!
 //! # Invariants
 //! - Elapsed time never goes back. An entry with an earlier one is applied at the elapsed time of the entry before
@@ -48,11 +48,11 @@ pub(crate) use update::Debounced;
 use std::sync::Arc;
 
 use z4_machine::bug_log::WorkScope;
-use z4_types::{BUCKETS, BucketId, Time};
+use z4_types::{BUCKETS, BucketId, ShardTime};
 
 use crate::apply::create::Arrival;
 use crate::bucket::Bucket;
-use crate::codec::{EntryReader, List, Malformed, Raw, plain_entry};
+use crate::codec::{EntryReader, List, MalformedBytes, Raw, plain_entry};
 use crate::command::Target;
 use crate::containment::budget::WorkKind;
 use crate::machine::Machine;
@@ -61,7 +61,7 @@ use crate::rows::{key, write_policies};
 use crate::settings::Policies;
 use crate::transfer::copy::Tracked;
 use crate::workflow::link::Standings;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// The largest number of rows that one `Advance` handles, even if it asks for more. This takes a few milliseconds.
 const ADVANCE_ROWS_MAX: u32 = 10_000;
@@ -76,7 +76,7 @@ impl Machine {
     ///
     /// # Errors
     /// If the bytes are not an entry, or if storage fails. Do not use the machine after that.
-    pub fn apply(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
+    pub fn apply(&mut self, store: &mut dyn RowStore, entry: &[u8]) -> Result<Vec<Outcome>, ReplicaFault> {
         self.ended_attempts.clear();
         if entry.is_empty() {
             return Ok(Vec::new());
@@ -87,7 +87,7 @@ impl Machine {
         Ok(outcomes)
     }
 
-    fn apply_entry(&mut self, store: &mut dyn Store, entry: &[u8]) -> Result<Vec<Outcome>, Fault> {
+    fn apply_entry(&mut self, store: &mut dyn RowStore, entry: &[u8]) -> Result<Vec<Outcome>, ReplicaFault> {
         let entry = plain_entry(entry)?;
         let mut commands = EntryReader::read(&entry)?;
         if store.is_cold() {
@@ -123,15 +123,15 @@ impl Machine {
     }
 
     /// Begins to apply a log entry that the leader wrote at `time`.
-    pub(crate) fn start(&mut self, store: &mut dyn Store, time: Time) -> Result<(), Fault> {
+    pub(crate) fn start(&mut self, store: &mut dyn RowStore, time: ShardTime) -> Result<(), ReplicaFault> {
         self.active.clear();
         self.released_tallies.clear();
         self.entry_excess = 0;
         let before = self.time;
-        self.time = Time::new(time.elapsed.max(before.elapsed), time.ahead_ms());
+        self.time = ShardTime::new(time.elapsed.max(before.elapsed), time.ahead_ms());
         self.lift_quarantines();
         // A new shard has no tasks that could be in the wrong place.
-        if self.time.ahead_ms() != before.ahead_ms() && before != Time::default() {
+        if self.time.ahead_ms() != before.ahead_ms() && before != ShardTime::default() {
             for id in self.in_use() {
                 self.visit(store, id, |bucket, store| {
                     bucket.clock_changed(store, bucket.meta.time_at(before))
@@ -142,7 +142,7 @@ impl Machine {
         self.move_some(store)
     }
 
-    fn apply_one(&mut self, store: &mut dyn Store, command: Raw<'_>) -> Result<Outcome, Fault> {
+    fn apply_one(&mut self, store: &mut dyn RowStore, command: Raw<'_>) -> Result<Outcome, ReplicaFault> {
         let (of, named) = (BucketId::of, BucketId::of_name);
         Ok(match command {
             Raw::Create(create) => self.one(store, named(create.queue), |bucket, store| {
@@ -259,10 +259,10 @@ impl Machine {
     /// Runs a command that is about a single bucket, if this shard serves it.
     fn one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Outcome, Fault>,
-    ) -> Result<Outcome, Fault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Outcome, ReplicaFault>,
+    ) -> Result<Outcome, ReplicaFault> {
         if !self.serves(id) {
             return Ok(Outcome::BucketMoved(id));
         }
@@ -275,13 +275,13 @@ impl Machine {
     /// belong to different buckets.
     fn each<'l, T, R, Run>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         mut list: List<'l>,
-        next: impl Fn(&mut List<'l>) -> Result<Option<T>, Malformed>,
+        next: impl Fn(&mut List<'l>) -> Result<Option<T>, MalformedBytes>,
         to: impl Fn(T) -> (BucketId, Run),
-    ) -> Result<Vec<Result<R, Refusal>>, Fault>
+    ) -> Result<Vec<Result<R, Refusal>>, ReplicaFault>
     where
-        Run: FnOnce(&mut Bucket, &mut dyn Store) -> Result<Result<R, Refusal>, Fault>,
+        Run: FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, Refusal>, ReplicaFault>,
     {
         let mut results = Vec::with_capacity(list.len());
         while let Some(element) = next(&mut list)? {
@@ -294,10 +294,10 @@ impl Machine {
     /// Runs one element of a list, if this shard serves its bucket.
     fn element<R>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<Result<R, Refusal>, Fault>,
-    ) -> Result<Result<R, Refusal>, Fault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<Result<R, Refusal>, ReplicaFault>,
+    ) -> Result<Result<R, Refusal>, ReplicaFault> {
         if !self.serves(id) {
             return Ok(Err(Refusal::BucketMoved(id)));
         }
@@ -312,7 +312,7 @@ impl Machine {
     }
 
     /// After a change of the wall clock: moves some of the waiting tasks to their new places in the order by time.
-    fn move_some(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    fn move_some(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let mut left = MOVED_PER_ENTRY;
         // Retries come first, because a bucket delivers nothing until all of them are in their places.
         let has_retries = |id: &BucketId| {
@@ -341,7 +341,7 @@ impl Machine {
 
     /// Does what is due because time has passed, such as ending leases and TTLs. Handles at most `limit` rows,
     /// counted over all buckets.
-    fn advance(&mut self, store: &mut dyn Store, limit: u32) -> Result<Outcome, Fault> {
+    fn advance(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Outcome, ReplicaFault> {
         let mut left = limit.min(ADVANCE_ROWS_MAX);
         let (mut more, mut dead) = (false, 0);
         let mut due = Vec::new();
@@ -383,14 +383,22 @@ impl Machine {
 
     /// Replaces the policies, unless they are newer. The registry sends every list to every shard,
     /// and a list can arrive late, twice or out of order.
-    fn set_policies(&mut self, store: &mut dyn Store, policies: Policies) -> Result<Outcome, Fault> {
+    fn set_policies(
+        &mut self,
+        store: &mut dyn RowStore,
+        policies: Policies,
+    ) -> Result<Outcome, ReplicaFault> {
         if policies.replace(&self.policies) {
             self.replace_policies(store, policies)?;
         }
         Ok(Outcome::PoliciesSet(self.policies.version))
     }
 
-    fn replace_policies(&mut self, store: &mut dyn Store, mut policies: Policies) -> Result<(), Fault> {
+    fn replace_policies(
+        &mut self,
+        store: &mut dyn RowStore,
+        mut policies: Policies,
+    ) -> Result<(), ReplicaFault> {
         policies.floor = policies.floor.max(self.policies.floor);
         let mut value = Vec::new();
         write_policies(&policies, &mut value);

@@ -4,15 +4,15 @@
 //! lease tokens and etags. So a bucket can move to another shard: copy its rows ([`key::ranges`]), and open it there.
 //!
 //! All data is in rows. In memory there are only the counters, the queue records with their settings (a few words
-//! for each queue), and the position of the first row of some indexes ([`crate::rows::head`]). Counters and records that
-//! have changed are written once, at the end of an entry.
+//! for each queue), and the position of the first row of some indexes ([`crate::rows::head`]). Counters and records
+//! that have changed are written once, at the end of an entry.
 //!
 //! # Invariants
 //! - Between entries, the data in memory is equal to the rows. [`Bucket::check`] verifies this; the simulator calls
 //!   it regularly.
 //! - Opening a bucket takes one read for each queue, not for each task.
 //! # Caveats
-//! - After a [`Fault`], memory and rows may differ. The replica must roll back, and open its rows again.
+//! - After a [`ReplicaFault`], memory and rows may differ. The replica must roll back, and open its rows again.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use z4_machine::ReadExt as _;
 use z4_machine::bug_log::{Quarantine, WorkScope};
 use z4_types::limits::{QUEUES_PER_SHARD_MAX, REQUEST_WINDOW_MS};
-use z4_types::{BucketId, ClusterVersion, Duration, Millis, QueueName, TaskId, Time, Token};
+use z4_types::{BucketId, ClusterVersion, DurationMs, LeaseToken, Millis, QueueName, ShardTime, TaskId};
 
 use crate::clock::{BucketTime, Elapsed};
 use crate::containment::budget::{WorkBudget, WorkKind};
@@ -44,11 +44,11 @@ use crate::settings::{Effective, Policies};
 use crate::workflow::dependencies::PendingEndings;
 use crate::workflow::results::ResultReaders;
 use crate::workflow::unique_keys::KeyWindows;
-use crate::{EndedAttempt, Fault, Read, Store};
+use crate::{EndedAttempt, ReplicaFault, RowReader, RowStore};
 
 /// How much later than possible an idle shard may delete old data. Nobody waits for that, and each log entry costs a
 /// sync.
-const EVICTION_SLACK: Duration = Duration::from_secs(60);
+const EVICTION_SLACK: DurationMs = DurationMs::from_secs(60);
 
 /// Numbers of queues, groups and schedules, which are limited for a whole shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -174,7 +174,8 @@ pub(crate) struct EntryState {
     pub(crate) is_active: bool,
     /// Whether the current log entry has a command for this bucket.
     pub(crate) has_command: bool,
-    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `containment/culprit.rs` can find the bucket.
+    /// True while [`Bucket::finish`] runs. It stays set on failure, so that `containment/culprit.rs` can find the
+    /// bucket.
     pub(crate) is_finishing: bool,
     /// The unit of work that is running. It stays set if the work fails.
     pub(crate) running: Option<WorkScope>,
@@ -199,11 +200,11 @@ impl Bucket {
     /// If storage fails, if the rows were written by a newer version, or if they contradict each other.
     pub(crate) fn open(
         id: BucketId,
-        store: &dyn Read,
-        time: Time,
+        store: &dyn RowReader,
+        time: ShardTime,
         policies: &Arc<Policies>,
         standard: &Arc<Effective>,
-    ) -> Result<Self, Fault> {
+    ) -> Result<Self, ReplicaFault> {
         let meta = match store.get(&key::meta(id))? {
             Some(value) => Meta::read(&value)?,
             None => Meta::NEW,
@@ -249,7 +250,7 @@ impl Bucket {
     }
 
     /// Reads the records of all queues.
-    fn read_queues(&mut self, store: &dyn Read) -> Result<(), Fault> {
+    fn read_queues(&mut self, store: &dyn RowReader) -> Result<(), ReplicaFault> {
         let mut records = Vec::new();
         let [from, to] = key::span(b'Q', self.id);
         store.try_scan(&from, &to, |key, value| {
@@ -259,7 +260,9 @@ impl Bucket {
 
         for (number, record) in records {
             if u32::from(number as u16) >= self.meta.next_queue {
-                return Err(Fault::corrupt(format!("queue {number} has a number that was never assigned")));
+                return Err(ReplicaFault::corrupt(format!(
+                    "queue {number} has a number that was never assigned"
+                )));
             }
             self.names.insert(record.name.as_str().into(), number);
             self.recent_bytes += record.recent.bytes;
@@ -282,7 +285,7 @@ impl Bucket {
 
     /// Sets the time of this bucket to that of the shard's last log entry.
     #[inline]
-    pub(crate) fn set_time(&self, time: Time) {
+    pub(crate) fn set_time(&self, time: ShardTime) {
         self.now.set(self.meta.time_at(time));
     }
 
@@ -297,7 +300,7 @@ impl Bucket {
     }
 
     /// Begins to apply a log entry. `buffer` is used for building rows, and [`Bucket::finish`] returns it.
-    pub(crate) fn begin(&mut self, time: Time, buffer: Vec<u8>) {
+    pub(crate) fn begin(&mut self, time: ShardTime, buffer: Vec<u8>) {
         self.entry.is_active = true;
         self.entry.has_command = false;
         self.buffer = buffer;
@@ -314,7 +317,11 @@ impl Bucket {
 
     /// Finishes applying a log entry: does a limited part of the work that is left over, and writes the records that
     /// have changed. Deletes some old data if `cleans_up` is set. Returns the buffer.
-    pub(crate) fn finish(&mut self, store: &mut dyn Store, cleans_up: bool) -> Result<Vec<u8>, Fault> {
+    pub(crate) fn finish(
+        &mut self,
+        store: &mut dyn RowStore,
+        cleans_up: bool,
+    ) -> Result<Vec<u8>, ReplicaFault> {
         self.entry.is_finishing = true;
         self.metered(store, WorkKind::Background, |bucket, store| {
             bucket.release_some_holds(store)?;
@@ -344,7 +351,11 @@ impl Bucket {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn next_due(&self, store: &dyn Read, queue: &QueueName) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn next_due(
+        &self,
+        store: &dyn RowReader,
+        queue: &QueueName,
+    ) -> Result<Option<Millis>, ReplicaFault> {
         match self.named(queue.as_str()) {
             Some((number, queue)) => {
                 let time = self.time();
@@ -357,7 +368,9 @@ impl Bucket {
                 let resumed = match queue.paused(now) {
                     Some(Paused { until: None, .. }) => return Ok(None),
                     Some(Paused { until: Some(until), .. }) => Elapsed(until.0),
-                    None if queue.is_half_open(now) && queue.served.probe != Token(0) => return Ok(None),
+                    None if queue.is_half_open(now) && queue.served.probe != LeaseToken(0) => {
+                        return Ok(None);
+                    }
                     None => Elapsed(0),
                 };
                 let free = match queue.limits.gate(queue.stats.leased, queue.served.bucket, now) {
@@ -375,12 +388,20 @@ impl Bucket {
     }
 
     /// Returns when the first waiting task of a queue is due. Limits and pauses are ignored.
-    pub(crate) fn earliest(&self, store: &dyn Read, number: u32) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn earliest(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+    ) -> Result<Option<Millis>, ReplicaFault> {
         Ok(sooner(self.earliest_ungrouped(store, number)?, self.first_grouped(store, number)?))
     }
 
     /// Returns when the first waiting task without a group is due.
-    pub(crate) fn earliest_ungrouped(&self, store: &dyn Read, number: u32) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn earliest_ungrouped(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+    ) -> Result<Option<Millis>, ReplicaFault> {
         let mut earliest = None;
         for line in self.queue(number)?.lines.iter().filter(|line| line.waiting > 0) {
             let first = locate(
@@ -411,7 +432,7 @@ impl Bucket {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn deadlines(&self, store: &dyn Read) -> Result<Deadlines, Fault> {
+    pub(crate) fn deadlines(&self, store: &dyn RowReader) -> Result<Deadlines, ReplicaFault> {
         let time = self.time();
         let recheck = self.next_recheck().map(|at| time.wall_at(at));
         let mut deadlines = Deadlines { recheck, ..Deadlines::default() };
@@ -425,7 +446,7 @@ impl Bucket {
         }
 
         if !self.quarantine.covers(WorkScope::Cleanup(self.id)) {
-            let request = self.first_request(store)?.map(|at| at + Duration(REQUEST_WINDOW_MS));
+            let request = self.first_request(store)?.map(|at| at + DurationMs(REQUEST_WINDOW_MS));
             let windows = sooner(sooner(request, self.first_key_end(store)?), self.next_forgotten_group());
             let finished = self.first_eviction(store)?.map(|(at, _)| at);
             deadlines.eviction = sooner(windows.map(|at| time.wall_at(at)), finished);
@@ -436,8 +457,8 @@ impl Bucket {
     }
 
     /// Returns when the first lease ends, in elapsed time.
-    pub(crate) fn first_lease(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
-        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), Token(token as u64));
+    pub(crate) fn first_lease(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
+        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         locate(
             &self.runnable(store, Some(&self.leases)),
             &self.leases,
@@ -448,7 +469,7 @@ impl Bucket {
     }
 
     /// Returns when the first TTL ends.
-    pub(crate) fn first_ttl(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn first_ttl(&self, store: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
         let from = |(at, id): Point| key::by_time(b'X', self.id, Millis(at), TaskId(id));
         locate(
             &self.runnable(store, Some(&self.ttls)),
@@ -472,7 +493,7 @@ impl Bucket {
     }
 
     /// Returns the number of a queue. Creates the queue if it does not exist.
-    pub(crate) fn intern(&mut self, store: &mut dyn Store, name: &str) -> Result<u32, Fault> {
+    pub(crate) fn intern(&mut self, store: &mut dyn RowStore, name: &str) -> Result<u32, ReplicaFault> {
         if let Some(&number) = self.names.get(name) {
             return Ok(number);
         }
@@ -496,7 +517,7 @@ impl Bucket {
     }
 
     /// Deletes a queue that has no tasks. Another queue can get its number.
-    pub(crate) fn forget_queue(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn forget_queue(&mut self, store: &mut dyn RowStore, number: u32) -> Result<(), ReplicaFault> {
         self.forget_groups(store, number)?;
         self.forget_stream(store, number)?;
         let Some(queue) = self.queues[number].take() else { return Ok(()) };
@@ -518,7 +539,7 @@ impl Bucket {
     /// # Errors
     /// If there is no such queue, although a row refers to it.
     #[inline]
-    pub(crate) fn queue(&self, number: u32) -> Result<&Queue, Fault> {
+    pub(crate) fn queue(&self, number: u32) -> Result<&Queue, ReplicaFault> {
         self.queues.get(number).ok_or_else(|| missing_queue(number))
     }
 
@@ -527,7 +548,7 @@ impl Bucket {
     /// # Errors
     /// If there is no such queue, although a row refers to it.
     #[inline]
-    pub(crate) fn queue_mut(&mut self, number: u32) -> Result<&mut Queue, Fault> {
+    pub(crate) fn queue_mut(&mut self, number: u32) -> Result<&mut Queue, ReplicaFault> {
         let queue = self.queues.get_mut(number).ok_or_else(|| missing_queue(number))?;
         if !queue.dirty {
             queue.dirty = true;
@@ -550,7 +571,7 @@ impl Bucket {
     ///
     /// # Errors
     /// If storage fails, or if the counts by due time contradict each other.
-    pub(crate) fn write_records(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn write_records(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let now = self.time().wall;
         for number in std::mem::take(&mut self.dirty) {
             let Some(queue) = &mut self.queues[number] else { continue };
@@ -584,6 +605,6 @@ impl Bucket {
 }
 
 #[cold]
-fn missing_queue(number: u32) -> Fault {
-    Fault::corrupt(format!("queue {number} does not exist, but a row refers to it"))
+fn missing_queue(number: u32) -> ReplicaFault {
+    ReplicaFault::corrupt(format!("queue {number} does not exist, but a row refers to it"))
 }

@@ -38,12 +38,12 @@ use crate::rows::{
 };
 use crate::settings::Policies;
 use crate::workflow::unique_keys::{Holder, read_end};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// Returns all rows of a bucket whose keys start with `letter`, which stands for the kind of row.
-fn rows(store: &dyn Read, letter: u8, bucket: BucketId) -> Result<Rows, Fault> {
+fn rows(store: &dyn RowReader, letter: u8, bucket: BucketId) -> Result<Rows, ReplicaFault> {
     let mut rows = Vec::new();
     let [from, to] = key::span(letter, bucket);
     store.scan(&from, Some(&to), &mut |key, value| {
@@ -58,9 +58,9 @@ impl Machine {
     ///
     /// # Errors
     /// A description of the first problem.
-    pub fn check(&self, store: &dyn Read) -> Result<(), String> {
+    pub fn check(&self, store: &dyn RowReader) -> Result<(), String> {
         let get = |key: &[u8]| store.get(key).map_err(|fault| fault.what);
-        let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
+        let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
         let (_, time) =
             get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value)).map_err(text)?;
         ensure!(time == self.time, "the time is {time:?} on disk and {:?} in memory", self.time);
@@ -104,7 +104,7 @@ impl Machine {
 }
 
 /// Returns the number of rows in a range of keys.
-fn count(store: &dyn Read, from: &[u8], to: &[u8]) -> Result<usize, String> {
+fn count(store: &dyn RowReader, from: &[u8], to: &[u8]) -> Result<usize, String> {
     let mut count = 0;
     let counted = store.scan(from, Some(to), &mut |_, _| {
         count += 1;
@@ -114,9 +114,9 @@ fn count(store: &dyn Read, from: &[u8], to: &[u8]) -> Result<usize, String> {
 }
 
 impl Bucket {
-    fn check(&self, store: &dyn Read) -> Result<(), String> {
+    fn check(&self, store: &dyn RowReader) -> Result<(), String> {
         let read = |letter| rows(store, letter, self.id).map_err(|fault| fault.what);
-        let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
+        let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
 
         let bodies = read(b'B')?;
         let (scheduled, leased) = (read(b'S')?, read(b'L')?);
@@ -378,7 +378,7 @@ impl Bucket {
         for (&(number, queue), (key, value)) in queues.iter().zip(records) {
             let name = &queue.name;
             ensure!(*key == key::queue(number), "queue {name} has another number on disk");
-            let record = QueueRecord::read(value).map_err(|malformed| Fault::from(malformed).what)?;
+            let record = QueueRecord::read(value).map_err(|malformed| ReplicaFault::from(malformed).what)?;
             let expected =
                 lines.range((number, 0)..=(number, u8::MAX)).map(|((_, priority), n)| (*priority, *n));
             let expected: Vec<(u8, u64)> = expected.collect();
@@ -453,8 +453,8 @@ impl Bucket {
         Ok(())
     }
 
-    fn check_settings(&self, store: &dyn Read) -> Result<(), String> {
-        let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
+    fn check_settings(&self, store: &dyn RowReader) -> Result<(), String> {
+        let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
         let mut configs: BTreeMap<_, _> =
             rows(store, b'C', self.id).map_err(|fault| fault.what)?.into_iter().collect();
         for (number, queue) in self.queues.iter() {
@@ -479,7 +479,7 @@ impl Bucket {
         Ok(())
     }
 
-    fn check_evictions(&self, store: &dyn Read) -> Result<(), String> {
+    fn check_evictions(&self, store: &dyn RowReader) -> Result<(), String> {
         let order = self.evictions.queues();
         let mut listed = 0;
         for (number, queue) in self.queues.iter() {
@@ -504,7 +504,7 @@ impl Bucket {
                 })?;
                 let over = queue.effective.retention.count.is_some_and(|count| queue.stats.finished > count);
                 let exact = first.map(|key| key::read_finished(&key).map(|(at, _)| at));
-                let exact = exact.transpose().map_err(|malformed| Fault::from(malformed).what)?;
+                let exact = exact.transpose().map_err(|malformed| ReplicaFault::from(malformed).what)?;
                 let exact = exact.map(|first| first + queue.effective.retention.age);
                 let exact = sooner(exact, queue.evicts_recent_at()).unwrap_or(Millis(0));
                 ensure!(
@@ -525,7 +525,7 @@ impl Bucket {
     /// Checks the rows of task keys that stay reserved for a while after their task has ended. `keys` has all keys
     /// without an open task.
     fn check_key_ends(&self, keys: &BTreeMap<Vec<u8>, Vec<u8>>, ends: &Rows) -> Result<(), String> {
-        let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
+        let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
         ensure!(
             keys.len() == ends.len(),
             "{} keys of ended tasks, but {} rows for the end of their window",
@@ -575,11 +575,12 @@ impl Bucket {
             requests.iter().map(|(key, value)| (&key[..], &value[..])).collect();
         for (key, _) in evictions {
             let (at, request, scope) =
-                key::read_eviction(key).map_err(|malformed| Fault::from(malformed).what)?;
+                key::read_eviction(key).map_err(|malformed| ReplicaFault::from(malformed).what)?;
             let value = requests.get(key::request(self.id, scope, request).as_slice());
             let value = value
                 .ok_or_else(|| format!("request {} from {at} has a row by age, but no answer", request.0))?;
-            let remembered = Remembered::read(value).map_err(|malformed| Fault::from(malformed).what)?;
+            let remembered =
+                Remembered::read(value).map_err(|malformed| ReplicaFault::from(malformed).what)?;
             ensure!(
                 remembered.at == at,
                 "request {} was made at {}, but its row by age has {at}",
@@ -602,9 +603,10 @@ fn check_head(
     what: &str,
     head: Head,
     first: Option<&Vec<u8>>,
-    read: impl Fn(&[u8]) -> Result<Point, crate::codec::Malformed>,
+    read: impl Fn(&[u8]) -> Result<Point, crate::codec::MalformedBytes>,
 ) -> Result<(), String> {
-    let first = first.map(|key| read(key)).transpose().map_err(|malformed| Fault::from(malformed).what)?;
+    let first =
+        first.map(|key| read(key)).transpose().map_err(|malformed| ReplicaFault::from(malformed).what)?;
     let holds = match head.first() {
         First::Nothing => first.is_none(),
         First::At(point) => first == Some(point),

@@ -7,7 +7,7 @@
 //! # Not here
 //! - Reordering waiting tasks after the wall clock was set: `clock/change.rs`.
 //! # Caveats
-//! - A shard's [`Time`] is a released API, and uses `Millis` for both clocks. So does `Paused::until`.
+//! - A shard's [`ShardTime`] is a released API, and uses `Millis` for both clocks. So does `Paused::until`.
 //!
 //! Sources: ADR-0012.
 
@@ -16,7 +16,7 @@ mod change;
 use std::fmt;
 use std::ops::{Add, Sub};
 
-use z4_types::{Duration, Millis, Time};
+use z4_types::{DurationMs, Millis, ShardTime};
 
 /// An instant on a bucket's monotonic clock, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,8 +36,8 @@ impl Elapsed {
     pub(crate) const MAX_NAMEABLE: Self = Self(Millis::MAX_NAMEABLE.0);
 
     /// Returns the time since `earlier`, or zero if that is in the future.
-    pub(crate) fn since(self, earlier: Self) -> Duration {
-        Duration(self.0.saturating_sub(earlier.0))
+    pub(crate) fn since(self, earlier: Self) -> DurationMs {
+        DurationMs(self.0.saturating_sub(earlier.0))
     }
 
     /// Returns `None` for zero, which rows store for "no instant".
@@ -62,23 +62,23 @@ impl BucketTime {
         Elapsed(self.untyped().elapsed_at(wall).0)
     }
 
-    fn untyped(self) -> Time {
-        Time { wall: self.wall, elapsed: Millis(self.elapsed.0) }
+    fn untyped(self) -> ShardTime {
+        ShardTime { wall: self.wall, elapsed: Millis(self.elapsed.0) }
     }
 }
 
-impl Add<Duration> for Elapsed {
+impl Add<DurationMs> for Elapsed {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
+    fn add(self, span: DurationMs) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 }
 
-impl Sub<Duration> for Elapsed {
+impl Sub<DurationMs> for Elapsed {
     type Output = Self;
 
-    fn sub(self, span: Duration) -> Self {
+    fn sub(self, span: DurationMs) -> Self {
         Self(self.0.saturating_sub(span.0))
     }
 }

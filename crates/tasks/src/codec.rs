@@ -28,7 +28,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use z4_compress::{Compressor, decompress};
 use z4_types::limits::{CONSUMER_NAME_BYTES_MAX, FRAME_BYTES_MAX, PROGRESS_BYTES_MAX, REASON_BYTES_MAX};
-use z4_types::{ClusterVersion, Millis, QueueName, RequestId, Time};
+use z4_types::{ClusterVersion, Millis, QueueName, RequestId, ShardTime};
 
 pub(crate) use item::{
     Item, RawKey, on_failure_byte, put_group, put_item, put_retry, read_group, read_on_failure, read_retry,
@@ -36,9 +36,11 @@ pub(crate) use item::{
 pub(crate) use raw::{List, Raw, RawCreate, RawLease, RawReport, RawSettlement, RawVerdict};
 pub(crate) use schedule::{RawSchedule, put_schedule, put_some_time, read_some_time};
 pub(crate) use stored::Stored;
-pub(crate) use z4_types::{Malformed, Reader, cut, put_len, put_long_text, put_u32, put_u64, put_u128};
+pub(crate) use z4_types::{
+    ByteReader, MalformedBytes, cut, put_len, put_long_text, put_u32, put_u64, put_u128,
+};
 
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::command::{Command, Condition, NewTask, Report, Verdict};
 use crate::workflow::link::Standings;
 use fields::put_queue;
@@ -95,22 +97,22 @@ pub fn with_condition(create: &[u8], condition: Condition) -> Bytes {
 /// Decodes the result of [`encode`], as strictly as if it were in the log. Returns `None` if it cannot be read.
 #[must_use]
 pub fn decode(encoded: &[u8]) -> Option<Command> {
-    let mut entry = EntryBuilder::new(Time::default());
+    let mut entry = EntryBuilder::new(ShardTime::default());
     entry.push_encoded(encoded);
     let (_, mut commands) = decode_entry(&entry.finish()).ok()?;
     commands.pop()
 }
 
 /// Reads the result of [`encode`].
-pub(crate) fn read_command(encoded: &[u8]) -> Result<Raw<'_>, Malformed> {
+pub(crate) fn read_command(encoded: &[u8]) -> Result<Raw<'_>, MalformedBytes> {
     Raw::read(encoded.get(size_of::<u32>()..).unwrap_or_default())
 }
 
 /// Reads the result of [`encode_create`].
-pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, Malformed> {
+pub(crate) fn read_create(encoded: &[u8]) -> Result<RawCreate<'_>, MalformedBytes> {
     match read_command(encoded)? {
         Raw::Create(create) => Ok(create),
-        _ => Err(Malformed("not a create")),
+        _ => Err(MalformedBytes("not a create")),
     }
 }
 
@@ -162,7 +164,7 @@ pub fn with_standings(create: &[u8], standings: &Standings) -> Bytes {
 ///
 /// # Errors
 /// If the bytes are not an entry, or if a newer version wrote them.
-pub fn decode_entry(entry: &[u8]) -> Result<(Time, Vec<Command>), Fault> {
+pub fn decode_entry(entry: &[u8]) -> Result<(ShardTime, Vec<Command>), ReplicaFault> {
     let entry = plain_entry(entry)?;
     let mut reader = EntryReader::read(&entry)?;
     let mut commands = Vec::new();
@@ -176,7 +178,7 @@ pub fn decode_entry(entry: &[u8]) -> Result<(Time, Vec<Command>), Fault> {
 ///
 /// # Errors
 /// If the bytes are not an entry, or if a newer version wrote them.
-pub fn entry_time(entry: &[u8]) -> Result<Time, Fault> {
+pub fn entry_time(entry: &[u8]) -> Result<ShardTime, ReplicaFault> {
     Ok(EntryReader::read(entry)?.time)
 }
 
@@ -190,7 +192,7 @@ pub struct EntryBuilder {
 impl EntryBuilder {
     /// Starts a log entry. `time` is the time at which its commands count as executed.
     #[must_use]
-    pub fn new(time: impl Into<Time>) -> Self {
+    pub fn new(time: impl Into<ShardTime>) -> Self {
         let time = time.into();
         let mut out = Vec::with_capacity(1_024);
         out.push(ClusterVersion::FIRST.number());
@@ -256,10 +258,10 @@ impl EntryCompressor {
 }
 
 /// Returns an entry as it was before it was compressed, if it was.
-pub(crate) fn plain_entry(entry: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
+pub(crate) fn plain_entry(entry: &[u8]) -> Result<Cow<'_, [u8]>, MalformedBytes> {
     match entry.split_at_checked(HEADER_BYTES) {
         Some((header, frame)) if header.ends_with(&COMPRESSED) => {
-            decompress(frame, FRAME_BYTES_MAX).map(Cow::Owned).ok_or(Malformed("compressed entry"))
+            decompress(frame, FRAME_BYTES_MAX).map(Cow::Owned).ok_or(MalformedBytes("compressed entry"))
         }
         _ => Ok(Cow::Borrowed(entry)),
     }
@@ -269,21 +271,21 @@ pub(crate) fn plain_entry(entry: &[u8]) -> Result<Cow<'_, [u8]>, Malformed> {
 #[derive(Clone)]
 pub(crate) struct EntryReader<'a> {
     /// The time of the log entry. Invariant: neither clock shows more than `Millis::MAX_NAMEABLE`.
-    pub(crate) time: Time,
+    pub(crate) time: ShardTime,
     pub(crate) version: ClusterVersion,
     left: u32,
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
 }
 
 impl<'a> EntryReader<'a> {
-    pub(crate) fn read(entry: &'a [u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(entry);
-        let version =
-            ClusterVersion::new(reader.u8("entry version")?).ok_or(Malformed("unknown entry version"))?;
+    pub(crate) fn read(entry: &'a [u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(entry);
+        let version = ClusterVersion::new(reader.u8("entry version")?)
+            .ok_or(MalformedBytes("unknown entry version"))?;
         let elapsed = Millis(reader.u64("entry time")?);
-        let time = Time::new(elapsed, reader.u64("entry wall clock")?.cast_signed());
+        let time = ShardTime::new(elapsed, reader.u64("entry wall clock")?.cast_signed());
         if time.elapsed.max(time.wall) > Millis::MAX_NAMEABLE {
-            return Err(Malformed("entry time is past the year 9999"));
+            return Err(MalformedBytes("entry time is past the year 9999"));
         }
         let left = reader.u32("command count")?;
         Ok(Self { time, version, left, reader })
@@ -295,12 +297,12 @@ impl<'a> EntryReader<'a> {
         (self.left as usize).min(self.reader.rest().len() / 5)
     }
 
-    pub(crate) fn next(&mut self) -> Result<Option<Raw<'a>>, Malformed> {
+    pub(crate) fn next(&mut self) -> Result<Option<Raw<'a>>, MalformedBytes> {
         self.next_bytes()?.map(Raw::read).transpose()
     }
 
     /// Returns the next command without decoding it.
-    pub(crate) fn next_bytes(&mut self) -> Result<Option<&'a [u8]>, Malformed> {
+    pub(crate) fn next_bytes(&mut self) -> Result<Option<&'a [u8]>, MalformedBytes> {
         if self.left == 0 {
             self.reader.end("bytes behind the last command")?;
             return Ok(None);

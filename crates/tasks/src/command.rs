@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Duration, Priority, QueueName, RequestId, TaskId, Token};
+use z4_types::{BucketId, DurationMs, LeaseToken, Priority, QueueName, RequestId, TaskId};
 
 use crate::lifecycle::lease_owner::Owner;
 use crate::settings::{Patch, Policies};
@@ -57,10 +57,10 @@ pub enum Verdict {
     /// The task has failed. It is tried again, or it is dead if it has no attempts left.
     Nack {
         /// How long to wait before the next try. `None`: as the retry policy says.
-        delay: Option<Duration>,
+        delay: Option<DurationMs>,
         /// For how long no task of the same group may be delivered. For consumers that were told to wait, for
         /// example by a server's Retry-After header.
-        slow_group: Option<Duration>,
+        slow_group: Option<DurationMs>,
         /// The error message, which is kept with the task. Cut to `REASON_BYTES_MAX` bytes.
         reason: String,
     },
@@ -72,7 +72,7 @@ pub enum Verdict {
     /// The consumer gives the task back. This is not a failure.
     Release {
         /// How long to wait before the next delivery. Zero: the task returns to its old place in the queue.
-        delay: Duration,
+        delay: DurationMs,
     },
     /// The task never reached its consumer, or that has not begun it. So the lease is undone.
     Unsent,
@@ -88,30 +88,30 @@ pub enum Verdict {
     /// The consumer is connected, but has not extended the lease. Only the leader reports this.
     Renew {
         /// How long the lease lasts from now on.
-        ttl: Duration,
+        ttl: DurationMs,
     },
     /// An outage may have kept the consumer from reporting. So neither the lease nor the time limit ends before `ttl`
     /// from now. Only the leader reports this.
     Spare {
         /// How long the lease lasts at least from now on.
-        ttl: Duration,
+        ttl: DurationMs,
     },
     /// The consumer says whether this task is the only one that runs in its process, and needs more time.
     Alone {
         /// How long the lease lasts from now on. Zero: the lease duration of the queue.
-        ttl: Duration,
+        ttl: DurationMs,
         /// If true, the task has failed if its lease ends without a report. If false, it is only interrupted.
         is_alone: bool,
     },
     /// The consumer needs more time.
     Extend {
         /// How long the lease lasts from now on. Zero: the lease duration of the queue.
-        ttl: Duration,
+        ttl: DurationMs,
     },
     /// The consumer needs more time, and reports its progress.
     ExtendWith {
         /// How long the lease lasts from now on. Zero: the lease duration of the queue.
-        ttl: Duration,
+        ttl: DurationMs,
         /// A text that is kept with the task until the next report, even if another consumer continues. Cut to
         /// `PROGRESS_BYTES_MAX` bytes.
         progress: String,
@@ -121,7 +121,7 @@ pub enum Verdict {
     /// Nobody else should get the task for a while. Unlike `Extend`, this counts as long as a late ack would.
     Withhold {
         /// How long from now on. Zero: the lease ends as if it had expired.
-        span: Duration,
+        span: DurationMs,
     },
 }
 
@@ -226,7 +226,7 @@ pub struct Settlement {
     /// The task that was leased.
     pub id: TaskId,
     /// The token of the lease, which the consumer got with the task.
-    pub token: Token,
+    pub token: LeaseToken,
     /// What became of the task.
     pub verdict: Verdict,
     /// What else the consumer says about the attempt. Needs cluster version 2, unless it is empty.
@@ -236,7 +236,7 @@ pub struct Settlement {
 impl Settlement {
     /// Creates a settlement with an empty report.
     #[must_use]
-    pub fn new(id: TaskId, token: Token, verdict: Verdict) -> Self {
+    pub fn new(id: TaskId, token: LeaseToken, verdict: Verdict) -> Self {
         Self { id, token, verdict, report: Report::default() }
     }
 }
@@ -323,7 +323,7 @@ pub enum Command {
         /// The largest sum of payload bytes. The first task is leased even if its payload is larger.
         max_bytes: u64,
         /// How long the leases last. Zero: the lease duration of the queue.
-        ttl: Duration,
+        ttl: DurationMs,
     },
     /// Reports what became of leased tasks. Each report succeeds or fails on its own.
     Settle(Vec<Settlement>),
@@ -356,7 +356,7 @@ pub enum Command {
     /// Purges exactly these tasks, in any state, if they still have their etags. Needs cluster version 2.
     PurgeIf(Vec<Target>),
     /// Gives dead tasks all their attempts again. Each becomes due after the delay that is listed with it.
-    Redrive(Vec<(Target, Duration)>),
+    Redrive(Vec<(Target, DurationMs)>),
     /// Changes a task that is waiting.
     UpdateTask(Box<UpdateTask>),
     /// Makes waiting tasks due now.

@@ -37,32 +37,32 @@ mod streams;
 pub(crate) use streams::{Stream, Streams};
 
 use z4_machine::ReadExt as _;
-use z4_types::{Duration, Millis, TaskId, TaskState};
+use z4_types::{DurationMs, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::events::event::{EventKind, Facts};
 use crate::queue::Queue;
 use crate::rows::{ClosedStream, State, StreamRow, key, write_event};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many old events are deleted at the end of each log entry, in addition to two for each event that the entry
 /// has written.
 const REMOVED_PER_ENTRY: u32 = 64;
 
 /// If old events remain after a log entry, an `Advance` command deletes more of them after this time.
-const REMOVE_AGAIN: Duration = Duration(100);
+const REMOVE_AGAIN: DurationMs = DurationMs(100);
 
 impl Bucket {
     /// Appends an event to the queue's event stream. Does nothing if the queue has no event stream.
     #[inline]
     pub(crate) fn emit<'f>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         task: TaskId,
         kind: EventKind,
         facts: impl FnOnce() -> Facts<'f>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if self.queue(queue)?.effective.events == 0 {
             return Ok(());
         }
@@ -72,11 +72,11 @@ impl Bucket {
     /// Appends the event that says how a task has ended.
     pub(crate) fn emit_end(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         phase: TaskState,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let kind = match phase {
             TaskState::Done => EventKind::Acked,
             TaskState::Cancelled => EventKind::Cancelled,
@@ -90,12 +90,12 @@ impl Bucket {
 
     fn append_event(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         task: TaskId,
         kind: EventKind,
         facts: &Facts<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.tune_events(number)?;
         let mut value = std::mem::take(&mut self.buffer);
         value.clear();
@@ -118,7 +118,7 @@ impl Bucket {
     }
 
     /// Opens, changes or closes the event stream of a queue, so that it matches the queue's settings.
-    pub(crate) fn tune_events(&mut self, number: u32) -> Result<(), Fault> {
+    pub(crate) fn tune_events(&mut self, number: u32) -> Result<(), ReplicaFault> {
         let queue = self.queue(number)?;
         let kept = queue.effective.events;
         if queue.stream.as_ref().map_or(0, |stream| stream.row.kept) == kept {
@@ -152,7 +152,7 @@ impl Bucket {
 
     /// Closes the event stream of a queue. Its events are deleted little by little. Later events go to a new
     /// stream.
-    fn close_stream(&mut self, number: u32) -> Result<(), Fault> {
+    fn close_stream(&mut self, number: u32) -> Result<(), ReplicaFault> {
         let Some(stream) = &mut self.queue_mut(number)?.stream else { return Ok(()) };
         let row = &mut stream.row;
         let (closed, remains) = (row.stream, ClosedStream { first: row.first, end: row.next });
@@ -167,7 +167,11 @@ impl Bucket {
     }
 
     /// Closes the event stream of a queue that is being deleted. Its events are deleted little by little.
-    pub(crate) fn forget_stream(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn forget_stream(
+        &mut self,
+        store: &mut dyn RowStore,
+        number: u32,
+    ) -> Result<(), ReplicaFault> {
         self.close_stream(number)?;
         let stream = self.queue_mut(number)?.stream.take();
         self.streams.told.retain(|told| *told != number);
@@ -178,7 +182,7 @@ impl Bucket {
     }
 
     /// Writes the row that describes a queue's event stream, if it has changed.
-    pub(crate) fn write_stream(&mut self, store: &mut dyn Store, number: u32) {
+    pub(crate) fn write_stream(&mut self, store: &mut dyn RowStore, number: u32) {
         let Some(Queue { stream: Some(stream), .. }) = &mut self.queues[number] else { return };
         if std::mem::take(&mut stream.changed) {
             stream.has_row = true;
@@ -187,13 +191,13 @@ impl Bucket {
     }
 
     /// Deletes some old events, at the end of a log entry.
-    pub(crate) fn remove_some_events(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn remove_some_events(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let limit = REMOVED_PER_ENTRY.saturating_add(2 * std::mem::take(&mut self.streams.written));
         self.remove_events(store, limit).map(|_| ())
     }
 
     /// Writes rows for the event streams that the current log entry has closed.
-    pub(crate) fn write_closed_streams(&mut self, store: &mut dyn Store) {
+    pub(crate) fn write_closed_streams(&mut self, store: &mut dyn RowStore) {
         self.streams.written = 0;
         for closed in std::mem::take(&mut self.streams.closed) {
             if let Some(remains) = self.streams.remains.get(&closed) {
@@ -204,14 +208,19 @@ impl Bucket {
 
     /// Deletes up to `limit` old events: those that exceed what their queue may keep, and those of closed streams.
     /// Returns how many it has deleted.
-    pub(crate) fn remove_events(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn remove_events(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: u32,
+    ) -> Result<u32, ReplicaFault> {
         let (mut left, bucket) = (u64::from(limit), self.id);
         while left > 0
             && let Some(&number) = self.streams.surplus.first()
         {
             let stream = self.queue_mut(number)?.stream.as_mut();
-            let stream = stream
-                .ok_or_else(|| Fault::corrupt("a queue without events is listed as having too many"))?;
+            let stream = stream.ok_or_else(|| {
+                ReplicaFault::corrupt("a queue without events is listed as having too many")
+            })?;
             let row = &mut stream.row;
             let end = row.first + row.surplus().min(left);
             left -= end - row.first;
@@ -269,7 +278,7 @@ impl Bucket {
     }
 
     /// Reads the event streams of all queues from their rows. Call it after the queues have been read.
-    pub(crate) fn read_streams(&mut self, store: &dyn Read) -> Result<(), Fault> {
+    pub(crate) fn read_streams(&mut self, store: &dyn RowReader) -> Result<(), ReplicaFault> {
         let mut rows = Vec::new();
         let [from, to] = key::span(b'V', self.id);
         store.try_scan(&from, &to, |key, value| {
@@ -286,7 +295,9 @@ impl Bucket {
         for (number, row) in rows {
             let queue = self.queues.get_mut(number);
             let queue = queue.ok_or_else(|| {
-                Fault::corrupt(format!("there are events for queue number {number}, which does not exist"))
+                ReplicaFault::corrupt(format!(
+                    "there are events for queue number {number}, which does not exist"
+                ))
             })?;
             queue.stream = Some(Stream::new(row, true));
             if row.surplus() > 0 {

@@ -134,14 +134,14 @@ mod tuning;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{Duration, PlantedBug};
+use z4_types::{DurationMs, PlantedBug};
 
 pub(crate) use explain::{AHEAD_COUNTED_MAX, Reason};
 pub(crate) use group::{Group, Hold};
 pub(crate) use limits::{Gate, GroupLimits, Limits, TokenBucket};
 pub(crate) use read_ahead::ReadAhead;
 
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::clock::Elapsed;
 use crate::rows::head::Point;
 use group::{Line, Tags};
@@ -164,7 +164,7 @@ const NUMBERS_MAX: u32 = 1 << 24;
 /// How long a group without tasks is remembered if it has had more than its share. If it were forgotten at once, a
 /// group that always gets its next task when the last one is done would count as new each time, and always be
 /// first.
-const DEBT_KEPT: Duration = Duration(1_000);
+const DEBT_KEPT: DurationMs = DurationMs(1_000);
 
 /// The number of a group within its queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -216,7 +216,7 @@ pub(crate) struct Groups {
     /// Invariant: contains all such groups, but may also contain others.
     needless_holds: BTreeSet<u32>,
     /// How long a task has to wait until it becomes more urgent by one priority. `None`: it never does.
-    ageing: Option<Duration>,
+    ageing: Option<DurationMs>,
     /// How far the wall clock is ahead of the time that has elapsed, in milliseconds. Due times are wall-clock
     /// time.
     ahead_ms: i64,
@@ -225,7 +225,7 @@ pub(crate) struct Groups {
 impl Groups {
     /// Creates the scheduler of a queue, without any groups yet. The wall clock is `ahead_ms` milliseconds ahead of
     /// elapsed time.
-    pub(crate) fn new(ageing: Option<Duration>, ahead_ms: i64) -> Self {
+    pub(crate) fn new(ageing: Option<DurationMs>, ahead_ms: i64) -> Self {
         let ungrouped = Group::new("", Arc::new(GroupLimits::default()));
         Self {
             slots: vec![Some(Box::new(ungrouped))],
@@ -291,7 +291,7 @@ impl Groups {
         priority: u8,
         point: Point,
         now: Elapsed,
-    ) -> Result<(Number, Option<Point>), Fault> {
+    ) -> Result<(Number, Option<Point>), ReplicaFault> {
         let Self { names, slots, .. } = self;
         let found = names.find_again(name, |number| is_named(slots, number, name)).map(Number);
         let number = found.unwrap_or_else(|| self.open(name, limits()));
@@ -304,7 +304,7 @@ impl Groups {
         name: &str,
         limits: Arc<GroupLimits>,
         now: Elapsed,
-    ) -> Result<Number, Fault> {
+    ) -> Result<Number, ReplicaFault> {
         let number = self.number(name).unwrap_or_else(|| self.open(name, limits));
         self.group_mut(number)?.leased += 1;
         self.changed(number, now);
@@ -322,7 +322,7 @@ impl Groups {
         priority: u8,
         point: Point,
         now: Elapsed,
-    ) -> Result<Option<Point>, Fault> {
+    ) -> Result<Option<Point>, ReplicaFault> {
         // This order matters: a group without tasks might lose its number.
         let head = self.insert(number, priority, point, now)?;
         self.ended(number, now)?;
@@ -333,14 +333,14 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if no task of the group is leased.
-    pub(crate) fn ended(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn ended(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
         if number == Number::UNGROUPED {
             return Ok(());
         }
         let group = self.group_mut(number)?;
         let was_full = group.limits.effective().concurrency.is_some_and(|limit| group.leased >= limit);
         group.leased = group.leased.checked_sub(1).ok_or_else(|| {
-            Fault::corrupt(format!("group {} has fewer leased tasks than leases that end", group.name))
+            ReplicaFault::corrupt(format!("group {} has fewer leased tasks than leases that end", group.name))
         })?;
         if was_full || !group.is_open() {
             self.changed(number, now);
@@ -360,9 +360,9 @@ impl Groups {
         number: Number,
         priority: u8,
         point: Point,
-        next: impl FnOnce() -> Result<Option<Point>, Fault>,
+        next: impl FnOnce() -> Result<Option<Point>, ReplicaFault>,
         now: Elapsed,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
         group.release_hold(priority, point);
         let line = group.line(priority).ok_or_else(|| no_such_task(number, point))?;
@@ -425,7 +425,12 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if `next` contradicts the number of tasks that wait in the line.
-    pub(crate) fn charge(&mut self, choice: &Choice, next: Option<Point>, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn charge(
+        &mut self,
+        choice: &Choice,
+        next: Option<Point>,
+        now: Elapsed,
+    ) -> Result<(), ReplicaFault> {
         let time = self.virtual_times.get(choice.class);
         let group = self.group_mut(choice.group)?;
         debug_assert!(group.line(choice.priority).is_some_and(|line| line.head() == choice.head));
@@ -450,7 +455,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn refund(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn refund(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
         if let Some(rate) = group.limits.limits.rate {
             group.bucket.give_back(rate);
@@ -463,7 +468,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn hold(&mut self, number: Number, hold: Hold, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn hold(&mut self, number: Number, hold: Hold, now: Elapsed) -> Result<(), ReplicaFault> {
         if !PlantedBug::FailedTaskIsOvertaken.is_on() {
             self.group_mut(number)?.hold = Some(Box::new(hold));
         }
@@ -486,10 +491,13 @@ impl Groups {
 
     // Helpers.
 
-    fn group_mut(&mut self, number: Number) -> Result<&mut Group, Fault> {
+    fn group_mut(&mut self, number: Number) -> Result<&mut Group, ReplicaFault> {
         let slot = self.slots.get_mut(number.0 as usize).and_then(Option::as_deref_mut);
         slot.ok_or_else(|| {
-            Fault::corrupt(format!("there is no group with number {}, but a task refers to it", number.0))
+            ReplicaFault::corrupt(format!(
+                "there is no group with number {}, but a task refers to it",
+                number.0
+            ))
         })
     }
 
@@ -520,7 +528,7 @@ impl Groups {
         priority: u8,
         point: Point,
         now: Elapsed,
-    ) -> Result<Option<Point>, Fault> {
+    ) -> Result<Option<Point>, ReplicaFault> {
         if number == Number::UNGROUPED {
             return Ok(None);
         }
@@ -529,7 +537,7 @@ impl Groups {
         let group = self.group_mut(number)?;
         match group.line(priority) {
             Some(line) if line.head() == point => {
-                return Err(Fault::corrupt(format!("task {:032x} is already waiting", point.1)));
+                return Err(ReplicaFault::corrupt(format!("task {:032x} is already waiting", point.1)));
             }
             Some(line) if line.head() < point => {
                 // The group does not move, because its first task is the same.
@@ -615,6 +623,9 @@ fn is_named(slots: &[Option<Box<Group>>], number: u32, name: &str) -> bool {
     slots.get(number as usize).and_then(Option::as_ref).is_some_and(|group| *group.name == *name)
 }
 
-fn no_such_task(number: Number, point: Point) -> Fault {
-    Fault::corrupt(format!("task {:032x} is not waiting in the group with number {}", point.1, number.0))
+fn no_such_task(number: Number, point: Point) -> ReplicaFault {
+    ReplicaFault::corrupt(format!(
+        "task {:032x} is not waiting in the group with number {}",
+        point.1, number.0
+    ))
 }

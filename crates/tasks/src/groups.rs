@@ -18,7 +18,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use z4_types::limits::GROUPS_PER_SHARD_MAX;
-use z4_types::{Duration, Millis, PlantedBug, TaskId};
+use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
@@ -27,7 +27,7 @@ use crate::groups::chunks::GroupLine;
 use crate::queue::{Queue, limits_of};
 use crate::rows::head::{First, Point, locate, sooner};
 use crate::rows::{Member, State, key, read_group_settings, read_unlabelled_body};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Groups without tasks are forgotten at the end of a log entry. This is the largest number for each queue that the
 /// entry has changed.
@@ -70,16 +70,16 @@ impl GroupIndex {
 
 impl Bucket {
     /// Reads the groups of all queues and their settings. The settings of the queues must have been read before.
-    pub(crate) fn read_groups(&mut self, store: &dyn Read) -> Result<(), Fault> {
+    pub(crate) fn read_groups(&mut self, store: &dyn RowReader) -> Result<(), ReplicaFault> {
         let mut fault = None;
         let [from, to] = key::span(b'I', self.id);
         store.scan(&from, Some(&to), &mut |key, value| {
             let read = || Ok((key::read_group_settings(key)?, read_group_settings(value)?));
-            match read().map_err(|malformed: crate::codec::Malformed| malformed.into()) {
+            match read().map_err(|malformed: crate::codec::MalformedBytes| malformed.into()) {
                 Ok(((number, name), settings)) => match self.queues.get_mut(number) {
                     Some(queue) => drop(queue.group_settings.insert(name.into(), settings)),
                     None => {
-                        fault = Some(Fault::corrupt(format!(
+                        fault = Some(ReplicaFault::corrupt(format!(
                             "a group has settings, but its queue {number} does not exist"
                         )))
                     }
@@ -93,7 +93,7 @@ impl Bucket {
         let mut of = 0;
         let [from, to] = key::span(b'G', self.id);
         store.scan(&from, Some(&to), &mut |key, value| {
-            let read = key::read_group(key).map_err(Fault::from).and_then(|(queue, number)| {
+            let read = key::read_group(key).map_err(ReplicaFault::from).and_then(|(queue, number)| {
                 if queue != of {
                     self.rebuild_groups(of, &std::mem::take(&mut rows))?;
                     of = queue;
@@ -109,14 +109,14 @@ impl Bucket {
     }
 
     /// Creates the groups of a queue from their rows.
-    fn rebuild_groups(&mut self, number: u32, rows: &[(Number, Vec<u8>)]) -> Result<(), Fault> {
+    fn rebuild_groups(&mut self, number: u32, rows: &[(Number, Vec<u8>)]) -> Result<(), ReplicaFault> {
         if rows.is_empty() {
             return Ok(());
         }
         let (now, ahead_ms) = (self.time().elapsed, self.time().ahead_ms());
         let queue = self.queues.get_mut(number);
-        let queue =
-            queue.ok_or_else(|| Fault::corrupt(format!("queue {number} has groups, but does not exist")))?;
+        let queue = queue
+            .ok_or_else(|| ReplicaFault::corrupt(format!("queue {number} has groups, but does not exist")))?;
         let rows = rows.iter().map(|(number, row)| (*number, &row[..]));
         let limits = |name: &str| {
             if PlantedBug::GroupLimitsForgotten.is_on() {
@@ -136,7 +136,7 @@ impl Bucket {
     }
 
     /// Writes the rows of the groups that have changed, and forgets some groups that are no longer needed.
-    pub(crate) fn write_groups(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn write_groups(&mut self, store: &mut dyn RowStore, number: u32) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let Some(Queue { groups: all @ Some(_), groups_counted, .. }) = &mut self.queues[number] else {
             return Ok(());
@@ -164,7 +164,7 @@ impl Bucket {
 
     /// Checks whether a task with this group can be created. Returns `None` if so. If the group is new and the
     /// shard has too many groups already, returns how many groups the shard has.
-    pub(crate) fn groups_full(&self, number: u32, group: &str) -> Result<Option<usize>, Fault> {
+    pub(crate) fn groups_full(&self, number: u32, group: &str) -> Result<Option<usize>, ReplicaFault> {
         let all = self.group_index.count + self.entry.elsewhere.groups;
         if all < GROUPS_PER_SHARD_MAX {
             return Ok(None);
@@ -174,18 +174,24 @@ impl Bucket {
     }
 
     /// Returns the name of the group that a task belongs to. Reads it from the body of the task.
-    pub(crate) fn group_name(&self, store: &dyn Read, id: TaskId) -> Result<String, Fault> {
-        let value =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+    pub(crate) fn group_name(&self, store: &dyn RowReader, id: TaskId) -> Result<String, ReplicaFault> {
+        let value = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
         let item = read_unlabelled_body(&value)?;
         let name = item
             .group
-            .ok_or_else(|| Fault::corrupt(format!("the body of task {id} does not name its group")))?;
+            .ok_or_else(|| ReplicaFault::corrupt(format!("the body of task {id} does not name its group")))?;
         Ok(name.to_owned())
     }
 
     /// Returns the number of the group that a task is in.
-    pub(crate) fn group_number(&self, store: &dyn Read, id: TaskId, state: &State) -> Result<Number, Fault> {
+    pub(crate) fn group_number(
+        &self,
+        store: &dyn RowReader,
+        id: TaskId,
+        state: &State,
+    ) -> Result<Number, ReplicaFault> {
         if let Member::Leased(number) = state.member {
             return Ok(number);
         }
@@ -193,7 +199,7 @@ impl Bucket {
         let groups = self.queue(state.queue)?.groups.as_ref();
         let number = groups.and_then(|groups| groups.number(&name));
         number.ok_or_else(|| {
-            Fault::corrupt(format!("task {id} is waiting in group {name}, which does not exist"))
+            ReplicaFault::corrupt(format!("task {id} is waiting in group {name}, which does not exist"))
         })
     }
 
@@ -204,7 +210,7 @@ impl Bucket {
         id: TaskId,
         state: &State,
         name: Option<&str>,
-    ) -> Result<(Number, Option<Point>), Fault> {
+    ) -> Result<(Number, Option<Point>), ReplicaFault> {
         let (now, ahead_ms) = (self.time().elapsed, self.time().ahead_ms());
         let point = (state.next_try.0, id.0);
         self.group_index.queues.insert(state.queue);
@@ -218,7 +224,7 @@ impl Bucket {
                 let (settings, of_queue) = (&queue.group_settings, &queue.group_limits);
                 groups.push(name, || limits_of(settings, of_queue, name), state.priority, point, now)?
             }
-            _ => return Err(Fault::corrupt(format!("the group of task {id} has no name"))),
+            _ => return Err(ReplicaFault::corrupt(format!("the group of task {id} has no name"))),
         };
         let opened = groups.len().saturating_sub(before);
         self.group_index.count += opened;
@@ -229,18 +235,18 @@ impl Bucket {
     /// Tells the scheduler that a task of a group is no longer waiting, although it was not leased.
     pub(crate) fn leave_group(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         group: Number,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let line = GroupLine { queue: state.queue, group, priority: state.priority };
         let point = (state.next_try.0, id.0);
         self.queue_mut(line.queue)?;
         let groups = self.queues[line.queue].as_mut().and_then(|queue| queue.groups.as_mut());
         let groups =
-            groups.ok_or_else(|| Fault::corrupt(format!("the group of task {id} does not exist")))?;
+            groups.ok_or_else(|| ReplicaFault::corrupt(format!("the group of task {id} does not exist")))?;
         let was_held = groups.get(group).is_some_and(|group| group.hold().is_some());
         let next = || self.chunks.behind(store, line, point);
         groups.remove(group, line.priority, point, next, now)?;
@@ -256,7 +262,7 @@ impl Bucket {
 
     /// Writes the changed rows of waiting tasks with groups. This is necessary at the end of a log entry, and
     /// before these rows are scanned.
-    pub(crate) fn write_lines(&mut self, store: &mut dyn Store) {
+    pub(crate) fn write_lines(&mut self, store: &mut dyn RowStore) {
         self.chunks.write(store);
         let unused_from = self.unused_from();
         self.chunks.begin(unused_from);
@@ -276,18 +282,18 @@ impl Bucket {
     }
 
     /// Tells the scheduler that a lease of a task with a group has ended, and that the task will not wait again.
-    pub(crate) fn end_group_lease(&mut self, state: &State) -> Result<(), Fault> {
+    pub(crate) fn end_group_lease(&mut self, state: &State) -> Result<(), ReplicaFault> {
         let Member::Leased(number) = state.member else { return Ok(()) };
         let now = self.time().elapsed;
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.ended(number, now),
-            None => Err(Fault::corrupt("a task is leased in a group, and its queue has none")),
+            None => Err(ReplicaFault::corrupt("a task is leased in a group, and its queue has none")),
         }
     }
 
     /// Undoes the use of rate limits by a lease, for its queue and its group, because the task did not reach a
     /// consumer.
-    pub(crate) fn refund(&mut self, state: &State) -> Result<(), Fault> {
+    pub(crate) fn refund(&mut self, state: &State) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let queue = self.queue_mut(state.queue)?;
         if let Some(rate) = queue.limits.rate {
@@ -298,19 +304,19 @@ impl Bucket {
     }
 
     /// Pauses the group of a leased task for a while, because its consumer has asked for it.
-    pub(crate) fn slow_group(&mut self, state: &State, span: Duration) -> Result<(), Fault> {
+    pub(crate) fn slow_group(&mut self, state: &State, span: DurationMs) -> Result<(), ReplicaFault> {
         let Member::Leased(number) = state.member else { return Ok(()) };
         let now = self.time().elapsed;
         let until = (now + span).min(Elapsed::MAX_NAMEABLE);
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.slow(number, until, now),
-            None => Err(Fault::corrupt("a task is leased in a group, and its queue has none")),
+            None => Err(ReplicaFault::corrupt("a task is leased in a group, and its queue has none")),
         }
     }
 
     /// Returns whether the other tasks of its group have to wait for a leased task if it fails. This is the case if
     /// the group is serial, and is not waiting for another failed task already.
-    pub(crate) fn may_hold(&self, state: &State) -> Result<bool, Fault> {
+    pub(crate) fn may_hold(&self, state: &State) -> Result<bool, ReplicaFault> {
         let Member::Leased(number) = state.member else { return Ok(false) };
         let groups = self.queue(state.queue)?.groups.as_ref();
         let group = groups.and_then(|groups| groups.get(number));
@@ -320,26 +326,28 @@ impl Bucket {
     /// Makes the other tasks of its group wait for a failed task, which is tried again at `until` (elapsed time).
     pub(crate) fn hold_group(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         id: TaskId,
         state: &State,
         until: Elapsed,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let (now, number) = (self.time().elapsed, self.group_number(store, id, state)?);
         let hold = Hold { priority: state.priority, point: (state.next_try.0, id.0), until };
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.hold(number, hold, now),
-            None => Err(Fault::corrupt(format!("a group waits for task {id}, but its queue has no groups"))),
+            None => Err(ReplicaFault::corrupt(format!(
+                "a group waits for task {id}, but its queue has no groups"
+            ))),
         }
     }
 
     /// Ends the pause that a consumer has asked for. `id` is a waiting task of the group.
     pub(crate) fn end_group_slowdown(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         id: TaskId,
         state: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if state.member == Member::None {
             return Ok(());
         }
@@ -347,7 +355,7 @@ impl Bucket {
         match &mut self.queue_mut(state.queue)?.groups {
             Some(groups) => groups.end_slowdown(number, now)?,
             None => {
-                return Err(Fault::corrupt(format!(
+                return Err(ReplicaFault::corrupt(format!(
                     "task {id} is waiting in a group, but its queue has no groups"
                 )));
             }
@@ -356,7 +364,11 @@ impl Bucket {
     }
 
     /// Returns when the first waiting task with a group is due. Limits and pauses are ignored.
-    pub(crate) fn first_grouped(&self, store: &dyn Read, number: u32) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn first_grouped(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+    ) -> Result<Option<Millis>, ReplicaFault> {
         let queue = self.queue(number)?;
         let timed = locate(
             store,
@@ -397,7 +409,7 @@ impl Bucket {
     }
 
     /// Forgets up to `limit` groups that have no tasks and need not be remembered any more.
-    pub(crate) fn forget_idle_groups(&mut self, limit: u32) -> Result<(), Fault> {
+    pub(crate) fn forget_idle_groups(&mut self, limit: u32) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let mut left = limit as usize;
         for number in self.group_index.queues.clone() {
@@ -413,7 +425,11 @@ impl Bucket {
     }
 
     /// Deletes all rows about the groups of a queue that is being deleted.
-    pub(crate) fn forget_groups(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn forget_groups(
+        &mut self,
+        store: &mut dyn RowStore,
+        number: u32,
+    ) -> Result<(), ReplicaFault> {
         let Some(queue) = &mut self.queues[number] else { return Ok(()) };
         if let Some(groups) = queue.groups.take() {
             let numbers = groups.iter().map(|(number, _)| number.0).chain([0]);
@@ -436,7 +452,7 @@ fn count_opened(queue: &mut Queue, opened: usize) {
 
 /// Deletes the row of a group, if it exists. A group that was created and forgotten within the same log entry has
 /// none.
-fn delete_row(store: &mut dyn Store, key: &[u8]) -> Result<(), Fault> {
+fn delete_row(store: &mut dyn RowStore, key: &[u8]) -> Result<(), ReplicaFault> {
     if store.get(key)?.is_some() {
         store.delete(key);
     }
@@ -445,7 +461,11 @@ fn delete_row(store: &mut dyn Store, key: &[u8]) -> Result<(), Fault> {
 
 /// Returns each priority in which tasks without a group are waiting, with the number of these tasks and the first
 /// one.
-pub(crate) fn heads(store: &dyn Read, number: u32, queue: &Queue) -> Result<Vec<(u8, u64, Point)>, Fault> {
+pub(crate) fn heads(
+    store: &dyn RowReader,
+    number: u32,
+    queue: &Queue,
+) -> Result<Vec<(u8, u64, Point)>, ReplicaFault> {
     let mut heads = Vec::new();
     for line in queue.lines.iter().filter(|line| line.waiting > 0) {
         locate::<Millis, _>(
@@ -458,7 +478,7 @@ pub(crate) fn heads(store: &dyn Read, number: u32, queue: &Queue) -> Result<Vec<
         match line.head.get().first() {
             First::At(point) => heads.push((line.priority, line.waiting, point)),
             _ => {
-                return Err(Fault::corrupt(format!(
+                return Err(ReplicaFault::corrupt(format!(
                     "queue {} has fewer waiting tasks than it counts",
                     queue.name
                 )));

@@ -19,7 +19,7 @@ mod tests;
 use std::cell::Cell;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
 use crate::rows::State;
 use crate::schedule::SlotFate;
@@ -29,22 +29,22 @@ pub(crate) use outcomes::Setback;
 pub use outcomes::{Outcomes, Share};
 
 /// No task is stuck before it has run for this long.
-const STUCK_AFTER_MIN: Duration = Duration::from_secs(15 * 60);
+const STUCK_AFTER_MIN: DurationMs = DurationMs::from_secs(15 * 60);
 /// When a task is stuck if we have seen none of its queue succeed.
-const STUCK_AFTER_UNKNOWN: Duration = Duration::from_secs(3_600);
+const STUCK_AFTER_UNKNOWN: DurationMs = DurationMs::from_secs(3_600);
 /// A task is stuck if it has run this many times as long as the longest success.
 const STUCK_FACTOR: u64 = 3;
 /// For how long a skipped run is reported.
-const SKIP_SHOWN_FOR: Duration = Duration::from_secs(3_600);
+const SKIP_SHOWN_FOR: DurationMs = DurationMs::from_secs(3_600);
 /// A schedule asks for overlapping runs to be skipped. That is a problem only if one run is in the way for this long.
-const OVERLAP_MAX: Duration = Duration::from_secs(3_600);
+const OVERLAP_MAX: DurationMs = DurationMs::from_secs(3_600);
 
 /// See the documentation of the module. All times are wall times.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     pub(crate) outcomes: Outcomes,
     /// The longest time from a delivery to its ack. `None`: we have seen no ack.
-    longest_success: Option<Duration>,
+    longest_success: Option<DurationMs>,
     /// No task that could be stuck has been running since before this time. The survey moves it on, so that it seldom
     /// has to read rows.
     pub(crate) running_since: Cell<Millis>,
@@ -136,9 +136,9 @@ impl Health {
     }
 
     /// Returns after how long a running task is stuck.
-    pub(crate) fn stuck_after(&self) -> Duration {
+    pub(crate) fn stuck_after(&self) -> DurationMs {
         match self.longest_success {
-            Some(longest) => Duration(longest.0.saturating_mul(STUCK_FACTOR)).max(STUCK_AFTER_MIN),
+            Some(longest) => DurationMs(longest.0.saturating_mul(STUCK_FACTOR)).max(STUCK_AFTER_MIN),
             None => STUCK_AFTER_UNKNOWN,
         }
     }

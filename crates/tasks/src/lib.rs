@@ -55,7 +55,7 @@
 //! use z4_tasks::command::{Command, NewTask};
 //! use z4_tasks::outcome::Outcome;
 //! use z4_tasks::{EntryBuilder, Machine, MemoryStore, Owner};
-//! use z4_types::{Duration, Millis, QueueName};
+//! use z4_types::{DurationMs, Millis, QueueName};
 //!
 //! let mail = QueueName::new("mail")?;
 //! let hello = NewTask { payload: "hello".into(), ..NewTask::default() };
@@ -69,7 +69,7 @@
 //!     in_runs: false,
 //!     max: 10,
 //!     max_bytes: 1_000_000,
-//!     ttl: Duration::from_secs(30),
+//!     ttl: DurationMs::from_secs(30),
 //! });
 //!
 //! let mut store = MemoryStore::new();
@@ -87,9 +87,11 @@
 //! - A shard has many *buckets*, and each of them has some queues with all their data: `machine.rs`, `bucket.rs`.
 //! - A bucket can move to another shard while it is in use: `transfer.rs`.
 //! - Whose fault it is if a lease ends without a report: `apply/no_report.rs`.
-//! - What is remembered of each attempt: `lifecycle/attempts.rs`. Which finished tasks stay: `lifecycle/recent.rs`, `lifecycle/retention.rs`.
+//! - What is remembered of each attempt: `lifecycle/attempts.rs`. Which finished tasks stay: `lifecycle/recent.rs`,
+//!   `lifecycle/retention.rs`.
 //! - A task can wait for others: `workflow/dependencies.rs`, and `workflow/link.rs` if they are in another bucket.
-//! - Follow-ups and dead letters get to their queues by `workflow/hand_over.rs`. Tasks can be counted together: `workflow/batch.rs`.
+//! - Follow-ups and dead letters get to their queues by `workflow/hand_over.rs`. Tasks can be counted together:
+//!   `workflow/batch.rs`.
 //! - Work that triggers a bug is left out: `containment/culprit.rs` names it, and `containment/quarantine.rs` skips it.
 //! - How much work a log entry may do: `containment/budget.rs`, `containment/meter.rs`.
 //! - The rows are listed in `docs/FORMATS.md`, "Task rows". Their code is in `rows/`.
@@ -99,7 +101,7 @@
 //!
 //! # Not here
 //! - Putting commands into entries, waking consumers and answering callers: `z4-task-shard`.
-//! - Storing rows on disk: `z4-store`. This crate only declares what it needs, as the trait [`Store`].
+//! - Storing rows on disk: `z4-store`. This crate only declares what it needs, as the trait [`RowStore`].
 
 mod apply;
 mod bucket;
@@ -180,4 +182,4 @@ pub use workflow::hand_over::{Cleanup, Offer, Receipt, RowId, Sender, Source, So
 pub use workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 pub use workflow::outgoing::outgoing;
 pub use workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
-pub use z4_machine::{Fault, MemoryStore, Read, Store, Visit};
+pub use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};

@@ -55,7 +55,7 @@ pub(crate) use status::{LeaseTerm, Status};
 use std::fmt::Display;
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
@@ -68,7 +68,7 @@ use crate::queue::decrease;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{History, Member, Run, Scheduled, State, Texts, key};
 use crate::workflow::dependencies::{Blocker, Ending, final_end};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 use index::{FoundTask, put_state};
 use notifications::Revocation;
 
@@ -90,12 +90,12 @@ impl Bucket {
     /// Stores a new task that has to wait for others.
     pub(crate) fn block(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &mut State,
         blockers: &[Blocker],
         on_failure: OnFailure,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         debug_assert!(!blockers.is_empty(), "nothing would unblock the task");
         state.status = Status::Blocked { blockers: blockers.len() as u32 };
         self.add_edges(store, id, blockers, on_failure)?;
@@ -107,15 +107,15 @@ impl Bucket {
     /// Counts down the dependencies of a blocked task. After the last one, the task is waiting.
     pub(crate) fn remove_blocker(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut state = found.state;
         let blockers = state
             .blockers()
             .checked_sub(1)
-            .ok_or_else(|| Fault::corrupt(format!("task {id} has more edges than it counts")))?;
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has more edges than it counts")))?;
         let texts = self.texts(store, id)?;
         if blockers > 0 {
             state.status = Status::Blocked { blockers };
@@ -143,11 +143,11 @@ impl Bucket {
     #[inline]
     pub(crate) fn lease_one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         candidate: &Candidate,
         until: Elapsed,
         command: &RawLease<'_>,
-    ) -> Result<State, Fault> {
+    ) -> Result<State, ReplicaFault> {
         let RawLease { consumer, owner, is_managed, .. } = *command;
         let Candidate { group, priority, place, id, row } = *candidate;
         let queue = id.queue();
@@ -174,8 +174,8 @@ impl Bucket {
             interruptions: 0,
             run: if is_managed { Run::Held } else { Run::Unmanaged },
             takes_late_ack: false,
-            time_limit: Duration(0),
-            keep: Duration(0),
+            time_limit: DurationMs(0),
+            keep: DurationMs(0),
             history: self.begin_attempt(History::default(), is_in_run),
         };
         self.unschedule(store, id, &state)?;
@@ -184,7 +184,7 @@ impl Bucket {
         if row.has_state {
             let value = store
                 .get(&key::state(id))?
-                .ok_or_else(|| Fault::corrupt(format!("task {id} lost its state row")))?;
+                .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its state row")))?;
             let (before, texts) = State::read(id, &value)?;
             state.deliver_at = before.deliver_at;
             state.deliveries = before.deliveries.saturating_add(1);
@@ -222,10 +222,10 @@ impl Bucket {
 
     /// Notes in `state` that a task waits for this duration, no matter whether the wall clock is set meanwhile.
     /// Zero: it does not wait.
-    pub(crate) fn wait_out(&self, state: &mut State, wait: Duration) {
+    pub(crate) fn wait_out(&self, state: &mut State, wait: DurationMs) {
         state.is_dated = false;
         state.retry_at = match wait {
-            Duration(0) => None,
+            DurationMs(0) => None,
             wait => Some((self.time().elapsed + wait).min(Elapsed::MAX_NAMEABLE)),
         };
     }
@@ -234,13 +234,13 @@ impl Bucket {
     /// possible date if `due` is later. `before` is the content of the task's state row, if it has one.
     pub(crate) fn wait_again(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: Option<&State>,
         state: &mut State,
         due: Millis,
         texts: Texts<'_>,
-    ) -> Result<Millis, Fault> {
+    ) -> Result<Millis, ReplicaFault> {
         let due = due.min(Millis::MAX_NAMEABLE);
         state.status = Status::WAITING;
         state.next_try = due;
@@ -253,13 +253,13 @@ impl Bucket {
     /// waits for the same duration.
     pub(crate) fn hold_up(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: Option<&State>,
         state: &mut State,
         until: Millis,
         texts: Texts<'_>,
-    ) -> Result<Millis, Fault> {
+    ) -> Result<Millis, ReplicaFault> {
         let until = until.min(Millis::MAX_NAMEABLE);
         let hold_end = self.time().elapsed_at(until);
         state.status = Status::Waiting { holds_group_until: hold_end.nonzero() };
@@ -271,12 +271,12 @@ impl Bucket {
     /// Puts a task back into its queue, and writes its state.
     fn get_in_line(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: Option<&State>,
         state: &mut State,
         texts: Texts<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.write_state(store, id, before, state, texts);
         self.schedule(store, id, &FoundTask { state: *state, has_state: true })
     }
@@ -287,11 +287,11 @@ impl Bucket {
     /// Makes an open task that is not leased dead, without an attempt.
     pub(crate) fn kill(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         reason: StoredText<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut texts = if found.has_state { self.texts(store, id)? } else { Default::default() };
         texts.last_error = reason.to_string();
 
@@ -303,12 +303,12 @@ impl Bucket {
     /// Makes a task dead that has left the index of its state. `before` is its state row, if it has one.
     pub(crate) fn die(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: Option<&State>,
         mut state: State,
         texts: Texts<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.count_in_batch(store, id, state.phase(), TaskState::Dead)?;
         let now = self.time().wall;
         state.status = Status::Dead { since: now };
@@ -330,12 +330,12 @@ impl Bucket {
     /// Stores an imported task that was dead when it was exported.
     pub(crate) fn restore_dead(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut state: State,
         since: Millis,
         texts: Texts<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         state.status = Status::Dead { since };
         let kept = self.queue(state.queue)?.effective.dead_retention;
         let until = kept.map_or(Millis::NEVER, |kept| (self.time().wall + kept).min(Millis::MAX_NAMEABLE));
@@ -347,11 +347,11 @@ impl Bucket {
     /// Gives a dead task a new set of attempts, and returns when the first one is due.
     pub(crate) fn revive(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         dead: State,
-        delay: Duration,
-    ) -> Result<Millis, Fault> {
+        delay: DurationMs,
+    ) -> Result<Millis, ReplicaFault> {
         self.count_in_batch(store, id, TaskState::Dead, TaskState::Waiting)?;
         let texts = self.texts(store, id)?;
         self.remove_from_indexes(store, id, &dead)?;
@@ -377,10 +377,10 @@ impl Bucket {
 impl Bucket {
     pub(crate) fn cancel_one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.end(store, id, found, TaskState::Cancelled, None)
     }
 
@@ -388,13 +388,13 @@ impl Bucket {
     /// if the scheduler no longer counts the task among the waiting tasks of that group.
     pub(crate) fn expire(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         group: Option<Number>,
-    ) -> Result<(), Fault> {
-        let mut found: FoundTask = self
-            .find(store, id)?
-            .ok_or_else(|| Fault::corrupt(format!("an index contains task {id}, which does not exist")))?;
+    ) -> Result<(), ReplicaFault> {
+        let mut found: FoundTask = self.find(store, id)?.ok_or_else(|| {
+            ReplicaFault::corrupt(format!("an index contains task {id}, which does not exist"))
+        })?;
         if found.state.phase().is_finished() {
             // Before its TTL, the task is being evicted because its queue has too many, which is a hard limit.
             let is_due = found.state.ttl_at <= self.time().wall;
@@ -416,25 +416,25 @@ impl Bucket {
     /// Finishes an open or dead task as done, cancelled or expired.
     pub(crate) fn end(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         outcome: TaskState,
         result: Option<&[u8]>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.end_because(store, id, found, outcome, result, None)
     }
 
     /// Like [`Bucket::end`], but stores `reason` as the task's last error.
     pub(crate) fn end_because(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         outcome: TaskState,
         result: Option<&[u8]>,
         reason: Option<&dyn Display>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let state = &found.state;
         debug_assert!(!state.phase().is_finished(), "a task finishes only once");
         self.emit_end(store, id, state, outcome)?;
@@ -466,10 +466,10 @@ impl Bucket {
     /// writes the tombstone, which can cover many tasks.
     pub(crate) fn purge_one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let state = &found.state;
         if !state.phase().is_finished() {
             self.revoke(store, id, state, Revocation::Cancelled)?;
@@ -486,11 +486,11 @@ impl Bucket {
     #[inline]
     fn end_relationships(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         from: TaskState,
         outcome: TaskState,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let ending = if outcome == TaskState::Done { Ending::Done } else { Ending::Failed };
         if from == TaskState::Dead {
             // The dependents that do not wait for a redrive were told when it died.
@@ -506,7 +506,7 @@ impl Bucket {
     }
 
     #[inline]
-    fn count_outcome(&mut self, id: TaskId, outcome: TaskState) -> Result<(), Fault> {
+    fn count_outcome(&mut self, id: TaskId, outcome: TaskState) -> Result<(), ReplicaFault> {
         let stats = &mut self.queue_mut(id.queue())?.stats;
         match outcome {
             TaskState::Done => stats.acked += 1,

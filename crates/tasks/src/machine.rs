@@ -10,7 +10,7 @@
 //! - Between two entries, the values in memory equal those in the rows. [`Machine::check`] verifies this; the
 //!   simulator calls it after entries were applied.
 //! # Caveats
-//! - After a [`Fault`], memory and rows may differ. The replica must roll back, and read its rows again.
+//! - After a [`ReplicaFault`], memory and rows may differ. The replica must roll back, and read its rows again.
 //! - A shard can have at most `QUEUES_PER_SHARD_MAX` queues.
 
 pub(crate) mod deadlines;
@@ -21,7 +21,9 @@ use std::sync::Arc;
 
 use z4_machine::ReadExt as _;
 use z4_machine::bug_log::{self, BugLog, Quarantine};
-use z4_types::{BUCKETS, BucketId, BucketSet, ClusterVersion, Duration, Millis, QueueName, TaskId, Time};
+use z4_types::{
+    BUCKETS, BucketId, BucketSet, ClusterVersion, DurationMs, Millis, QueueName, ShardTime, TaskId,
+};
 
 use crate::bucket::{Bucket, Counts};
 use crate::containment::budget::WorkKind;
@@ -36,7 +38,7 @@ use crate::schedule::DueSlot;
 use crate::settings::{Effective, Policies, Settings};
 use crate::transfer::MoveState;
 use crate::transfer::copy::Copier;
-use crate::{EndedAttempt, Fault, GroupCursor, GroupInfo, GroupPage, Read, Store};
+use crate::{EndedAttempt, GroupCursor, GroupInfo, GroupPage, ReplicaFault, RowReader, RowStore};
 
 /// At the end of a log entry, each bucket for which the entry had a command deletes some of its old data. Other
 /// buckets that the entry has used do the same, but only this many, because an `Advance` command can use all
@@ -47,7 +49,7 @@ const CLEANED_PER_ENTRY: usize = 8;
 #[derive(Debug)]
 pub struct Machine {
     /// The time of the last applied log entry. Invariant: elapsed time never decreases.
-    pub(crate) time: Time,
+    pub(crate) time: ShardTime,
     /// The formats that this shard writes: the highest version of its entries so far.
     pub(crate) version: ClusterVersion,
     /// The policies of the cluster, in the latest version that this shard has received. Invariant: equal to the row
@@ -100,7 +102,7 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails, if a newer version wrote the rows, or if the rows contradict each other.
-    pub fn open(store: &dyn Read) -> Result<Self, Fault> {
+    pub fn open(store: &dyn RowReader) -> Result<Self, ReplicaFault> {
         Self::open_some(store, &BucketSet::ALL)
     }
 
@@ -108,7 +110,7 @@ impl Machine {
     ///
     /// # Errors
     /// As [`Machine::open`].
-    pub fn open_some(store: &dyn Read, wanted: &BucketSet) -> Result<Self, Fault> {
+    pub fn open_some(store: &dyn RowReader, wanted: &BucketSet) -> Result<Self, ReplicaFault> {
         let (version, time) =
             store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
         let policies = store.get(&key::POLICIES)?;
@@ -147,7 +149,7 @@ impl Machine {
     }
 
     /// Opens one bucket from its rows, and adds it to the machine.
-    fn open_bucket(&mut self, store: &dyn Read, id: BucketId) -> Result<&mut Bucket, Fault> {
+    fn open_bucket(&mut self, store: &dyn RowReader, id: BucketId) -> Result<&mut Bucket, ReplicaFault> {
         let bucket = Bucket::open(id, store, self.time, &self.policies, &self.standard)?;
         Ok(self.add(bucket))
     }
@@ -169,12 +171,12 @@ impl Machine {
     /// retries therefore end at the same moment as they would have in the other shard.
     pub(crate) fn adopt(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: BucketId,
-        from: Time,
-        paused: Duration,
+        from: ShardTime,
+        paused: DurationMs,
         policies: &Arc<Policies>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         assert!(self.bucket(id).is_none(), "{id} was in this shard and was not released");
         let Some(value) = store.get(&key::meta(id))? else { return Ok(()) };
         let mut meta = Meta::read(&value)?;
@@ -218,7 +220,7 @@ impl Machine {
 
     /// Returns the time of the last log entry that was applied.
     #[must_use]
-    pub fn time(&self) -> Time {
+    pub fn time(&self) -> ShardTime {
         self.time
     }
 
@@ -331,11 +333,17 @@ impl Machine {
     }
 
     /// Returns how many tasks of `queue` are due at `now`, and how many will be due soon. Returns `None` if the
-    /// queue does not exist. This takes the same time however many tasks are waiting: see the module `counts/due_counts.rs`.
+    /// queue does not exist. This takes the same time however many tasks are waiting: see the module
+    /// `counts/due_counts.rs`.
     ///
     /// # Errors
     /// If storage fails.
-    pub fn due(&self, store: &dyn Read, queue: &QueueName, now: Millis) -> Result<Option<DueCounts>, Fault> {
+    pub fn due(
+        &self,
+        store: &dyn RowReader,
+        queue: &QueueName,
+        now: Millis,
+    ) -> Result<Option<DueCounts>, ReplicaFault> {
         self.of(queue).map_or(Ok(None), |bucket| bucket.due(store, queue, now))
     }
 
@@ -344,7 +352,12 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn due_at_most(&self, store: &dyn Read, queue: &QueueName, now: Millis) -> Result<u64, Fault> {
+    pub fn due_at_most(
+        &self,
+        store: &dyn RowReader,
+        queue: &QueueName,
+        now: Millis,
+    ) -> Result<u64, ReplicaFault> {
         self.of(queue).map_or(Ok(0), |bucket| bucket.due_at_most(store, queue, now))
     }
 
@@ -362,7 +375,7 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn next_due(&self, store: &dyn Read, queue: &QueueName) -> Result<Option<Millis>, Fault> {
+    pub fn next_due(&self, store: &dyn RowReader, queue: &QueueName) -> Result<Option<Millis>, ReplicaFault> {
         self.of(queue).map_or(Ok(None), |bucket| bucket.next_due(store, queue))
     }
 
@@ -372,7 +385,7 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn next_deadline(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+    pub fn next_deadline(&self, store: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
         if self.has_too_many_recent() {
             return Ok(Some(self.time.wall));
         }
@@ -385,7 +398,7 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn next_slot(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+    pub fn next_slot(&self, store: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
         Ok(self.pending.borrow_mut().look(self, store)?.next_slot().filter(|_| !self.policies.is_held))
     }
 
@@ -393,7 +406,12 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn due_slots(&self, store: &dyn Read, now: Millis, limit: usize) -> Result<Vec<DueSlot>, Fault> {
+    pub fn due_slots(
+        &self,
+        store: &dyn RowReader,
+        now: Millis,
+        limit: usize,
+    ) -> Result<Vec<DueSlot>, ReplicaFault> {
         let mut due = Vec::new();
         for id in self.pending.borrow_mut().look(self, store)?.slots_by(now) {
             let bucket = self.bucket(id).expect("a bucket with a slot is there");
@@ -439,10 +457,10 @@ impl Machine {
     /// bucket if it has never been used.
     pub(crate) fn within<T>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<T, ReplicaFault>,
+    ) -> Result<T, ReplicaFault> {
         self.visit(store, id, |bucket, store| {
             bucket.entry.has_command = true;
             bucket.metered(store, WorkKind::Command, run)
@@ -453,10 +471,10 @@ impl Machine {
     /// deleting old data.
     pub(crate) fn visit<T>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: BucketId,
-        run: impl FnOnce(&mut Bucket, &mut dyn Store) -> Result<T, Fault>,
-    ) -> Result<T, Fault> {
+        run: impl FnOnce(&mut Bucket, &mut dyn RowStore) -> Result<T, ReplicaFault>,
+    ) -> Result<T, ReplicaFault> {
         if !self.buckets[usize::from(id.number())].as_ref().is_some_and(|bucket| bucket.entry.is_active) {
             self.begin(store, id)?;
         }
@@ -469,7 +487,7 @@ impl Machine {
         Ok(done)
     }
 
-    fn begin(&mut self, store: &mut dyn Store, id: BucketId) -> Result<(), Fault> {
+    fn begin(&mut self, store: &mut dyn RowStore, id: BucketId) -> Result<(), ReplicaFault> {
         let (time, buffer) = (self.time, std::mem::take(&mut self.buffer));
         let version = self.version;
         let bucket = match &mut self.buckets[usize::from(id.number())] {
@@ -494,7 +512,7 @@ impl Machine {
 
     /// Ends the current log entry: all buckets that it has used write their changed counters to storage. The first
     /// `finished` of them have done so already.
-    pub(crate) fn finish(&mut self, store: &mut dyn Store, finished: usize) -> Result<(), Fault> {
+    pub(crate) fn finish(&mut self, store: &mut dyn RowStore, finished: usize) -> Result<(), ReplicaFault> {
         let mut others = CLEANED_PER_ENTRY;
         for at in finished..self.active.len() {
             let id = self.active[at];
@@ -532,12 +550,12 @@ impl Machine {
 ///
 /// # Errors
 /// If storage fails.
-pub fn move_state(store: &dyn Read) -> Result<MoveState, Fault> {
+pub fn move_state(store: &dyn RowReader) -> Result<MoveState, ReplicaFault> {
     store.get(&key::MOVE)?.map_or(Ok(MoveState::default()), |value| MoveState::decode(&value))
 }
 
 /// Returns the buckets that have any rows in this store.
-pub(crate) fn known(store: &dyn Read) -> Result<Vec<BucketId>, Fault> {
+pub(crate) fn known(store: &dyn RowReader) -> Result<Vec<BucketId>, ReplicaFault> {
     let mut known = Vec::new();
     store.try_scan(b"m", b"n", |key, _| {
         known.push(key::read_bucket(key)?);
@@ -588,12 +606,13 @@ mod tests {
             in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
-            ttl: Duration(0),
+            ttl: DurationMs(0),
         };
         let fail = |machine: &mut Machine, store: &mut MemoryStore, slow_group| {
             let Outcome::Leased(leased) = run(machine, store, lease.clone()) else { unreachable!("a lease") };
             let Pick { id, token, .. } = leased.picks[0];
-            let verdict = Verdict::Nack { delay: Some(Duration(60_000)), slow_group, reason: String::new() };
+            let verdict =
+                Verdict::Nack { delay: Some(DurationMs(60_000)), slow_group, reason: String::new() };
             run(machine, store, Command::Settle(vec![Settlement::new(id, token, verdict)]));
             let _ = machine.take_touched();
             id
@@ -601,7 +620,7 @@ mod tests {
         let failed = fail(&mut machine, &mut store, None);
         run(&mut machine, &mut store, Command::Cancel(vec![failed]));
         assert_eq!(machine.take_touched().count(), 1, "the second may go");
-        let failed = fail(&mut machine, &mut store, Some(Duration(60_000)));
+        let failed = fail(&mut machine, &mut store, Some(DurationMs(60_000)));
         run(&mut machine, &mut store, Command::RunNow(vec![Target::id(failed, None)]));
         assert_eq!(machine.take_touched().count(), 1, "the rest of the group is over");
     }

@@ -1,7 +1,7 @@
 //! Outcomes: the answers of the state machine to commands. They are the same on every replica.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Token};
+use z4_types::{BucketId, DurationMs, LeaseToken, Millis, QueueName, TaskId};
 
 use crate::command::PurgeCursor;
 use crate::settings::GroupSettings;
@@ -185,7 +185,7 @@ pub struct Pick {
     /// The id of the task.
     pub id: TaskId,
     /// The token of the lease. The consumer needs it to settle the task.
-    pub token: Token,
+    pub token: LeaseToken,
     /// The delivery time that the creator of the task asked for.
     pub deliver_at: Millis,
     /// When the task was due. This is later than `deliver_at` if the task is being retried.
@@ -205,7 +205,7 @@ pub struct Pick {
     /// Whether its TTL leaves no time to wait for a chance to run alone.
     pub expires_soon: bool,
     /// How long the attempt may take, also if that time has not started yet.
-    pub time_limit: Option<Duration>,
+    pub time_limit: Option<DurationMs>,
 }
 
 /// What a settlement has done.
@@ -529,7 +529,7 @@ pub enum Refusal {
         /// The task that was leased.
         id: TaskId,
         /// The token that the caller sent.
-        token: Token,
+        token: LeaseToken,
     },
     /// The follow-ups of an ack cannot be accepted for this reason, so its attempt has failed.
     #[error("{0}")]

@@ -14,9 +14,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_types::{Millis, QueueName, Token};
+use z4_types::{LeaseToken, Millis, QueueName};
 
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::clock::Elapsed;
 use crate::counts::due_counts::Steps;
 use crate::counts::prompt::Prompt;
@@ -188,7 +188,7 @@ impl Queue {
     }
 
     /// Counts that a task with a group begins to wait (`waits` is true) or stops waiting.
-    pub(crate) fn count_grouped(&mut self, priority: u8, waits: bool) -> Result<(), Fault> {
+    pub(crate) fn count_grouped(&mut self, priority: u8, waits: bool) -> Result<(), ReplicaFault> {
         match self.grouped.binary_search_by_key(&priority, |line| line.0) {
             Ok(at) if waits => self.grouped[at].1 += 1,
             Ok(at) => {
@@ -198,7 +198,7 @@ impl Queue {
                 }
             }
             Err(at) if waits => self.grouped.insert(at, (priority, 1)),
-            Err(_) => return Err(Fault::corrupt("more tasks in groups than the queue record counts")),
+            Err(_) => return Err(ReplicaFault::corrupt("more tasks in groups than the queue record counts")),
         }
         Ok(())
     }
@@ -216,14 +216,14 @@ impl Queue {
         }
         let mut room = self.limits.room(self.stats.leased, self.served.bucket, now);
         if self.is_half_open(now) {
-            room = room.min(u64::from(self.served.probe == Token(0)));
+            room = room.min(u64::from(self.served.probe == LeaseToken(0)));
         }
         u32::try_from(room).unwrap_or(u32::MAX)
     }
 
     /// Counts newly leased tasks against the rate limit of the queue. If this is the single delivery with which the
     /// circuit breaker tests a paused queue, remembers its lease `token`.
-    pub(crate) fn took(&mut self, tasks: u64, token: Token, now: Elapsed) {
+    pub(crate) fn took(&mut self, tasks: u64, token: LeaseToken, now: Elapsed) {
         if self.is_half_open(now) {
             self.served.probe = token;
         }
@@ -261,9 +261,9 @@ pub(crate) fn limits_of(
 
 /// Subtracts one from a counter. Returns an error that stops the replica if the counter is zero already, because
 /// then the stored data is inconsistent.
-pub(crate) fn decrease(gauge: &mut u64, what: &str) -> Result<(), Fault> {
+pub(crate) fn decrease(gauge: &mut u64, what: &str) -> Result<(), ReplicaFault> {
     *gauge = gauge
         .checked_sub(1)
-        .ok_or_else(|| Fault::corrupt(format!("more {what} rows than the queue record counts")))?;
+        .ok_or_else(|| ReplicaFault::corrupt(format!("more {what} rows than the queue record counts")))?;
     Ok(())
 }

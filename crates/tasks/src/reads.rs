@@ -1,6 +1,6 @@
 //! Reading tasks and queues from their rows.
 //!
-//! These functions work on any [`Read`]: on the current rows after an entry was applied, or on a frozen view while
+//! These functions work on any [`RowReader`]: on the current rows after an entry was applied, or on a frozen view while
 //! writes go on. Most of them do not need the [`Bucket`](crate::Bucket), so they can run on any thread.
 //!
 //! # Caveats
@@ -52,7 +52,7 @@ use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use z4_machine::ReadExt as _;
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, MAX_ATTEMPTS_DEFAULT};
-use z4_types::{BucketId, BucketSet, Millis, Priority, QueueName, TaskId, TaskState, Token};
+use z4_types::{BucketId, BucketSet, LeaseToken, Millis, Priority, QueueName, TaskId, TaskState};
 
 use crate::clock::BucketTime;
 use crate::command::{OnFailure, Retry};
@@ -62,7 +62,7 @@ use crate::lifecycle::retention::read_result;
 use crate::outcome::Pick;
 use crate::rows::{self, Meta, QueueRecord, State, Texts, key, read_body};
 use crate::workflow::unique_keys::holder;
-use crate::{Cause, Fault, LatestAttempt, Read};
+use crate::{Cause, LatestAttempt, ReplicaFault, RowReader};
 
 /// What a consumer gets with a leased task, in addition to the fields of [`Pick`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,7 +114,7 @@ pub struct LeaseInfo {
     /// When the lease ends, in wall-clock time.
     pub until: Millis,
     /// The token that the consumer needs to settle the task.
-    pub token: Token,
+    pub token: LeaseToken,
     /// The name of the consumer that has the lease.
     pub consumer: String,
 }
@@ -155,9 +155,9 @@ pub struct TaskInfo {
     /// How often in a row a lease of the task has ended without a report.
     pub interruptions: u8,
     /// The task's own limit for one attempt.
-    pub time_limit: Option<z4_types::Duration>,
+    pub time_limit: Option<z4_types::DurationMs>,
     /// How long the task itself asks to be kept after its end.
-    pub keep: Option<z4_types::Duration>,
+    pub keep: Option<z4_types::DurationMs>,
     /// The back-off between attempts.
     pub retry: Retry,
     /// When the task expires. `None`, if it has no TTL, is dead or has ended.
@@ -217,7 +217,7 @@ pub struct QueueInfo {
 ///
 /// # Errors
 /// If storage fails.
-pub fn hydrate(store: &dyn Read, picks: &[Pick]) -> Result<Vec<Option<Body>>, Fault> {
+pub fn hydrate(store: &dyn RowReader, picks: &[Pick]) -> Result<Vec<Option<Body>>, ReplicaFault> {
     let mut order: Vec<usize> = (0..picks.len()).collect();
     order.sort_unstable_by_key(|&pick| key::order(&picks[pick].id));
     let keys: Vec<[u8; 17]> = order.iter().map(|&pick| key::body(picks[pick].id)).collect();
@@ -248,13 +248,13 @@ pub fn hydrate(store: &dyn Read, picks: &[Pick]) -> Result<Vec<Option<Body>>, Fa
 ///
 /// # Errors
 /// If storage fails.
-pub fn get(store: &dyn Read, id: TaskId) -> Result<Option<TaskInfo>, Fault> {
+pub fn get(store: &dyn RowReader, id: TaskId) -> Result<Option<TaskInfo>, ReplicaFault> {
     let Some(body) = store.get(&key::body(id))? else {
         return Ok(None);
     };
     let record = store
         .get(&key::queue(id.queue()))?
-        .ok_or_else(|| Fault::corrupt(format!("the queue of task {id} has no record")))?;
+        .ok_or_else(|| ReplicaFault::corrupt(format!("the queue of task {id} has no record")))?;
     let name = QueueRecord::read(&record)?.name;
     let state = state_row(store, id)?;
     describe(id, &name, &body, state.as_deref(), time_and_floor(store, id.bucket())?).map(Some)
@@ -265,7 +265,7 @@ pub fn get(store: &dyn Read, id: TaskId) -> Result<Option<TaskInfo>, Fault> {
 ///
 /// # Errors
 /// If storage fails.
-pub fn by_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Option<TaskInfo>, Fault> {
+pub fn by_key(store: &dyn RowReader, queue: &QueueName, key: &str) -> Result<Option<TaskInfo>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else {
         return Ok(None);
     };
@@ -275,11 +275,16 @@ pub fn by_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Option<T
     }
 }
 
-/// Returns the open tasks that have this key: the one that holds it, and the one that waits behind that (see `workflow/unique_keys.rs`).
+/// Returns the open tasks that have this key: the one that holds it, and the one that waits behind that (see
+/// `workflow/unique_keys.rs`).
 ///
 /// # Errors
 /// If storage fails.
-pub fn open_with_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<Vec<TaskInfo>, Fault> {
+pub fn open_with_key(
+    store: &dyn RowReader,
+    queue: &QueueName,
+    key: &str,
+) -> Result<Vec<TaskInfo>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
     let holder = holder(store, number, key)?.filter(|holder| holder.is_open());
     let ids = holder.into_iter().flat_map(|holder| [Some(holder.id), holder.next]).flatten();
@@ -290,7 +295,7 @@ pub fn open_with_key(store: &dyn Read, queue: &QueueName, key: &str) -> Result<V
 ///
 /// # Errors
 /// If storage fails.
-pub fn result(store: &dyn Read, id: TaskId) -> Result<Option<Bytes>, Fault> {
+pub fn result(store: &dyn RowReader, id: TaskId) -> Result<Option<Bytes>, ReplicaFault> {
     let Some(value) = store.get(&key::result(id))? else {
         return Ok(None);
     };
@@ -301,7 +306,7 @@ pub fn result(store: &dyn Read, id: TaskId) -> Result<Option<Bytes>, Fault> {
 ///
 /// # Errors
 /// If storage fails.
-pub fn queue(store: &dyn Read, name: &QueueName) -> Result<Option<QueueInfo>, Fault> {
+pub fn queue(store: &dyn RowReader, name: &QueueName) -> Result<Option<QueueInfo>, ReplicaFault> {
     let Some(number) = queue_number(store, name)? else {
         return Ok(None);
     };
@@ -312,7 +317,11 @@ pub fn queue(store: &dyn Read, name: &QueueName) -> Result<Option<QueueInfo>, Fa
 ///
 /// # Errors
 /// If storage fails.
-pub fn queues(store: &dyn Read, after: Option<&QueueName>, limit: usize) -> Result<Vec<QueueInfo>, Fault> {
+pub fn queues(
+    store: &dyn RowReader,
+    after: Option<&QueueName>,
+    limit: usize,
+) -> Result<Vec<QueueInfo>, ReplicaFault> {
     queues_in(
         store,
         &BucketSet::ALL.without(&crate::machine::move_state(store)?.closed),
@@ -327,12 +336,12 @@ pub fn queues(store: &dyn Read, after: Option<&QueueName>, limit: usize) -> Resu
 /// # Errors
 /// If storage fails.
 pub fn queues_in(
-    store: &dyn Read,
+    store: &dyn RowReader,
     buckets: &BucketSet,
     wanted: &dyn Fn(&str) -> bool,
     after: Option<&QueueName>,
     limit: usize,
-) -> Result<Vec<QueueInfo>, Fault> {
+) -> Result<Vec<QueueInfo>, ReplicaFault> {
     // Names are sorted within each bucket. We go through all buckets and keep the first `limit` names. In each
     // bucket we stop at the first name that is after all of these.
     let mut first: BTreeMap<String, u32> = BTreeMap::new();
@@ -370,12 +379,12 @@ pub fn queues_in(
 /// # Errors
 /// If storage fails.
 pub fn queues_from(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     from: &str,
     wanted: &dyn Fn(&str) -> bool,
     limit: usize,
-) -> Result<Vec<QueueInfo>, Fault> {
+) -> Result<Vec<QueueInfo>, ReplicaFault> {
     let mut numbers = Vec::new();
     store.try_scan(&key::name_from(bucket, from), &key::span(b'N', bucket)[1], |key, value| {
         if wanted(key::read_name(key)?) {
@@ -387,7 +396,7 @@ pub fn queues_from(
 }
 
 /// Returns the first bucket after `bucket` that has queues.
-fn next_bucket(store: &dyn Read, bucket: BucketId) -> Result<Option<BucketId>, Fault> {
+fn next_bucket(store: &dyn RowReader, bucket: BucketId) -> Result<Option<BucketId>, ReplicaFault> {
     let mut next = None;
     store.scan(&key::span(b'N', bucket)[1], Some(b"O"), &mut |key, _| {
         next = Some(key::read_bucket(key));
@@ -396,15 +405,15 @@ fn next_bucket(store: &dyn Read, bucket: BucketId) -> Result<Option<BucketId>, F
     Ok(next.transpose()?)
 }
 
-pub(crate) fn queue_number(store: &dyn Read, name: &QueueName) -> Result<Option<u32>, Fault> {
+pub(crate) fn queue_number(store: &dyn RowReader, name: &QueueName) -> Result<Option<u32>, ReplicaFault> {
     let value = store.get(&key::name(name))?;
     Ok(value.map(|value| rows::read_queue_id(&value)).transpose()?)
 }
 
-fn queue_record(store: &dyn Read, number: u32) -> Result<QueueInfo, Fault> {
+fn queue_record(store: &dyn RowReader, number: u32) -> Result<QueueInfo, ReplicaFault> {
     let value = store
         .get(&key::queue(number))?
-        .ok_or_else(|| Fault::corrupt(format!("queue {number} has no record")))?;
+        .ok_or_else(|| ReplicaFault::corrupt(format!("queue {number} has no record")))?;
     let QueueRecord { name, stats, lines, grouped, .. } = QueueRecord::read(&value)?;
     let mut waiting: BTreeMap<Priority, u64> = BTreeMap::new();
     for (priority, tasks) in lines.into_iter().chain(grouped) {
@@ -415,12 +424,12 @@ fn queue_record(store: &dyn Read, number: u32) -> Result<QueueInfo, Fault> {
 
 /// Returns the time of the last applied log entry. Buckets can differ in how they count elapsed time, so it is
 /// converted for this bucket.
-fn time(store: &dyn Read, bucket: BucketId) -> Result<BucketTime, Fault> {
+fn time(store: &dyn RowReader, bucket: BucketId) -> Result<BucketTime, ReplicaFault> {
     Ok(time_and_floor(store, bucket)?.0)
 }
 
 /// Also returns the number from which the etags of the bucket's tasks count.
-fn time_and_floor(store: &dyn Read, bucket: BucketId) -> Result<(BucketTime, u64), Fault> {
+fn time_and_floor(store: &dyn RowReader, bucket: BucketId) -> Result<(BucketTime, u64), ReplicaFault> {
     let (_, time) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| rows::read_time(&value))?;
     let meta = store.get(&key::meta(bucket))?.map_or(Ok(Meta::NEW), |value| Meta::read(&value))?;
     Ok((meta.time_at(time), meta.floor))
@@ -433,7 +442,7 @@ fn describe(
     body: &[u8],
     state: Option<&[u8]>,
     (time, floor): (BucketTime, u64),
-) -> Result<TaskInfo, Fault> {
+) -> Result<TaskInfo, ReplicaFault> {
     let item = read_body(body)?;
     let (state, texts) = match state {
         Some(value) => State::read(id, value)?,

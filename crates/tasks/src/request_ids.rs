@@ -16,14 +16,14 @@ use std::cell::Cell;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, PlantedBug, RequestId, TaskId};
+use z4_types::{DurationMs, PlantedBug, RequestId, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
 use crate::rows::head::{Head, Point, locate};
 use crate::rows::key::{self, Scope};
 use crate::rows::{Remembered, write_list, write_run};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many old answers to requests are deleted at the end of each log entry, in addition to two for each answer
 /// that the entry has stored.
@@ -70,15 +70,15 @@ impl Bucket {
     /// Looks up a request id, to find out whether the request is a repeated one.
     pub(crate) fn recall(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         scope: Scope,
         request: RequestId,
-    ) -> Result<EarlierRequest, Fault> {
+    ) -> Result<EarlierRequest, ReplicaFault> {
         let Some(value) = store.get(&key::request(self.id, scope, request))? else {
             return Ok(EarlierRequest::Unknown);
         };
         let remembered = Remembered::read(&value)?;
-        let stale = remembered.at + Duration(REQUEST_WINDOW_MS) <= self.time().elapsed;
+        let stale = remembered.at + DurationMs(REQUEST_WINDOW_MS) <= self.time().elapsed;
         let stale =
             stale || PlantedBug::DedupLostAtRestart.is_on() && remembered.at <= self.request_ids.opened_at;
         Ok(if stale { EarlierRequest::TooOld(remembered.at) } else { EarlierRequest::Answered(remembered) })
@@ -88,7 +88,7 @@ impl Bucket {
     /// consecutive, because then they need less space.
     pub(crate) fn remember(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         scope: Scope,
         request: RequestId,
         stale: Option<Elapsed>,
@@ -117,14 +117,14 @@ impl Bucket {
     }
 
     /// Deletes some stored answers to requests that are too old to be needed, at the end of a log entry.
-    pub(crate) fn evict_some(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn evict_some(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.request_ids.stored_in_entry);
         self.evict(store, limit).map(|_| ())
     }
 
     /// Deletes up to `limit` answers to requests that are older than the deduplication window. Returns how many it
     /// has deleted.
-    pub(crate) fn evict(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn evict(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
         let mut evicted = 0;
         while evicted < limit && self.evictable(store)? {
             // This can take several rounds, because a scan finds the rows before they are deleted.
@@ -143,20 +143,20 @@ impl Bucket {
     }
 
     /// Returns whether there is an answer to a request that is older than the deduplication window.
-    pub(crate) fn evictable(&self, store: &dyn Store) -> Result<bool, Fault> {
+    pub(crate) fn evictable(&self, store: &dyn RowStore) -> Result<bool, ReplicaFault> {
         Ok(self
             .first_request(store)?
-            .is_some_and(|at| at + Duration(REQUEST_WINDOW_MS) <= self.time().elapsed))
+            .is_some_and(|at| at + DurationMs(REQUEST_WINDOW_MS) <= self.time().elapsed))
     }
 
     fn collect_requests(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         limit: u32,
-    ) -> Result<Vec<(Elapsed, RequestId, Scope)>, Fault> {
+    ) -> Result<Vec<(Elapsed, RequestId, Scope)>, ReplicaFault> {
         let (at, request) = self.request_ids.head.get().low();
         let from = key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
-        let last = self.time().elapsed - Duration(REQUEST_WINDOW_MS);
+        let last = self.time().elapsed - DurationMs(REQUEST_WINDOW_MS);
         let mut found = Vec::new();
         store.try_scan(&from, &key::span(b'E', self.id)[1], |key, _| {
             let row @ (at, ..) = key::read_eviction(key)?;
@@ -169,7 +169,7 @@ impl Bucket {
 
     pub(crate) fn forget_eviction(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         at: Elapsed,
         request: RequestId,
         scope: Scope,
@@ -179,7 +179,7 @@ impl Bucket {
     }
 
     /// Returns when the oldest remembered request was made, in elapsed time.
-    pub(crate) fn first_request(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
+    pub(crate) fn first_request(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
         let from =
             |(at, request): Point| key::eviction(self.id, Elapsed(at), RequestId(request), Scope::Batch);
         locate(store, &self.request_ids.head, from, &key::span(b'E', self.id)[1], |key| {

@@ -24,13 +24,13 @@ mod tasks;
 mod traces;
 
 use z4_machine::DamagedRows;
-use z4_types::{BucketId, BucketSet, ClusterVersion, Losses, Millis, Time};
+use z4_types::{BucketId, BucketSet, ClusterVersion, Millis, SalvageLosses, ShardTime};
 
 use crate::bucket::Bucket;
 use crate::counts::due_counts::STEP_MS;
 use crate::rows::{Meta, QueueRecord, Remembered, key, read_time, write_policies, write_time};
 use crate::transfer::{Attempt, MoveState, Phase};
-use crate::{Fault, Machine, Policies, move_state};
+use crate::{Machine, Policies, ReplicaFault, move_state};
 use traces::Traces;
 pub use traces::lost_tasks;
 
@@ -46,7 +46,7 @@ pub struct Surroundings {
     pub buckets: BucketSet,
     /// The number of the last move. None while one is under way.
     pub last_move: Option<u64>,
-    /// A number above all tokens and etags so far: [`z4_types::Renewal::floor`].
+    /// A number above all tokens and etags so far: [`z4_types::CounterFloor::floor`].
     pub floor: u64,
 }
 
@@ -54,19 +54,22 @@ pub struct Surroundings {
 ///
 /// # Errors
 /// If storage fails, or if the damage concerns a move of buckets that is under way.
-pub fn salvage(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Result<Losses, Fault> {
+pub fn salvage(
+    rows: &mut dyn DamagedRows,
+    surroundings: &Surroundings,
+) -> Result<SalvageLosses, ReplicaFault> {
     mend_shard_rows(rows, surroundings)?;
     let shard = Machine::open_some(rows, &BucketSet::NONE)?;
     let moves = &shard.transfer;
     let are_in_transit = matches!(moves.phase, Phase::Frozen(..) | Phase::Released(_) | Phase::Receiving(..));
 
-    let mut losses = Losses::default();
+    let mut losses = SalvageLosses::default();
     for id in BucketSet::ALL.iter() {
         if !has_gap(rows, id, key::LETTERS) {
             continue;
         }
         if are_in_transit && moves.buckets.contains(id) {
-            return Err(Fault::corrupt("the damaged rows are being moved between two shards"));
+            return Err(ReplicaFault::corrupt("the damaged rows are being moved between two shards"));
         }
         if !moves.closed.contains(id) && has_rows(rows, id)? {
             rebuild(rows, &shard, id, surroundings.floor, &mut losses)?;
@@ -109,7 +112,7 @@ pub fn salvage(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Resul
 }
 
 /// Mends the three rows that belong to no bucket.
-fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Result<(), Fault> {
+fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> Result<(), ReplicaFault> {
     if rows.is_doubtful(&key::POLICIES) {
         let mut value = Vec::new();
         write_policies(&surroundings.policies, &mut value);
@@ -119,7 +122,7 @@ fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> R
     if rows.is_doubtful(&key::MOVE) {
         let number = surroundings
             .last_move
-            .ok_or_else(|| Fault::corrupt("buckets are moving, and the state of the move is lost"))?;
+            .ok_or_else(|| ReplicaFault::corrupt("buckets are moving, and the state of the move is lost"))?;
         let closed = BucketSet::ALL.without(&surroundings.buckets);
         let attempt = Attempt { number, count: 0 }.max(move_state(rows)?.attempt);
         rows.put(&key::MOVE, &MoveState { closed, attempt, ..MoveState::default() }.encode());
@@ -132,12 +135,12 @@ fn mend_shard_rows(rows: &mut dyn DamagedRows, surroundings: &Surroundings) -> R
         rows.each(b"P", &mut |rows, row, value| {
             let ahead_ms = read_meta(rows, key::read_bucket(row)?)?.ahead_ms;
             let elapsed = Millis(Remembered::read(value)?.at.0.saturating_add_signed(-ahead_ms));
-            time = Time::new(time.elapsed.max(elapsed), time.ahead_ms());
+            time = ShardTime::new(time.elapsed.max(elapsed), time.ahead_ms());
             Ok(())
         })?;
         rows.each(b"Q", &mut |_, _, value| {
             let wall = Millis(QueueRecord::read(value)?.counted.step * STEP_MS);
-            time = Time::new(time.elapsed.max(time.elapsed_at(wall)), time.ahead_ms());
+            time = ShardTime::new(time.elapsed.max(time.elapsed_at(wall)), time.ahead_ms());
             Ok(())
         })?;
         rows.put(&key::TIME, &write_time(version, time));
@@ -150,8 +153,8 @@ fn rebuild(
     shard: &Machine,
     id: BucketId,
     floor: u64,
-    losses: &mut Losses,
-) -> Result<(), Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<(), ReplicaFault> {
     let traces = Traces::read(rows, id)?;
     for letter in DERIVED {
         rows.clear(&prefix(*letter, id))?;
@@ -189,7 +192,7 @@ fn has_gap(rows: &dyn DamagedRows, id: BucketId, letters: &[u8]) -> bool {
     letters.iter().any(|letter| rows.has_gap_in(&prefix(*letter, id)))
 }
 
-fn has_rows(rows: &dyn DamagedRows, id: BucketId) -> Result<bool, Fault> {
+fn has_rows(rows: &dyn DamagedRows, id: BucketId) -> Result<bool, ReplicaFault> {
     for [from, to] in key::ranges(id) {
         if first_key(rows, &from, &to)?.is_some() {
             return Ok(true);
@@ -198,7 +201,7 @@ fn has_rows(rows: &dyn DamagedRows, id: BucketId) -> Result<bool, Fault> {
     Ok(false)
 }
 
-fn first_key(rows: &dyn DamagedRows, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+fn first_key(rows: &dyn DamagedRows, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, ReplicaFault> {
     let mut first = None;
     rows.scan(from, Some(to), &mut |row, _| {
         first = Some(row.to_vec());
@@ -207,6 +210,6 @@ fn first_key(rows: &dyn DamagedRows, from: &[u8], to: &[u8]) -> Result<Option<Ve
     Ok(first)
 }
 
-fn read_meta(rows: &dyn DamagedRows, id: BucketId) -> Result<Meta, Fault> {
+fn read_meta(rows: &dyn DamagedRows, id: BucketId) -> Result<Meta, ReplicaFault> {
     Ok(rows.get(&key::meta(id))?.map_or(Ok(Meta::NEW), |value| Meta::read(&value))?)
 }

@@ -20,7 +20,7 @@ pub(crate) mod slots;
 use serde::{Deserialize, Serialize};
 use z4_types::labels::SET;
 use z4_types::limits::CATCH_UP_MS_DEFAULT;
-use z4_types::{Duration, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
+use z4_types::{DurationMs, Millis, QueueName, TaskId, set_task_type, take_task_type, task_type};
 
 use crate::command::NewTask;
 use crate::queue::paused::Paused;
@@ -60,9 +60,9 @@ pub struct Schedule {
     pub overlap: Overlap,
     /// How late a task may be created, for example after an outage. Tasks that would be created even later are
     /// skipped.
-    pub catch_up: Duration,
+    pub catch_up: DurationMs,
     /// The largest random delay of a task, so that not all schedules run at the same moment.
-    pub jitter: Duration,
+    pub jitter: DurationMs,
     /// The task to create each time. It cannot have a due time or a request id.
     pub template: NewTask,
 }
@@ -206,9 +206,9 @@ pub struct DueSlot {
     /// The schedule creates no tasks after this time.
     pub end: Option<Millis>,
     /// How late a task may be created. Tasks that would be created even later are skipped.
-    pub catch_up: Duration,
+    pub catch_up: DurationMs,
     /// The largest random delay of a task.
-    pub jitter: Duration,
+    pub jitter: DurationMs,
     /// The size in bytes of the task to create. The leader uses it to keep log entries small.
     pub template_bytes: usize,
 }
@@ -269,9 +269,9 @@ pub struct SchedulePatch {
     /// What happens when a task should be created, but the last one has not finished.
     pub overlap: Option<Overlap>,
     /// How late a task may be created. Tasks that would be created even later are skipped.
-    pub catch_up: Option<Duration>,
+    pub catch_up: Option<DurationMs>,
     /// The largest random delay of a task.
-    pub jitter: Option<Duration>,
+    pub jitter: Option<DurationMs>,
     /// A task with the new values. Only the fields in `template_fields` are used.
     pub template: Option<Box<NewTask>>,
     /// Which fields of the task to change.
@@ -295,8 +295,8 @@ impl SchedulePatch {
             start: None,
             end: None,
             overlap: Overlap::default(),
-            catch_up: Duration(CATCH_UP_MS_DEFAULT),
-            jitter: Duration(0),
+            catch_up: DurationMs(CATCH_UP_MS_DEFAULT),
+            jitter: DurationMs(0),
             template: NewTask::empty(),
         });
         set(&mut schedule.cron, &self.cron);

@@ -33,9 +33,9 @@ pub use policies::Policies;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Priority, QueueName};
+use z4_types::{DurationMs, Priority, QueueName};
 
-use crate::codec::{Malformed, Reader, put_len, put_long_text, put_u32, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_len, put_long_text, put_u32, put_u64};
 use crate::command::Retry;
 
 /// A rate limit, as a token bucket: each delivery takes a token, and new tokens arrive at a constant rate.
@@ -51,7 +51,7 @@ pub struct Rate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
     /// How long each task is kept after its end. Zero: finished tasks are not kept.
-    pub age: Duration,
+    pub age: DurationMs,
     /// The largest number of finished tasks to keep. If there are more, the oldest are deleted. `None`: no limit.
     pub count: Option<u64>,
 }
@@ -65,20 +65,20 @@ pub struct Breaker {
     /// failed, in percent.
     pub failure_percent: u8,
     /// The length of the time window in which deliveries are counted.
-    pub window: Duration,
+    pub window: DurationMs,
     /// How long the circuit breaker pauses the queue before a delivery is tried again.
-    pub cool_down: Duration,
+    pub cool_down: DurationMs,
 }
 
 /// Implemented by the types of all settings, so that their values can be written as bytes and read again.
 trait Value: Sized {
     fn put(&self, out: &mut Vec<u8>);
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes>;
 }
 
 /// Defines each setting once, and generates the code for merging, encoding and naming them.
 ///
-/// One that 0.2.0 does not have ends with `=> #[serde(with = "z4_types::Since::<3>")]`.
+/// One that 0.2.0 does not have ends with `=> #[serde(with = "z4_types::SinceVersion::<3>")]`.
 macro_rules! settings {
     ($($(#[$doc:meta])* $bit:literal $NAME:ident $field:ident: $type:ty $(=> #[$since:meta])?,)*) => {
         /// The settings of a queue or of a policy. A field that is `None` is not set.
@@ -126,7 +126,7 @@ macro_rules! settings {
                 $(if let Some(value) = &self.$field { value.put(out); })*
             }
 
-            pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
                 let fields = Fields::read(reader)?;
                 Ok(Self {
                     $($field: if fields.contains(Fields::$NAME) {
@@ -142,7 +142,7 @@ macro_rules! settings {
 
 settings! {
     /// Default lease duration, for consumers that do not ask for one.
-    0 LEASE_DURATION lease_duration: Duration,
+    0 LEASE_DURATION lease_duration: DurationMs,
     /// How failed tasks are tried again, unless the task has its own policy.
     1 RETRY retry: Retry,
     /// After how many failures a task is dead, unless the task has its own limit.
@@ -152,7 +152,7 @@ settings! {
     /// How long finished tasks are kept.
     4 RETENTION retention: Retention,
     /// How long after its due time an unfinished task expires, unless the task has its own TTL.
-    5 TTL ttl: Duration,
+    5 TTL ttl: DurationMs,
     /// The priority of tasks that do not have one of their own.
     6 PRIORITY priority: Priority,
     /// The largest number of unfinished tasks: those that are waiting, blocked or leased. Beyond that, new tasks
@@ -172,15 +172,15 @@ settings! {
     /// Whether the tasks of each group run one at a time and in order.
     13 GROUP_SERIAL group_serial: bool,
     /// How long a task must wait to become more urgent by one step of priority.
-    14 AGEING ageing: Duration,
+    14 AGEING ageing: DurationMs,
     /// The circuit breaker: when the queue is paused automatically because most deliveries fail.
     15 BREAKER breaker: Breaker,
     /// How many life-cycle events of its tasks the queue keeps.
     16 EVENTS events: u64,
     /// How long one attempt may take, unless the task has its own limit.
-    17 TIME_LIMIT time_limit: Duration,
+    17 TIME_LIMIT time_limit: DurationMs,
     /// How long dead tasks are kept.
-    18 DEAD_RETENTION dead_retention: Duration,
+    18 DEAD_RETENTION dead_retention: DurationMs,
     /// The queue to which dead tasks move.
     19 DEAD_LETTER_QUEUE dead_letter_queue: QueueName,
     /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks that have none of their own.
@@ -192,7 +192,7 @@ settings! {
     /// The hosts that tasks may name instead, separated by commas.
     23 WEBHOOK_HOSTS webhook_hosts: String,
     /// How long one request may take.
-    24 WEBHOOK_TIMEOUT webhook_timeout: Duration,
+    24 WEBHOOK_TIMEOUT webhook_timeout: DurationMs,
     /// What signs the requests. It is sealed before it gets into a command.
     25 WEBHOOK_SECRET webhook_secret: String,
     /// Further headers of the requests, one on each line. They are sealed too.
@@ -217,7 +217,7 @@ impl Settings {
     /// Reads settings from bytes. Returns `None` if they contain something that this version does not know.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = ByteReader::new(bytes);
         let settings = Self::read(&mut reader).ok()?;
         reader.end("settings end").ok()?;
         Some(settings)
@@ -273,9 +273,9 @@ impl Fields {
         Self::NAMES.iter().filter(move |field| self.contains(field.1)).map(|field| field.0)
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let fields = Self(reader.u32("settings fields")?);
-        if Self::ALL.contains(fields) { Ok(fields) } else { Err(Malformed("unknown settings field")) }
+        if Self::ALL.contains(fields) { Ok(fields) } else { Err(MalformedBytes("unknown settings field")) }
     }
 }
 
@@ -296,7 +296,7 @@ impl Patch {
         self.set.put(out);
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok(Self { clear: Fields::read(reader)?, set: Settings::read(reader)? })
     }
 }
@@ -305,7 +305,7 @@ impl Value for u32 {
     fn put(&self, out: &mut Vec<u8>) {
         put_u32(out, *self);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         reader.u32("settings number")
     }
 }
@@ -314,7 +314,7 @@ impl Value for u64 {
     fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, *self);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         reader.u64("settings number")
     }
 }
@@ -323,20 +323,20 @@ impl Value for bool {
     fn put(&self, out: &mut Vec<u8>) {
         out.push((*self).into());
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         match reader.u8("settings switch")? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Malformed("settings switch")),
+            _ => Err(MalformedBytes("settings switch")),
         }
     }
 }
 
-impl Value for Duration {
+impl Value for DurationMs {
     fn put(&self, out: &mut Vec<u8>) {
         put_u64(out, self.0);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         reader.u64("settings span").map(Self)
     }
 }
@@ -345,7 +345,7 @@ impl Value for Priority {
     fn put(&self, out: &mut Vec<u8>) {
         out.push(self.0);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         reader.u8("settings priority").map(Self)
     }
 }
@@ -358,7 +358,7 @@ macro_rules! as_stored {
                 crate::codec::Stored::put(self, out);
             }
 
-            fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
                 crate::codec::Stored::read(reader)
             }
         }
@@ -371,7 +371,7 @@ impl Value for Retry {
     fn put(&self, out: &mut Vec<u8>) {
         crate::codec::put_retry(out, self);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         crate::codec::read_retry(reader)
     }
 }
@@ -381,8 +381,8 @@ impl Value for Retention {
         put_u64(out, self.age.0);
         put_u64(out, self.count.unwrap_or(u64::MAX));
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let age = Duration(reader.u64("retention age")?);
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
+        let age = DurationMs(reader.u64("retention age")?);
         let count = reader.u64("retention count")?;
         Ok(Self { age, count: (count != u64::MAX).then_some(count) })
     }
@@ -397,7 +397,7 @@ impl Value for Rate {
         put_u64(out, self.billionths | IN_BILLIONTHS);
         put_u32(out, self.burst);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let (rate, burst) = (reader.u64("rate")?, reader.u32("burst")?);
         let billionths = match rate & IN_BILLIONTHS {
             0 => rate.saturating_mul(1_000_000).min(IN_BILLIONTHS - 1),
@@ -414,12 +414,12 @@ impl Value for Breaker {
         put_u64(out, self.window.0);
         put_u64(out, self.cool_down.0);
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok(Self {
             deliveries: reader.u32("breaker deliveries")?,
             failure_percent: reader.u8("breaker failures")?,
-            window: Duration(reader.u64("breaker window")?),
-            cool_down: Duration(reader.u64("breaker cool-down")?),
+            window: DurationMs(reader.u64("breaker window")?),
+            cool_down: DurationMs(reader.u64("breaker cool-down")?),
         })
     }
 }
@@ -429,11 +429,11 @@ impl Value for Vec<String> {
         put_len(out, self.len());
         self.iter().for_each(|text| put_long_text(out, text));
     }
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let count = reader.u32("text count")? as usize;
         // Each text takes at least four bytes. So a damaged count cannot make us allocate a lot of memory.
         if count > reader.rest().len() / 4 {
-            return Err(Malformed("text count exceeds its bytes"));
+            return Err(MalformedBytes("text count exceeds its bytes"));
         }
         (0..count).map(|_| reader.long_text("settings text").map(str::to_owned)).collect()
     }
@@ -447,7 +447,7 @@ mod tests {
     fn a_patch_sets_clears_and_leaves() {
         let mut settings = Settings {
             max_attempts: Some(3),
-            ttl: Some(Duration(9)),
+            ttl: Some(DurationMs(9)),
             events: Some(7),
             ..Settings::default()
         };
@@ -465,11 +465,11 @@ mod tests {
         let mut bytes = Vec::new();
         put_u64(&mut bytes, 2_500);
         put_u32(&mut bytes, 7);
-        let rate = Rate::read(&mut Reader::new(&bytes)).expect("12 bytes");
+        let rate = Rate::read(&mut ByteReader::new(&bytes)).expect("12 bytes");
         assert_eq!(rate, Rate { billionths: 2_500_000_000, burst: 7 });
         bytes.clear();
         rate.put(&mut bytes);
-        assert_eq!(Rate::read(&mut Reader::new(&bytes)), Ok(rate));
+        assert_eq!(Rate::read(&mut ByteReader::new(&bytes)), Ok(rate));
     }
 
     #[test]

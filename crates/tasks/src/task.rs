@@ -7,7 +7,7 @@ pub(crate) mod check;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis, Priority, QueueName, RequestId, TaskId};
+use z4_types::{DurationMs, Millis, Priority, QueueName, RequestId, TaskId};
 
 /// When a new task should be delivered.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub enum Due {
     /// tasks that became due later.
     At(Millis),
     /// This long after the task is created.
-    After(Duration),
+    After(DurationMs),
 }
 
 /// How failures are retried. The wait after each failure is `initial * multiplier^(failures - 1)`, at most `cap`,
@@ -27,9 +27,9 @@ pub enum Due {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retry {
     /// How long a task waits after its first failure.
-    pub initial: Duration,
+    pub initial: DurationMs,
     /// The longest time that a task waits after a failure.
-    pub cap: Duration,
+    pub cap: DurationMs,
     /// The factor from one wait to the next, in percent. 200 doubles the wait each time.
     pub multiplier_percent: u32,
     /// How much of a wait can be random, in percent. With 20, the real wait is between 80 % and 100 % of the
@@ -42,8 +42,8 @@ impl Default for Retry {
     /// at random.
     fn default() -> Self {
         Self {
-            initial: Duration::from_secs(1),
-            cap: Duration::from_secs(3_600),
+            initial: DurationMs::from_secs(1),
+            cap: DurationMs::from_secs(3_600),
             multiplier_percent: 200,
             jitter_percent: 20,
         }
@@ -96,9 +96,9 @@ pub struct Key {
     pub on_conflict: OnConflict,
     /// How long the key stays reserved after the task has ended. Until then, `Keep` returns the ended task, and
     /// the other policies refuse new tasks. Zero: the key is free at once.
-    pub window: Duration,
+    pub window: DurationMs,
     /// With `Debounce`: the existing task is not postponed beyond this long after its creation. `None`: no limit.
-    pub max_wait: Option<Duration>,
+    pub max_wait: Option<DurationMs>,
 }
 
 /// A new task, as its creator describes it. Call [`NewTask::check`] before encoding it.
@@ -117,11 +117,11 @@ pub struct NewTask {
     /// How long the task waits after each failure before it is retried. `None`: the default of the queue.
     pub retry: Option<Retry>,
     /// How long after its creation the task expires if it has not finished. `None`: the default of the queue.
-    pub ttl: Option<Duration>,
+    pub ttl: Option<DurationMs>,
     /// How long one attempt may take. `None`: the setting of the queue.
-    pub time_limit: Option<Duration>,
+    pub time_limit: Option<DurationMs>,
     /// How long the task is kept after its end. `None`: as the retention of the queue says.
-    pub keep: Option<Duration>,
+    pub keep: Option<DurationMs>,
     /// An id that the caller gives to this task, so that it can safely repeat the request. A whole batch can have
     /// an id too: see [`Command::Create`](crate::command::Command::Create).
     pub request: Option<RequestId>,
@@ -142,7 +142,7 @@ pub struct Condition {
     /// The queue must exist, and have this etag.
     pub etag: u64,
     /// The request id of a task marks a repeat only for this long. At most `REQUEST_WINDOW_MS`.
-    pub request_window: Duration,
+    pub request_window: DurationMs,
 }
 
 /// A task that is created by a hand-over, after an ack or for a batch.

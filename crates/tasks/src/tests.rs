@@ -18,9 +18,9 @@ mod transfer;
 use proptest::test_runner::{Config, RngSeed};
 
 use z4_machine::bug_log::{self, BugLog, FailedWork, WorkScope};
-use z4_types::{CaughtFault, Time};
+use z4_types::{CaughtFault, ShardTime};
 
-use crate::{Fault, Machine, Store};
+use crate::{Machine, ReplicaFault, RowStore};
 
 /// Uses the same random cases on every run. To try others, set `PROPTEST_RNG_SEED` and `PROPTEST_CASES`.
 fn fixed(cases: u32) -> Config {
@@ -31,10 +31,10 @@ fn fixed(cases: u32) -> Config {
 }
 
 /// Quarantines one scope from `now` on, as a remedy would, and ends all other quarantines.
-fn quarantine(machine: &mut Machine, store: &mut dyn Store, scope: WorkScope, now: Time) {
+fn quarantine(machine: &mut Machine, store: &mut dyn RowStore, scope: WorkScope, now: ShardTime) {
     let work = FailedWork { scope, operation: String::new(), queue: String::new(), user: 0 };
     let mut log = BugLog::default();
-    log.record(work, &CaughtFault { fault: Fault::corrupt("a bug"), location: String::new() }, now);
+    log.record(work, &CaughtFault { fault: ReplicaFault::corrupt("a bug"), location: String::new() }, now);
     store.put(bug_log::KEY, &log.encode());
     machine.recover(store, &[].into()).expect("opens");
 }

@@ -38,7 +38,7 @@ pub(crate) mod regroup;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketSet, Millis, Time};
+use z4_types::{BucketSet, Millis, ShardTime};
 
 /// One attempt to move some buckets. Later ones compare as greater.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -90,7 +90,7 @@ pub type CopiedRow = (Bytes, Option<Bytes>);
 /// What frozen buckets need to know about their shard, besides their own rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
-    pub(crate) at: Time,
+    pub(crate) at: ShardTime,
     pub(crate) policies: crate::settings::Policies,
 }
 

@@ -11,8 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::net::TcpListener;
-use z4_env::{Clock, Frame, Net, RealClock};
-use z4_transport::{Arrival, Boxed, Config, Handler, Identity, Lane, Port, Purpose, Refusal, Transport};
+use z4_env::{Clock, Frame, PeerNetwork, RealClock};
+use z4_transport::{
+    BoxedFuture, Config, ConnectionPurpose, FrameSender, HandshakeRefusal, HostIdentity, PeerHandler,
+    ReceivedFrame, TrafficLane, Transport,
+};
 use z4_types::{ClusterId, HostId};
 
 /// How long the measurement for each line of the table takes, in nanoseconds.
@@ -29,27 +32,27 @@ const FULL: Duration = Duration::from_micros(50);
 /// answers to our own.
 struct Counter {
     bulk: AtomicU64,
-    back: OnceLock<(Port, HostId)>,
+    back: OnceLock<(FrameSender, HostId)>,
     trips: Option<mpsc::Sender<()>>,
 }
 
-impl Handler for Counter {
-    fn admit(&self, _peer: &Identity, _purpose: Purpose) -> Result<(), Refusal> {
+impl PeerHandler for Counter {
+    fn admit(&self, _peer: &HostIdentity, _purpose: ConnectionPurpose) -> Result<(), HandshakeRefusal> {
         Ok(())
     }
 
-    fn frame(&self, _from: &HostId, arrival: Arrival) {
+    fn frame(&self, _from: &HostId, arrival: ReceivedFrame) {
         match (arrival.lane, self.back.get(), &self.trips) {
-            (Lane::Bulk, ..) => drop(self.bulk.fetch_add(1, Ordering::Relaxed)),
-            (Lane::Urgent, Some((port, to)), _) => {
+            (TrafficLane::Bulk, ..) => drop(self.bulk.fetch_add(1, Ordering::Relaxed)),
+            (TrafficLane::Urgent, Some((port, to)), _) => {
                 port.clone().send(to, Frame { urgent: true, body: arrival.body.to_vec() });
             }
-            (Lane::Urgent, None, Some(trips)) => drop(trips.send(())),
-            (Lane::Urgent, None, None) => {}
+            (TrafficLane::Urgent, None, Some(trips)) => drop(trips.send(())),
+            (TrafficLane::Urgent, None, None) => {}
         }
     }
 
-    fn answer(&self, _from: Identity, question: Bytes) -> Boxed<'static, Bytes> {
+    fn answer(&self, _from: HostIdentity, question: Bytes) -> BoxedFuture<'static, Bytes> {
         Box::pin(async move { question })
     }
 }
@@ -66,7 +69,7 @@ struct Bench {
 async fn start(name: &str, handler: Arc<Counter>) -> Result<(Transport, String), Box<dyn Error>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();
-    let identity = Identity {
+    let identity = HostIdentity {
         cluster: ClusterId(1),
         cluster_name: "bench".into(),
         host: HostId(name.into()),

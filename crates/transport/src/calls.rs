@@ -38,8 +38,8 @@ use crate::config::Config;
 use crate::dial;
 use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
-use crate::handler::Handler;
-use crate::hello::{Identity, Purpose, Reason, Refusal};
+use crate::handler::PeerHandler;
+use crate::hello::{ConnectionPurpose, HandshakeRefusal, HostIdentity, RefusalReason};
 use crate::reader::FrameReader;
 use crate::stream::Stream;
 
@@ -143,10 +143,11 @@ impl Drop for Cancelling {
 
 /// Connects, sends calls until the connection ends, and then refuses those that were not sent.
 async fn connect(config: Config, host: HostId, address: String, mut calls: UnboundedReceiver<Outgoing>) {
-    let ended = match dial::connect(&config, &address, Some(&host), Purpose::Calls, |_| Ok(())).await {
-        Ok((stream, _)) => send_calls(&config, stream, &mut calls).await.err().unwrap_or(Error::Closed),
-        Err(error) => error,
-    };
+    let ended =
+        match dial::connect(&config, &address, Some(&host), ConnectionPurpose::Calls, |_| Ok(())).await {
+            Ok((stream, _)) => send_calls(&config, stream, &mut calls).await.err().unwrap_or(Error::Closed),
+            Err(error) => error,
+        };
     calls.close();
     while let Some(outgoing) = calls.recv().await {
         if let Outgoing::Call(.., reply) = outgoing {
@@ -177,7 +178,10 @@ async fn send_calls(
             let Some(reply) = waiting.lock().remove(&number) else { continue };
             drop(reply.send(match status {
                 OK => Ok(body),
-                BUSY => Err(Error::Refused(Refusal::new(Reason::Busy, "too many calls; try again later"))),
+                BUSY => Err(Error::Refused(HandshakeRefusal::new(
+                    RefusalReason::Busy,
+                    "too many calls; try again later",
+                ))),
                 _ => Err(Error::Unanswered("there was no room for the answer".into())),
             }));
         }
@@ -189,7 +193,12 @@ async fn send_calls(
 }
 
 /// Answers the calls of a host that has just connected, until the connection ends.
-pub(crate) async fn serve(config: &Config, handler: &dyn Handler, mut stream: Stream, from: Identity) {
+pub(crate) async fn serve(
+    config: &Config,
+    handler: &dyn PeerHandler,
+    mut stream: Stream,
+    from: HostIdentity,
+) {
     let (answers, mut answered) = unbounded_channel();
     let [room, unsent] = [ROOM_BYTES, UNSENT_BYTES].map(|bytes| Arc::new(Semaphore::new(bytes)));
     let silence = config.timing.calls_silence;

@@ -5,40 +5,40 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use z4_env::{Clock, RealClock};
+use z4_net::HostTls;
 use z4_net::Resolver;
-use z4_net::Tls;
 use z4_types::ClusterId;
 use z4_types::limits::FRAME_BYTES_MAX;
 
 use crate::error::Error;
-use crate::hello::{Identity, Lane, NAME_BYTES_MAX};
+use crate::hello::{HostIdentity, NAME_BYTES_MAX, TrafficLane};
 
 /// The settings of the connections between hosts.
 #[derive(Clone)]
 pub struct Config {
     /// The identity of this host, which is sent in every handshake. If the cluster id in it is zero, `cluster` is
     /// used instead.
-    pub identity: Identity,
+    pub identity: HostIdentity,
     /// The cluster id, for a host that started without one. Empty until the id is known.
     pub cluster: Arc<Mutex<Option<ClusterId>>>,
     /// Seed for the random part of the pauses between attempts to connect.
     pub seed: u64,
     /// Time limits and intervals.
-    pub timing: Timing,
+    pub timing: TimingConfig,
     /// Limits on memory and frame sizes.
-    pub sizes: Sizes,
+    pub sizes: SizeLimits,
     /// The clock that measures how long ago we heard from a host, and how long answers take. Only its monotonic
     /// time is used.
     pub clock: Arc<dyn Clock>,
     /// If set, hosts prove themselves to each other, and connections are encrypted.
-    pub tls: Option<Tls>,
+    pub tls: Option<HostTls>,
     /// Remembers the IP addresses of other hosts.
     pub resolver: Resolver,
 }
 
 /// Time limits and intervals.
 #[derive(Debug, Clone, Copy)]
-pub struct Timing {
+pub struct TimingConfig {
     /// How long resolving a host's name and connecting may take.
     pub connect: Duration,
     /// How long a whole handshake may take. Receiving a request after the handshake may take this long, too.
@@ -64,7 +64,7 @@ pub struct Timing {
 
 /// Limits on memory and frame sizes.
 #[derive(Debug, Clone, Copy)]
-pub struct Sizes {
+pub struct SizeLimits {
     /// The largest number of frames that wait to be sent on a connection. Beyond that, `send` drops frames.
     pub queue_frames: usize,
     /// The largest number of bytes that wait to be sent on a connection for bulk messages. Beyond that, `send`
@@ -86,7 +86,7 @@ pub struct Sizes {
     pub ask_bytes: usize,
 }
 
-impl Default for Timing {
+impl Default for TimingConfig {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(3),
@@ -102,7 +102,7 @@ impl Default for Timing {
     }
 }
 
-impl Default for Sizes {
+impl Default for SizeLimits {
     fn default() -> Self {
         Self {
             queue_frames: 8_192,
@@ -117,28 +117,28 @@ impl Default for Sizes {
     }
 }
 
-impl Sizes {
+impl SizeLimits {
     /// Returns the largest size of a frame on `lane`, in bytes.
-    pub(crate) fn frame_bytes(&self, lane: Lane) -> usize {
+    pub(crate) fn frame_bytes(&self, lane: TrafficLane) -> usize {
         match lane {
-            Lane::Urgent => self.urgent_frame_bytes,
-            Lane::Bulk => self.bulk_frame_bytes,
+            TrafficLane::Urgent => self.urgent_frame_bytes,
+            TrafficLane::Bulk => self.bulk_frame_bytes,
         }
     }
 
     /// Returns how many bytes may wait to be sent on `lane`.
-    pub(crate) fn queue_bytes(&self, lane: Lane) -> usize {
+    pub(crate) fn queue_bytes(&self, lane: TrafficLane) -> usize {
         match lane {
-            Lane::Urgent => self.urgent_queue_bytes,
-            Lane::Bulk => self.bulk_queue_bytes,
+            TrafficLane::Urgent => self.urgent_queue_bytes,
+            TrafficLane::Bulk => self.bulk_queue_bytes,
         }
     }
 
     /// Returns how many bytes that have arrived on `lane` the handler may hold.
-    pub(crate) fn room_bytes(&self, lane: Lane) -> usize {
+    pub(crate) fn room_bytes(&self, lane: TrafficLane) -> usize {
         match lane {
-            Lane::Urgent => self.urgent_room_bytes,
-            Lane::Bulk => self.bulk_room_bytes,
+            TrafficLane::Urgent => self.urgent_room_bytes,
+            TrafficLane::Bulk => self.bulk_room_bytes,
         }
     }
 }
@@ -147,13 +147,13 @@ impl Config {
     /// Returns the default settings for `identity`. `seed` determines the random part of the pauses between
     /// attempts to connect.
     #[must_use]
-    pub fn new(identity: Identity, seed: u64) -> Self {
+    pub fn new(identity: HostIdentity, seed: u64) -> Self {
         Self {
             identity,
             cluster: Arc::default(),
             seed,
-            timing: Timing::default(),
-            sizes: Sizes::default(),
+            timing: TimingConfig::default(),
+            sizes: SizeLimits::default(),
             clock: Arc::new(RealClock::new()),
             tls: None,
             resolver: Resolver::default(),
@@ -167,7 +167,7 @@ impl Config {
     }
 
     /// Returns the current identity of this host.
-    pub(crate) fn own(&self) -> Identity {
+    pub(crate) fn own(&self) -> HostIdentity {
         let mut own = self.identity.clone();
         if own.cluster == ClusterId(0)
             && let Some(cluster) = &*self.cluster.lock()
@@ -188,7 +188,7 @@ impl Config {
                 "a host needs a name, and the names of cluster and host and the address may have at most {NAME_BYTES_MAX} bytes each"
             )));
         }
-        for lane in [Lane::Urgent, Lane::Bulk] {
+        for lane in [TrafficLane::Urgent, TrafficLane::Bulk] {
             let (frame, room) = (sizes.frame_bytes(lane), sizes.room_bytes(lane));
             if frame > FRAME_BYTES_MAX || room < frame + crate::inbound::FRAME_COST || room > 1 << 31 {
                 return Err(Error::Invalid(format!(

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use z4_env::SeededRng;
-use z4_net::Writer;
+use z4_net::StreamWriter;
 use z4_types::HostId;
 
 use crate::backoff::Backoff;
@@ -24,12 +24,12 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
 use crate::greet;
-use crate::hello::{Identity, Lane, Purpose, Reason, Refusal};
+use crate::hello::{ConnectionPurpose, HandshakeRefusal, HostIdentity, RefusalReason, TrafficLane};
 use crate::queue::{Queue, Wire};
 use crate::reader::FrameReader;
-use crate::status::{Contact, Link};
+use crate::status::{LastContact, Link};
 use crate::stream::Stream;
-use crate::transport::{Alive, Shared};
+use crate::transport::{Shared, ShutdownGuard};
 
 /// If writing to a connection fails, the other host may have sent us the reason. This is how long we wait for it.
 const BYE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -46,11 +46,11 @@ pub(crate) struct Control {
 /// A lane to another host: one of the two connections on which we send to it.
 pub(crate) struct Outgoing {
     pub host: HostId,
-    pub lane: Lane,
+    pub lane: TrafficLane,
     pub queue: Queue,
     pub link: Link,
     /// When we last heard from the host. Shared by both lanes to this host.
-    pub contact: Arc<Contact>,
+    pub contact: Arc<LastContact>,
 }
 
 /// Keeps the lane connected, and sends its frames, until `control` says that it should close or the transport is
@@ -59,7 +59,7 @@ pub(crate) async fn run(
     shared: Arc<Shared>,
     outgoing: Arc<Outgoing>,
     mut control: watch::Receiver<Control>,
-    _alive: Alive,
+    _alive: ShutdownGuard,
 ) {
     let timing = shared.config.timing;
     let mut backoff = Backoff::new(timing.backoff_min, timing.backoff_max, jitter(&shared.config, &outgoing));
@@ -113,7 +113,7 @@ pub(crate) async fn run(
 /// of numbers, which does not depend on the order in which lanes are created.
 fn jitter(config: &Config, outgoing: &Outgoing) -> SeededRng {
     let host = u64::from(crc32c::crc32c(outgoing.host.0.as_bytes()));
-    SeededRng::new(config.seed).fork(host << 1 | u64::from(outgoing.lane == Lane::Bulk))
+    SeededRng::new(config.seed).fork(host << 1 | u64::from(outgoing.lane == TrafficLane::Bulk))
 }
 
 fn failed(shared: &Shared, outgoing: &Outgoing, address: &str, error: &Error) {
@@ -143,22 +143,23 @@ async fn moved_or_closed(mut control: watch::Receiver<Control>, address: &str, g
 /// A host that has just started dials before it has replayed its log, and may admit a peer that has lost its disk. If
 /// that lane stayed, the lost member would seem to be running. Lanes to removed hosts are not ended here, because they
 /// must first send what is waiting.
-async fn wrong_instance(shared: &Shared, lane: Lane, peer: &Identity) -> Refusal {
+async fn wrong_instance(shared: &Shared, lane: TrafficLane, peer: &HostIdentity) -> HandshakeRefusal {
     loop {
         sleep(shared.config.timing.beat).await;
-        if let Err(refusal) = shared.handler.admit(peer, Purpose::Lane(lane))
-            && refusal.reason == Reason::WrongInstance
+        if let Err(refusal) = shared.handler.admit(peer, ConnectionPurpose::Lane(lane))
+            && refusal.reason == RefusalReason::WrongInstance
         {
             return refusal;
         }
     }
 }
 
-async fn open(shared: &Shared, outgoing: &Outgoing, address: &str) -> Result<(Stream, Identity), Error> {
+async fn open(shared: &Shared, outgoing: &Outgoing, address: &str) -> Result<(Stream, HostIdentity), Error> {
     let own = &shared.config.own();
-    let purpose = Purpose::Lane(outgoing.lane);
-    let vet =
-        |peer: &Identity| greet::same_cluster(own, peer).and_then(|()| shared.handler.admit(peer, purpose));
+    let purpose = ConnectionPurpose::Lane(outgoing.lane);
+    let vet = |peer: &HostIdentity| {
+        greet::same_cluster(own, peer).and_then(|()| shared.handler.admit(peer, purpose))
+    };
     let opened = connect(&shared.config, address, Some(&outgoing.host), purpose, vet).await?;
     outgoing.contact.touch();
     Ok(opened)
@@ -172,9 +173,9 @@ pub(crate) async fn connect(
     config: &Config,
     address: &str,
     expects: Option<&HostId>,
-    purpose: Purpose,
-    vet: impl FnOnce(&Identity) -> Result<(), Refusal>,
-) -> Result<(Stream, Identity), Error> {
+    purpose: ConnectionPurpose,
+    vet: impl FnOnce(&HostIdentity) -> Result<(), HandshakeRefusal>,
+) -> Result<(Stream, HostIdentity), Error> {
     let timing = &config.timing;
     let dialled = match (config.resolver.dial(address, timing.connect).await, &config.tls) {
         (Ok(socket), Some(tls)) => tls.secure_to_host(socket, address, timing.connect).await,
@@ -219,7 +220,7 @@ fn gives_reason(error: &Error) -> bool {
     matches!(error, Error::Ended(_))
 }
 
-async fn write(writer: Writer, queue: &Queue, beat: Duration) -> Result<(), Error> {
+async fn write(writer: StreamWriter, queue: &Queue, beat: Duration) -> Result<(), Error> {
     let mut wire = Wire { writer, batch: Batch::default() };
     loop {
         // Check this before emptying the queue, so that frames queued before the closing are still sent.
@@ -227,7 +228,8 @@ async fn write(writer: Writer, queue: &Queue, beat: Duration) -> Result<(), Erro
         let taken = queue.take(&mut wire.batch);
         if taken.frames == 0 {
             if closed {
-                let why = Refusal::new(Reason::Closing, "the other host has closed this lane");
+                let why =
+                    HandshakeRefusal::new(RefusalReason::Closing, "the other host has closed this lane");
                 greet::bye(&mut *wire.writer, &why).await;
                 return Ok(());
             }
@@ -246,7 +248,7 @@ async fn write(writer: Writer, queue: &Queue, beat: Duration) -> Result<(), Erro
 /// Counts the frames that are being written to the socket. They count as lost if the write fails or is cancelled.
 struct InWrite<'a> {
     queue: &'a Queue,
-    frames: crate::status::Count,
+    frames: crate::status::TrafficCount,
     written: bool,
 }
 
@@ -274,7 +276,7 @@ async fn read_beats(frames: &mut FrameReader<'_>) -> Error {
         };
         match frame.await {
             Ok((Kind::Beat, _)) => {}
-            Ok((Kind::Bye, body)) => return Error::Ended(Refusal::decode(&body)),
+            Ok((Kind::Bye, body)) => return Error::Ended(HandshakeRefusal::decode(&body)),
             Ok((Kind::Data | Kind::Ping, _)) => return BadFrame::Unexpected.into(),
             Err(error) => return error,
         }

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
-use crate::foreign::Foreign;
+use crate::foreign::ForeignProtocol;
 use crate::frame::BadFrame;
-use crate::hello::{BadHello, Reason, Refusal};
+use crate::hello::{BadHandshake, HandshakeRefusal, RefusalReason};
 
 /// Why a connection could not be made, or why it ended.
 #[derive(Debug, thiserror::Error)]
@@ -36,16 +36,16 @@ pub enum Error {
     Untrusted(String),
     /// The other side does not speak our protocol, or its first message was damaged.
     #[error(transparent)]
-    Handshake(#[from] BadHello),
+    Handshake(#[from] BadHandshake),
     /// The other host refused us.
     #[error("refused by the other host: {0}")]
-    Refused(Refusal),
+    Refused(HandshakeRefusal),
     /// The other host ended the connection and told us why.
     #[error("ended by the other host: {0}")]
-    Ended(Refusal),
+    Ended(HandshakeRefusal),
     /// We refused the other host.
     #[error("refused by this host: {0}")]
-    Rejected(Refusal),
+    Rejected(HandshakeRefusal),
     /// The received data is not a valid frame.
     #[error(transparent)]
     Frame(#[from] BadFrame),
@@ -83,23 +83,26 @@ impl Error {
 
     /// Returns what the caller should do next.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Invalid(_) => Kind::Invalid,
-            Self::Handshake(BadHello::Foreign(Foreign::Http1 | Foreign::Http2 | Foreign::Tls)) => {
-                Kind::Invalid
-            }
+            Self::Invalid(_) => ErrorKind::Invalid,
+            Self::Handshake(BadHandshake::Foreign(
+                ForeignProtocol::Http1 | ForeignProtocol::Http2 | ForeignProtocol::Tls,
+            )) => ErrorKind::Invalid,
             Self::Refused(refusal) | Self::Ended(refusal) | Self::Rejected(refusal) => match refusal.reason {
-                Reason::Busy => Kind::Overloaded,
-                Reason::Closing | Reason::Replaced | Reason::Broken | Reason::Other(_) => Kind::Unavailable,
-                Reason::VersionUnsupported => Kind::Unsupported,
-                Reason::WrongCluster
-                | Reason::UnknownHost
-                | Reason::Removed
-                | Reason::WrongInstance
-                | Reason::NotForYou => Kind::Invalid,
+                RefusalReason::Busy => ErrorKind::Overloaded,
+                RefusalReason::Closing
+                | RefusalReason::Replaced
+                | RefusalReason::Broken
+                | RefusalReason::Other(_) => ErrorKind::Unavailable,
+                RefusalReason::VersionUnsupported => ErrorKind::Unsupported,
+                RefusalReason::WrongCluster
+                | RefusalReason::UnknownHost
+                | RefusalReason::Removed
+                | RefusalReason::WrongInstance
+                | RefusalReason::NotForYou => ErrorKind::Invalid,
             },
-            Self::Unanswered(_) => Kind::OutcomeUnknown,
+            Self::Unanswered(_) => ErrorKind::OutcomeUnknown,
             Self::Unresolved { .. }
             | Self::Unreachable { .. }
             | Self::Untrusted(_)
@@ -110,13 +113,13 @@ impl Error {
             | Self::Socket(_)
             | Self::Deadline(_)
             | Self::Unsent(_)
-            | Self::Moved => Kind::Unavailable,
+            | Self::Moved => ErrorKind::Unavailable,
         }
     }
 
     /// Returns the reason for the refusal, if this error means that one of the two hosts refused the other.
     #[must_use]
-    pub fn refusal(&self) -> Option<&Refusal> {
+    pub fn refusal(&self) -> Option<&HandshakeRefusal> {
         match self {
             Self::Refused(refusal) | Self::Ended(refusal) | Self::Rejected(refusal) => Some(refusal),
             _ => None,

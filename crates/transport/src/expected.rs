@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use z4_net::{Listener, Tls};
+use z4_net::{HostTls, Listener};
 use z4_types::HostId;
 
 use crate::greet::read_hello;
-use crate::hello::{Hello, Identity, Purpose};
+use crate::hello::{ConnectionPurpose, Hello, HostIdentity};
 use crate::stream::Stream;
 
 /// How long one connection has for its first message. A silent one must not use up all the time.
@@ -18,13 +18,13 @@ const HELLO_MAX: Duration = Duration::from_millis(200);
 /// Returns a host that considers `host` a member of the cluster `cluster_name`, if one connects within `timeout`.
 pub async fn expected_by(
     listener: &Listener,
-    tls: Option<&Tls>,
+    tls: Option<&HostTls>,
     host: &HostId,
     cluster_name: &str,
     timeout: Duration,
-) -> Option<Identity> {
+) -> Option<HostIdentity> {
     let wants_us = |hello: &Hello| {
-        matches!(hello.purpose, Purpose::Lane(_))
+        matches!(hello.purpose, ConnectionPurpose::Lane(_))
             && hello.expects.as_ref() == Some(host)
             && hello.identity.cluster_name == cluster_name
     };

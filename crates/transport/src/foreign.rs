@@ -5,12 +5,12 @@
 
 use std::fmt;
 
-/// How many bytes [`Foreign::of`] needs to recognize a protocol.
+/// How many bytes [`ForeignProtocol::of`] needs to recognize a protocol.
 pub(crate) const RECOGNIZED_BYTES: usize = 6;
 
 /// A protocol other than ours that somebody uses on our port, or on the port to which we connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Foreign {
+pub enum ForeignProtocol {
     /// HTTP/2, so most likely gRPC: the first bytes of a client, or a SETTINGS or GOAWAY frame of a server.
     Http2,
     /// HTTP/1: a browser, a metrics scraper, or a server.
@@ -21,7 +21,7 @@ pub enum Foreign {
     Unknown,
 }
 
-impl Foreign {
+impl ForeignProtocol {
     /// Returns the protocol that begins with `bytes`. Six bytes are enough.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
@@ -39,7 +39,7 @@ impl Foreign {
     }
 }
 
-impl fmt::Display for Foreign {
+impl fmt::Display for ForeignProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Http2 | Self::Http1 => "this is a gRPC or HTTP port; use the peer port (6356 by default)",
@@ -58,20 +58,24 @@ mod tests {
     #[test]
     fn six_bytes_tell_who_speaks() {
         for (bytes, expected) in [
-            (&b"PRI * HTTP/2.0\r\n"[..], Foreign::Http2),
-            (&[0, 0, 18, 4, 0, 0, 0, 0, 0], Foreign::Http2),
-            (&[0, 0, 8, 7, 0, 0], Foreign::Http2),
-            (b"GET / HTTP/1.1", Foreign::Http1),
-            (b"HTTP/1.1 400 Bad Request", Foreign::Http1),
-            (b"DELETE / HTTP/1.1", Foreign::Http1),
-            (&[0x16, 3, 1, 2, 0, 1], Foreign::Tls),
-            (&[0x15, 3, 3, 0, 2, 2], Foreign::Tls),
-            (b"SSH-2.0-OpenSSH", Foreign::Unknown),
-            (b"", Foreign::Unknown),
-            (b"z4peer", Foreign::Unknown),
+            (&b"PRI * HTTP/2.0\r\n"[..], ForeignProtocol::Http2),
+            (&[0, 0, 18, 4, 0, 0, 0, 0, 0], ForeignProtocol::Http2),
+            (&[0, 0, 8, 7, 0, 0], ForeignProtocol::Http2),
+            (b"GET / HTTP/1.1", ForeignProtocol::Http1),
+            (b"HTTP/1.1 400 Bad Request", ForeignProtocol::Http1),
+            (b"DELETE / HTTP/1.1", ForeignProtocol::Http1),
+            (&[0x16, 3, 1, 2, 0, 1], ForeignProtocol::Tls),
+            (&[0x15, 3, 3, 0, 2, 2], ForeignProtocol::Tls),
+            (b"SSH-2.0-OpenSSH", ForeignProtocol::Unknown),
+            (b"", ForeignProtocol::Unknown),
+            (b"z4peer", ForeignProtocol::Unknown),
         ] {
-            assert_eq!(Foreign::of(&bytes[..bytes.len().min(RECOGNIZED_BYTES)]), expected, "{bytes:?}");
+            assert_eq!(
+                ForeignProtocol::of(&bytes[..bytes.len().min(RECOGNIZED_BYTES)]),
+                expected,
+                "{bytes:?}"
+            );
         }
-        assert!(Foreign::Http1.to_string().contains("use the peer port (6356 by default)"));
+        assert!(ForeignProtocol::Http1.to_string().contains("use the peer port (6356 by default)"));
     }
 }

@@ -56,7 +56,7 @@ pub enum BadFrame {
 
 /// The header of a frame, after its checksum was verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct FrameHeader {
     /// The kind of the frame.
     pub kind: Kind,
     /// The length of the frame's body in bytes.
@@ -103,7 +103,7 @@ fn check_of(head: &[u8; HEAD_BYTES]) -> u16 {
     crc32c::crc32c(&head[..6]) as u16
 }
 
-impl Head {
+impl FrameHeader {
     /// Reads a header. The body may have at most `len_max` bytes.
     ///
     /// # Errors
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     fn read(bytes: &[u8], len_max: usize) -> Result<(Kind, &[u8]), BadFrame> {
-        let head = Head::read(bytes[..HEAD_BYTES].try_into().expect("a whole head"), len_max)?;
+        let head = FrameHeader::read(bytes[..HEAD_BYTES].try_into().expect("a whole head"), len_max)?;
         let body = bytes[HEAD_BYTES..].get(..head.len).ok_or(BadFrame::Half)?;
         head.check(body)?;
         Ok((head.kind, body))
@@ -170,7 +170,7 @@ mod tests {
         let resealed = |bytes: &mut [u8; HEAD_BYTES]| {
             let check = check_of(bytes);
             bytes[6..8].copy_from_slice(&check.to_le_bytes());
-            Head::read(bytes, 10)
+            FrameHeader::read(bytes, 10)
         };
         bytes[4] = 9;
         assert_eq!(resealed(&mut bytes), Err(BadFrame::Kind(9)));
@@ -201,7 +201,7 @@ mod tests {
 
         #[test]
         fn random_bytes_are_an_error_or_a_frame_but_never_a_panic(bytes in proptest::array::uniform12(any::<u8>())) {
-            let _ = Head::read(&bytes, 1 << 20);
+            let _ = FrameHeader::read(&bytes, 1 << 20);
         }
     }
 }

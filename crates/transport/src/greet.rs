@@ -21,12 +21,12 @@ use z4_types::HostId;
 
 use crate::config::Config;
 use crate::error::Error;
-use crate::foreign::{Foreign, RECOGNIZED_BYTES};
+use crate::foreign::{ForeignProtocol, RECOGNIZED_BYTES};
 use crate::frame::{self, Kind};
-use crate::handler::Handler;
+use crate::handler::PeerHandler;
 use crate::hello::{
-    self, BadHello, ENVELOPE_BYTES, Envelope, Hello, Identity, MAGIC, Purpose, Reason, Refusal, Reply,
-    VERSIONS,
+    self, BadHandshake, ConnectionPurpose, ENVELOPE_BYTES, Envelope, HandshakeRefusal, Hello, HostIdentity,
+    MAGIC, RefusalReason, Reply, VERSIONS,
 };
 use crate::stream::Stream;
 
@@ -38,9 +38,9 @@ pub(crate) async fn dial(
     stream: &mut Stream,
     config: &Config,
     expects: Option<&HostId>,
-    purpose: Purpose,
-    vet: impl FnOnce(&Identity) -> Result<(), Refusal>,
-) -> Result<Identity, Error> {
+    purpose: ConnectionPurpose,
+    vet: impl FnOnce(&HostIdentity) -> Result<(), HandshakeRefusal>,
+) -> Result<HostIdentity, Error> {
     let hello = Hello { versions: VERSIONS, identity: config.own(), expects: expects.cloned(), purpose };
     let said = async {
         stream.writer.write_all(&hello.encode()).await?;
@@ -59,12 +59,12 @@ pub(crate) async fn dial(
     let reply = Reply::decode(&envelope, &body)?;
     reply.verdict.map_err(Error::Refused)?;
     let checked = match expects {
-        Some(host) if *host != reply.identity.host => Err(Refusal::new(
-            Reason::NotForYou,
+        Some(host) if *host != reply.identity.host => Err(HandshakeRefusal::new(
+            RefusalReason::NotForYou,
             format!("expected host {host}, found host {}; check the addresses", reply.identity.host),
         )),
-        _ if hello::common(&VERSIONS, &reply.versions).is_none() => Err(Refusal::new(
-            Reason::VersionUnsupported,
+        _ if hello::common(&VERSIONS, &reply.versions).is_none() => Err(HandshakeRefusal::new(
+            RefusalReason::VersionUnsupported,
             "the other host chose a version that we did not offer",
         )),
         _ => stream.check_name(&reply.identity.host).and_then(|()| vet(&reply.identity)),
@@ -85,7 +85,7 @@ pub(crate) async fn dial(
 pub(crate) async fn accept(
     stream: &mut Stream,
     config: &Config,
-    handler: &Arc<dyn Handler>,
+    handler: &Arc<dyn PeerHandler>,
 ) -> Result<Hello, Error> {
     let hello = read_hello(stream).await?;
     let own = &config.own();
@@ -112,9 +112,9 @@ pub(crate) async fn read_hello(stream: &mut Stream) -> Result<Hello, Error> {
     Ok(Hello::decode(&envelope, &body)?)
 }
 
-fn no_common_version(hello: &Hello) -> Refusal {
-    Refusal::new(
-        Reason::VersionUnsupported,
+fn no_common_version(hello: &Hello) -> HandshakeRefusal {
+    HandshakeRefusal::new(
+        RefusalReason::VersionUnsupported,
         format!(
             "host {} speaks versions {:?} of the peer protocol, this host {:?}; update the older of the two",
             hello.identity.host, hello.versions, VERSIONS
@@ -123,18 +123,18 @@ fn no_common_version(hello: &Hello) -> Refusal {
 }
 
 /// Checks whether we accept a connection, as far as this is possible without knowing the cluster's members.
-fn judge(own: &Identity, hello: &Hello) -> Result<(), Refusal> {
+fn judge(own: &HostIdentity, hello: &Hello) -> Result<(), HandshakeRefusal> {
     if let Some(expected) = hello.expects.as_ref().filter(|expected| **expected != own.host) {
-        return Err(Refusal::new(
-            Reason::NotForYou,
+        return Err(HandshakeRefusal::new(
+            RefusalReason::NotForYou,
             format!("expected host {expected}, found host {}; check the addresses", own.host),
         ));
     }
-    if let Purpose::Lane(_) | Purpose::Calls = hello.purpose {
+    if let ConnectionPurpose::Lane(_) | ConnectionPurpose::Calls = hello.purpose {
         same_cluster(own, &hello.identity)?;
         if hello.identity.host == own.host {
-            return Err(Refusal::new(
-                Reason::WrongInstance,
+            return Err(HandshakeRefusal::new(
+                RefusalReason::WrongInstance,
                 format!("host {} is the name of this host, too; give each host its own Z4_PEER_ID", own.host),
             ));
         }
@@ -145,8 +145,8 @@ fn judge(own: &Identity, hello: &Hello) -> Result<(), Refusal> {
 /// Refuses a host of another cluster.
 ///
 /// # Errors
-/// [`Reason::WrongCluster`], with the names of both clusters.
-pub(crate) fn same_cluster(own: &Identity, other: &Identity) -> Result<(), Refusal> {
+/// [`RefusalReason::WrongCluster`], with the names of both clusters.
+pub(crate) fn same_cluster(own: &HostIdentity, other: &HostIdentity) -> Result<(), HandshakeRefusal> {
     if own.cluster == other.cluster {
         return Ok(());
     }
@@ -154,10 +154,10 @@ pub(crate) fn same_cluster(own: &Identity, other: &Identity) -> Result<(), Refus
     // The members dial a new host as soon as it is added, which is a moment before it learns of that.
     if let Some(new) = [own, other].into_iter().find(|each| each.cluster.0 == 0) {
         let text = format!("host {} has not joined a cluster yet", new.host);
-        return Err(Refusal::new(Reason::WrongCluster, text));
+        return Err(HandshakeRefusal::new(RefusalReason::WrongCluster, text));
     }
-    Err(Refusal::new(
-        Reason::WrongCluster,
+    Err(HandshakeRefusal::new(
+        RefusalReason::WrongCluster,
         format!(
             "host {} belongs to cluster {} ({}), host {} to cluster {} ({}); check the addresses and the data \
              directories",
@@ -176,7 +176,7 @@ async fn read(reader: &mut (dyn AsyncRead + Send + Unpin)) -> Result<(Envelope, 
         // We recognize other protocols by their first bytes, since their speakers may wait for us before they send
         // more.
         if filled >= RECOGNIZED_BYTES && &head[..MAGIC.len()] != MAGIC {
-            return Err(BadHello::Foreign(Foreign::of(&head[..filled])).into());
+            return Err(BadHandshake::Foreign(ForeignProtocol::of(&head[..filled])).into());
         }
         if count == 0 {
             return Err(if filled == 0 { Error::Closed } else { frame::BadFrame::Half.into() });
@@ -189,7 +189,7 @@ async fn read(reader: &mut (dyn AsyncRead + Send + Unpin)) -> Result<(Envelope, 
 }
 
 /// Tells the other host why the connection ends, and closes our side of it.
-pub(crate) async fn bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &Refusal) {
+pub(crate) async fn bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &HandshakeRefusal) {
     // The connection ends in any case, so errors do not matter.
     let _ = write_frame(writer, Kind::Bye, refusal.encode().freeze()).await;
     let _ = writer.shutdown().await;

@@ -5,15 +5,15 @@
 //! body; older readers ignore them. `docs/FORMATS.md`, "Peer protocol", draws the layout.
 //!
 //! # Not here
-//! - Who is accepted: see [`crate::Handler::admit`].
+//! - Who is accepted: see [`crate::PeerHandler::admit`].
 
 use std::fmt;
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, BytesMut};
-use z4_types::{ClusterId, HostId, Reader, cut};
+use z4_types::{ByteReader, ClusterId, HostId, cut};
 
-use crate::foreign::Foreign;
+use crate::foreign::ForeignProtocol;
 
 /// The first bytes on every connection, in both directions.
 pub(crate) const MAGIC: &[u8; 6] = b"z4peer";
@@ -32,7 +32,7 @@ pub(crate) const REFUSAL_BYTES_MAX: usize = 1 + TEXT_BYTES_MAX;
 
 /// There are two connections to each other host, for different messages. This says which of them is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
+pub enum TrafficLane {
     /// Small messages that must not wait: heartbeats and votes.
     Urgent,
     /// All messages that are not urgent: log entries and snapshots.
@@ -41,9 +41,9 @@ pub enum Lane {
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum ConnectionPurpose {
     /// The host that connects sends messages, until one side closes the connection.
-    Lane(Lane),
+    Lane(TrafficLane),
     /// A single request and its answer. Such connections are also allowed for hosts that are not members yet.
     Ask,
     /// Many requests and their answers, until one side closes the connection. Only for members.
@@ -52,7 +52,7 @@ pub enum Purpose {
 
 /// Identifies a host. In a handshake, each host sends its identity to the other.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct HostIdentity {
     /// The id of the host's cluster. Zero if it does not belong to one yet.
     pub cluster: ClusterId,
     /// The name that the operator gave the cluster.
@@ -72,11 +72,11 @@ pub(crate) struct Hello {
     /// The protocol versions that the connecting host speaks.
     pub versions: RangeInclusive<u16>,
     /// The host that connects.
-    pub identity: Identity,
+    pub identity: HostIdentity,
     /// The host that the sender wants to reach. `None`: any host.
     pub expects: Option<HostId>,
     /// What the connection is for.
-    pub purpose: Purpose,
+    pub purpose: ConnectionPurpose,
 }
 
 /// The answer to a [`Hello`].
@@ -85,15 +85,15 @@ pub(crate) struct Reply {
     /// The protocol version to use. For a refusal, all versions that the host speaks.
     pub versions: RangeInclusive<u16>,
     /// The host that answers. Also set for a refusal.
-    pub identity: Identity,
+    pub identity: HostIdentity,
     /// Whether the connection is accepted. If not, the reason.
-    pub verdict: Result<(), Refusal>,
+    pub verdict: Result<(), HandshakeRefusal>,
 }
 
 /// Why a host refuses another one, for programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Reason {
+pub enum RefusalReason {
     /// The hosts belong to different clusters.
     WrongCluster,
     /// The hosts have no protocol version in common.
@@ -121,19 +121,19 @@ pub enum Reason {
 /// A refusal, with a reason for programs and a text for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {text}")]
-pub struct Refusal {
+pub struct HandshakeRefusal {
     /// The reason, for programs.
-    pub reason: Reason,
+    pub reason: RefusalReason,
     /// The reason as a text for people: what was found, what was expected, and what to do.
     pub text: String,
 }
 
 /// Why received bytes are not a message of the handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadHello {
+pub enum BadHandshake {
     /// The bytes belong to another protocol.
     #[error("{0}")]
-    Foreign(Foreign),
+    Foreign(ForeignProtocol),
     /// The body has more bytes than any version of the protocol uses.
     #[error("a hello has {0} bytes, but at most {BODY_BYTES_MAX} are allowed")]
     TooLong(usize),
@@ -155,10 +155,10 @@ pub(crate) struct Envelope {
     crc: u32,
 }
 
-impl Refusal {
+impl HandshakeRefusal {
     /// Creates a refusal.
     #[must_use]
-    pub fn new(reason: Reason, text: impl Into<String>) -> Self {
+    pub fn new(reason: RefusalReason, text: impl Into<String>) -> Self {
         Self { reason, text: text.into() }
     }
 
@@ -174,13 +174,13 @@ impl Refusal {
     /// Decodes a refusal from the body of the last frame of a connection.
     pub(crate) fn decode(body: &[u8]) -> Self {
         match body.split_first() {
-            Some((code, text)) => Self::new(Reason::from_code(*code), String::from_utf8_lossy(text)),
-            None => Self::new(Reason::Closing, "the other host gave no reason"),
+            Some((code, text)) => Self::new(RefusalReason::from_code(*code), String::from_utf8_lossy(text)),
+            None => Self::new(RefusalReason::Closing, "the other host gave no reason"),
         }
     }
 }
 
-impl Reason {
+impl RefusalReason {
     const ALL: [Self; 10] = [
         Self::WrongCluster,
         Self::VersionUnsupported,
@@ -217,7 +217,7 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for RefusalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::WrongCluster => f.write_str("wrong cluster"),
@@ -235,7 +235,7 @@ impl fmt::Display for Reason {
     }
 }
 
-impl fmt::Display for Lane {
+impl fmt::Display for TrafficLane {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Urgent => "urgent",
@@ -244,7 +244,7 @@ impl fmt::Display for Lane {
     }
 }
 
-impl Identity {
+impl HostIdentity {
     /// Returns whether all names and addresses are short enough for a handshake.
     pub(crate) fn fits(&self) -> bool {
         [&self.cluster_name, &self.host.0, &self.address].iter().all(|name| name.len() <= NAME_BYTES_MAX)
@@ -260,7 +260,7 @@ impl Identity {
         put_text(body, &self.address);
     }
 
-    fn take(body: &mut Reader<'_>) -> Option<Self> {
+    fn take(body: &mut ByteReader<'_>) -> Option<Self> {
         let cluster = ClusterId(body.u128("cluster").ok()?);
         let instance = body.u64("instance").ok()?;
         let (cluster_name, host, address) = (take_text(body)?, HostId(take_text(body)?), take_text(body)?);
@@ -268,18 +268,18 @@ impl Identity {
     }
 }
 
-impl Purpose {
+impl ConnectionPurpose {
     fn code(self) -> u8 {
         match self {
-            Self::Lane(Lane::Urgent) => 1,
-            Self::Lane(Lane::Bulk) => 2,
+            Self::Lane(TrafficLane::Urgent) => 1,
+            Self::Lane(TrafficLane::Bulk) => 2,
             Self::Ask => 3,
             Self::Calls => 4,
         }
     }
 
     fn from_code(code: u8) -> Option<Self> {
-        let all = [Self::Lane(Lane::Urgent), Self::Lane(Lane::Bulk), Self::Ask, Self::Calls];
+        let all = [Self::Lane(TrafficLane::Urgent), Self::Lane(TrafficLane::Bulk), Self::Ask, Self::Calls];
         all.into_iter().find(|purpose| purpose.code() == code)
     }
 }
@@ -298,16 +298,16 @@ impl Hello {
     ///
     /// # Errors
     /// Fails if the message is damaged or incomplete.
-    pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHello> {
+    pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHandshake> {
         envelope.check(body)?;
-        let body = &mut Reader::new(body);
+        let body = &mut ByteReader::new(body);
         let mut read = || {
-            let purpose = Purpose::from_code(body.u8("purpose").ok()?)?;
-            let identity = Identity::take(body)?;
+            let purpose = ConnectionPurpose::from_code(body.u8("purpose").ok()?)?;
+            let identity = HostIdentity::take(body)?;
             let expects = Some(take_text(body)?).filter(|name| !name.is_empty()).map(HostId);
             Some(Self { versions: envelope.versions.clone(), identity, expects, purpose })
         };
-        read().ok_or(BadHello::Body)
+        read().ok_or(BadHandshake::Body)
     }
 }
 
@@ -329,17 +329,21 @@ impl Reply {
     ///
     /// # Errors
     /// Fails if the message is damaged or incomplete.
-    pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHello> {
+    pub(crate) fn decode(envelope: &Envelope, body: &[u8]) -> Result<Self, BadHandshake> {
         envelope.check(body)?;
-        let body = &mut Reader::new(body);
+        let body = &mut ByteReader::new(body);
         let mut read = || {
             let code = body.u8("verdict").ok()?;
-            let identity = Identity::take(body)?;
+            let identity = HostIdentity::take(body)?;
             let text = take_text(body)?;
-            let verdict = if code == 0 { Ok(()) } else { Err(Refusal::new(Reason::from_code(code), text)) };
+            let verdict = if code == 0 {
+                Ok(())
+            } else {
+                Err(HandshakeRefusal::new(RefusalReason::from_code(code), text))
+            };
             Some(Self { versions: envelope.versions.clone(), identity, verdict })
         };
-        read().ok_or(BadHello::Body)
+        read().ok_or(BadHandshake::Body)
     }
 }
 
@@ -348,21 +352,21 @@ impl Envelope {
     ///
     /// # Errors
     /// Fails if the data belongs to another protocol or announces a body that is too long.
-    pub(crate) fn read(bytes: &[u8; ENVELOPE_BYTES]) -> Result<Self, BadHello> {
+    pub(crate) fn read(bytes: &[u8; ENVELOPE_BYTES]) -> Result<Self, BadHandshake> {
         if &bytes[..6] != MAGIC {
-            return Err(BadHello::Foreign(Foreign::of(bytes)));
+            return Err(BadHandshake::Foreign(ForeignProtocol::of(bytes)));
         }
         let half = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
         let body_len = usize::from(half(10));
         if body_len > BODY_BYTES_MAX {
-            return Err(BadHello::TooLong(body_len));
+            return Err(BadHandshake::TooLong(body_len));
         }
         let crc = u32::from_le_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]);
         Ok(Self { versions: half(6)..=half(8), body_len, seed: crc32c::crc32c(&bytes[..12]), crc })
     }
 
-    fn check(&self, body: &[u8]) -> Result<(), BadHello> {
-        if crc32c::crc32c_append(self.seed, body) == self.crc { Ok(()) } else { Err(BadHello::Checksum) }
+    fn check(&self, body: &[u8]) -> Result<(), BadHandshake> {
+        if crc32c::crc32c_append(self.seed, body) == self.crc { Ok(()) } else { Err(BadHandshake::Checksum) }
     }
 }
 
@@ -389,7 +393,7 @@ fn put_text(body: &mut BytesMut, text: &str) {
     body.put_slice(text.as_bytes());
 }
 
-fn take_text(body: &mut Reader<'_>) -> Option<String> {
+fn take_text(body: &mut ByteReader<'_>) -> Option<String> {
     let len = body.u16("length").ok()?;
     body.text(len.into(), "text").ok().map(String::from)
 }

@@ -22,10 +22,10 @@ use crate::config::Config;
 use crate::error::Error;
 use crate::frame::{BadFrame, Kind};
 use crate::greet;
-use crate::handler::{Arrival, Room};
-use crate::hello::{Identity, Lane, Purpose, Reason, Refusal};
+use crate::handler::{MemoryPermit, ReceivedFrame};
+use crate::hello::{ConnectionPurpose, HandshakeRefusal, HostIdentity, RefusalReason, TrafficLane};
 use crate::reader::FrameReader;
-use crate::status::{Contact, Count, IncomingStatus, count};
+use crate::status::{IncomingStatus, LastContact, TrafficCount, count};
 use crate::stream::Stream;
 use crate::transport::Shared;
 
@@ -51,7 +51,7 @@ pub(crate) struct Inbound {
 #[derive(Default)]
 struct Slots {
     closed: bool,
-    by_lane: BTreeMap<(HostId, Lane), Arc<Slot>>,
+    by_lane: BTreeMap<(HostId, TrafficLane), Arc<Slot>>,
     /// The number of the newest connection. Each new connection gets the next number.
     number: u64,
 }
@@ -59,7 +59,7 @@ struct Slots {
 /// A lane on which another host sends to us. If the host connects again, the lane stays the same.
 struct Slot {
     host: HostId,
-    lane: Lane,
+    lane: TrafficLane,
     room_bytes: usize,
     room: Arc<Semaphore>,
     /// Locked by the connection from which we read, so that we never read from two connections of the same lane at
@@ -69,22 +69,22 @@ struct Slot {
     frames: AtomicU64,
     bytes: AtomicU64,
     broken: AtomicU64,
-    contact: Arc<Contact>,
+    contact: Arc<LastContact>,
 }
 
 /// The newest connection of an incoming lane.
 struct Current {
     number: u64,
-    identity: Identity,
+    identity: HostIdentity,
     /// Set this to end the connection. The value is the reason.
-    end: watch::Sender<Option<Refusal>>,
+    end: watch::Sender<Option<HandshakeRefusal>>,
 }
 
 /// An incoming connection that was accepted for its lane.
-struct Entered {
+struct AcceptedConnection {
     number: u64,
     slot: Arc<Slot>,
-    end: watch::Receiver<Option<Refusal>>,
+    end: watch::Receiver<Option<HandshakeRefusal>>,
 }
 
 impl Inbound {
@@ -92,14 +92,19 @@ impl Inbound {
         self.slots.lock()
     }
 
-    fn enter(&self, config: &Config, identity: Identity, lane: Lane) -> Result<Entered, Refusal> {
+    fn enter(
+        &self,
+        config: &Config,
+        identity: HostIdentity,
+        lane: TrafficLane,
+    ) -> Result<AcceptedConnection, HandshakeRefusal> {
         let mut slots = self.slots();
         if slots.closed {
-            return Err(Refusal::new(Reason::Closing, "this host is stopping"));
+            return Err(HandshakeRefusal::new(RefusalReason::Closing, "this host is stopping"));
         }
         let key = (identity.host.clone(), lane);
         if slots.by_lane.len() >= SLOTS_MAX && !slots.by_lane.contains_key(&key) {
-            return Err(Refusal::new(Reason::Busy, format!("{SLOTS_MAX} lanes are open")));
+            return Err(HandshakeRefusal::new(RefusalReason::Busy, format!("{SLOTS_MAX} lanes are open")));
         }
         slots.number += 1;
         let number = slots.number;
@@ -108,16 +113,16 @@ impl Inbound {
         let (sender, end) = watch::channel(None);
         let before = slot.current().replace(Current { number, identity, end: sender });
         if let Some(before) = before {
-            before.end.send_replace(Some(Refusal::new(
-                Reason::Replaced,
+            before.end.send_replace(Some(HandshakeRefusal::new(
+                RefusalReason::Replaced,
                 "the same host has opened this lane again",
             )));
         }
-        Ok(Entered { number, slot: Arc::clone(slot), end })
+        Ok(AcceptedConnection { number, slot: Arc::clone(slot), end })
     }
 
     /// Closes every incoming connection for which `decide` returns a refusal.
-    pub(crate) fn end_lanes(&self, decide: impl Fn(&Identity, Lane) -> Option<Refusal>) {
+    pub(crate) fn end_lanes(&self, decide: impl Fn(&HostIdentity, TrafficLane) -> Option<HandshakeRefusal>) {
         // Decide without holding the table's lock, because the handler may take locks of its own.
         let slots: Vec<_> = self.slots().by_lane.values().cloned().collect();
         for slot in slots {
@@ -141,11 +146,11 @@ impl Inbound {
     /// Closes all incoming lanes and refuses new ones.
     pub(crate) fn close(&self) {
         self.slots().closed = true;
-        self.end_lanes(|_, _| Some(Refusal::new(Reason::Closing, "this host is stopping")));
+        self.end_lanes(|_, _| Some(HandshakeRefusal::new(RefusalReason::Closing, "this host is stopping")));
     }
 
     /// Returns the state of every incoming lane, and how many milliseconds ago we last heard from its host.
-    pub(crate) fn status(&self) -> Vec<(HostId, Lane, IncomingStatus, Option<u64>)> {
+    pub(crate) fn status(&self) -> Vec<(HostId, TrafficLane, IncomingStatus, Option<u64>)> {
         let slots = self.slots();
         let all = slots.by_lane.values();
         all.map(|slot| (slot.host.clone(), slot.lane, slot.status(), slot.contact.age_ms())).collect()
@@ -153,7 +158,7 @@ impl Inbound {
 }
 
 impl Slot {
-    fn new(config: &Config, host: &HostId, lane: Lane) -> Self {
+    fn new(config: &Config, host: &HostId, lane: TrafficLane) -> Self {
         let room_bytes = config.sizes.room_bytes(lane);
         Self {
             host: host.clone(),
@@ -165,7 +170,7 @@ impl Slot {
             frames: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             broken: AtomicU64::new(0),
-            contact: Arc::new(Contact::new(Arc::clone(&config.clock))),
+            contact: Arc::new(LastContact::new(Arc::clone(&config.clock))),
         }
     }
 
@@ -176,7 +181,7 @@ impl Slot {
     fn status(&self) -> IncomingStatus {
         IncomingStatus {
             connected: self.current().is_some(),
-            received: Count {
+            received: TrafficCount {
                 frames: self.frames.load(Ordering::Relaxed),
                 bytes: self.bytes.load(Ordering::Relaxed),
             },
@@ -186,18 +191,18 @@ impl Slot {
     }
 
     /// Waits until the handler may hold another frame of `len` bytes, and reserves the memory for it.
-    async fn room(&self, len: usize) -> Room {
+    async fn room(&self, len: usize) -> MemoryPermit {
         let cost = u32::try_from(len + FRAME_COST).expect("the configuration bounds frames");
         let room = Arc::clone(&self.room);
         let permit = match Arc::clone(&room).try_acquire_many_owned(cost) {
             Ok(permit) => permit,
             Err(_) => room.acquire_many_owned(cost).await.expect("nobody closes a lane's room"),
         };
-        Room::new(permit)
+        MemoryPermit::new(permit)
     }
 }
 
-impl Drop for Entered {
+impl Drop for AcceptedConnection {
     /// Notes that the connection is gone. Runs even after a panic in the handler, so that a lost connection is not
     /// shown as connected.
     fn drop(&mut self) {
@@ -209,7 +214,7 @@ impl Drop for Entered {
 }
 
 /// Reads the frames that another host sends on this connection, until one side ends it.
-pub(crate) async fn serve(shared: &Shared, mut stream: Stream, identity: Identity, lane: Lane) {
+pub(crate) async fn serve(shared: &Shared, mut stream: Stream, identity: HostIdentity, lane: TrafficLane) {
     let host = identity.host.clone();
     let mut entered = match shared.inbound.enter(&shared.config, identity.clone(), lane) {
         Ok(entered) => entered,
@@ -218,7 +223,7 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Stream, identity: Identit
     count(&shared.listening.lanes);
     // Ask again: if the host was removed since the handshake, this lane was not in the table yet when the lanes of
     // removed hosts were ended.
-    let ended = match shared.handler.admit(&identity, Purpose::Lane(lane)) {
+    let ended = match shared.handler.admit(&identity, ConnectionPurpose::Lane(lane)) {
         Ok(()) => read(shared, &mut stream, &mut entered).await,
         Err(refusal) => Error::Rejected(refusal),
     };
@@ -237,19 +242,20 @@ pub(crate) async fn serve(shared: &Shared, mut stream: Stream, identity: Identit
                 count(&entered.slot.broken);
                 count(&shared.listening.broken);
             }
-            send_bye(&mut *stream.writer, &Refusal::new(Reason::Broken, ended.to_string())).await;
+            send_bye(&mut *stream.writer, &HandshakeRefusal::new(RefusalReason::Broken, ended.to_string()))
+                .await;
         }
     }
-    if lane == Lane::Urgent && matches!(ended, Error::Ended(_) | Error::Closed | Error::Socket(_)) {
+    if lane == TrafficLane::Urgent && matches!(ended, Error::Ended(_) | Error::Closed | Error::Socket(_)) {
         shared.handler.closed(&host);
     }
     drop(entered);
-    if shared.handler.admit(&identity, Purpose::Lane(lane)).is_err() {
+    if shared.handler.admit(&identity, ConnectionPurpose::Lane(lane)).is_err() {
         shared.inbound.forget(|gone| *gone == host);
     }
 }
 
-async fn read(shared: &Shared, stream: &mut Stream, entered: &mut Entered) -> Error {
+async fn read(shared: &Shared, stream: &mut Stream, entered: &mut AcceptedConnection) -> Error {
     let slot = Arc::clone(&entered.slot);
     // The previous connection was told to stop. It releases the lock after passing on its last frame.
     let _turn = tokio::select! {
@@ -267,9 +273,9 @@ async fn read(shared: &Shared, stream: &mut Stream, entered: &mut Entered) -> Er
     }
 }
 
-async fn end_requested(end: &mut watch::Receiver<Option<Refusal>>) -> Refusal {
+async fn end_requested(end: &mut watch::Receiver<Option<HandshakeRefusal>>) -> HandshakeRefusal {
     let told = end.wait_for(Option::is_some).await.ok().and_then(|refusal| refusal.clone());
-    told.unwrap_or_else(|| Refusal::new(Reason::Closing, "this lane was closed"))
+    told.unwrap_or_else(|| HandshakeRefusal::new(RefusalReason::Closing, "this lane was closed"))
 }
 
 async fn beats(writer: &mut (dyn AsyncWrite + Send + Unpin), every: Duration) -> Error {
@@ -316,10 +322,10 @@ async fn read_frame(
             };
             slot.frames.fetch_add(1, Ordering::Relaxed);
             slot.bytes.fetch_add(head.len as u64, Ordering::Relaxed);
-            shared.handler.frame(&slot.host, Arrival { lane: slot.lane, body, room });
+            shared.handler.frame(&slot.host, ReceivedFrame { lane: slot.lane, body, room });
         }
         Kind::Ping => drop(frames.body(&head).await?),
-        Kind::Bye => return Err(Error::Ended(Refusal::decode(&frames.body(&head).await?))),
+        Kind::Bye => return Err(Error::Ended(HandshakeRefusal::decode(&frames.body(&head).await?))),
         Kind::Beat => return Err(BadFrame::Unexpected.into()),
     }
     Ok(head.len)
@@ -329,14 +335,14 @@ async fn read_frame(
 async fn report_progress(shared: &Shared, slot: &Slot) -> std::convert::Infallible {
     loop {
         tokio::time::sleep(Duration::from_millis(PROGRESS_MS)).await;
-        if slot.lane == Lane::Bulk && slot.contact.age_ms().is_some_and(|age| age < PROGRESS_MS) {
+        if slot.lane == TrafficLane::Bulk && slot.contact.age_ms().is_some_and(|age| age < PROGRESS_MS) {
             shared.handler.receiving(&slot.host);
         }
     }
 }
 
 /// Tells the other host why the connection ends, if it still listens.
-pub(crate) async fn send_bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &Refusal) {
+pub(crate) async fn send_bye(writer: &mut (dyn AsyncWrite + Send + Unpin), refusal: &HandshakeRefusal) {
     // The connection is dropped next, whether this worked or not.
     let _ = timeout(BYE_TIMEOUT, greet::bye(writer, refusal)).await;
 }

@@ -17,8 +17,9 @@
 //! what was in it is lost. This is fine, because Raft repeats what matters. A message that does arrive is undamaged (it
 //! has a checksum), in order within its lane, and comes from a host that the handler has admitted.
 //!
-//! **Back-pressure.** The handler may hold only a limited number of bytes per lane; this limit is the lane's [`Room`].
-//! When it is used up, we stop reading. TCP then slows the sender, its queue fills up, and `send` returns false there.
+//! **Back-pressure.** The handler may hold only a limited number of bytes per lane; this limit is the lane's
+//! [`MemoryPermit`]. When it is used up, we stop reading. TCP then slows the sender, its queue fills up, and `send`
+//! returns false there.
 //!
 //! **Questions.** Besides messages there are questions with answers: [`ask()`] for a single one, and
 //! [`Transport::call`] for many over a connection that stays open.
@@ -31,7 +32,7 @@
 //! - At most one connection at a time is read for a host and lane.
 //!
 //! # Not here
-//! - The content of a message: `z4-multiraft` packs it. Who is a member: [`Handler::admit`].
+//! - The content of a message: `z4-multiraft` packs it. Who is a member: [`PeerHandler::admit`].
 //! - Sockets and encryption: `z4-net`. Without TLS, we trust anybody who can reach the port and knows the cluster id.
 //!
 //! Sources: ADR-0010; etcd's rafthttp (streams beside pipelines); Dragonboat's and TiKV's drop-and-report transports.
@@ -57,13 +58,16 @@ mod status;
 mod stream;
 mod transport;
 
-pub use ask::{RawAnswer, ask};
-pub use config::{Config, Sizes, Timing};
+pub use ask::{RawResponse, ask};
+pub use config::{Config, SizeLimits, TimingConfig};
 pub use error::Error;
 pub use expected::expected_by;
-pub use foreign::Foreign;
+pub use foreign::ForeignProtocol;
 pub use frame::BadFrame;
-pub use handler::{Arrival, Boxed, Handler, Room};
-pub use hello::{BadHello, Identity, Lane, NAME_BYTES_MAX, Purpose, Reason, Refusal};
-pub use status::{Count, IncomingStatus, ListeningStatus, OutgoingStatus, PeerStatus, Status};
-pub use transport::{Port, Transport};
+pub use handler::{BoxedFuture, MemoryPermit, PeerHandler, ReceivedFrame};
+pub use hello::{
+    BadHandshake, ConnectionPurpose, HandshakeRefusal, HostIdentity, NAME_BYTES_MAX, RefusalReason,
+    TrafficLane,
+};
+pub use status::{IncomingStatus, ListeningStatus, OutgoingStatus, PeerStatus, Status, TrafficCount};
+pub use transport::{FrameSender, Transport};

@@ -1,8 +1,9 @@
 //! The port for other hosts: accepts connections, does the handshake, and passes lanes and questions on.
 //!
 //! Anybody can connect to this port. So until its handshake is done, a connection gets only a few kilobytes of memory
-//! and the time in [`crate::Timing::handshake`]. At most [`HANDSHAKES_MAX`] connections are in this state. A further
-//! one replaces the oldest, so that unfinished handshakes cannot lock out a host, which needs only milliseconds.
+//! and the time in [`crate::TimingConfig::handshake`]. At most [`HANDSHAKES_MAX`] connections are in this state. A
+//! further one replaces the oldest, so that unfinished handshakes cannot lock out a host, which needs only
+//! milliseconds.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,18 +12,18 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use z4_env::LogLimiter;
-use z4_net::{Listener, Share};
+use z4_net::{ConnectionClass, Listener};
 
 use crate::ask;
 use crate::calls;
 use crate::error::Error;
-use crate::foreign::Foreign;
+use crate::foreign::ForeignProtocol;
 use crate::greet;
-use crate::hello::{BadHello, Hello, Purpose};
+use crate::hello::{BadHandshake, ConnectionPurpose, Hello};
 use crate::inbound;
 use crate::status::count;
 use crate::stream::Stream;
-use crate::transport::{Alive, Shared};
+use crate::transport::{Shared, ShutdownGuard};
 
 /// The largest number of connections that may be in their handshake.
 const HANDSHAKES_MAX: usize = 256;
@@ -35,7 +36,7 @@ pub(crate) async fn run(
     shared: Arc<Shared>,
     listener: Listener,
     mut stop: watch::Receiver<bool>,
-    alive: Alive,
+    alive: ShutdownGuard,
 ) {
     // Dropping one of these ends its handshake.
     let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
@@ -51,7 +52,7 @@ pub(crate) async fn run(
             continue;
         };
         handshakes.retain(|handshake| !handshake.is_closed());
-        if Share::Handshakes.must_shed(handshakes.len(), HANDSHAKES_MAX) {
+        if ConnectionClass::Handshakes.must_shed(handshakes.len(), HANDSHAKES_MAX) {
             handshakes.pop_front();
             count(&shared.listening.crowded);
         }
@@ -97,13 +98,13 @@ async fn greet(shared: &Shared, socket: z4_net::Stream) -> Result<(Stream, Hello
 async fn serve(shared: &Shared, stream: Stream, hello: Hello, mut stop: watch::Receiver<bool>) {
     match hello.purpose {
         // A lane is ended through `inbound` when the transport stops, because it has to say goodbye.
-        Purpose::Lane(lane) => inbound::serve(shared, stream, hello.identity, lane).await,
-        Purpose::Calls => tokio::select! {
+        ConnectionPurpose::Lane(lane) => inbound::serve(shared, stream, hello.identity, lane).await,
+        ConnectionPurpose::Calls => tokio::select! {
             biased;
             () = stopped(&mut stop) => {}
             () = calls::serve(&shared.config, &*shared.handler, stream, hello.identity) => {}
         },
-        Purpose::Ask => tokio::select! {
+        ConnectionPurpose::Ask => tokio::select! {
             biased;
             () = stopped(&mut stop) => {}
             () = ask::serve(shared, stream, hello.identity) => {}
@@ -116,7 +117,7 @@ fn log_refusal(shared: &Shared, from: SocketAddr, error: &Error, lines: &LogLimi
     let listening = &shared.listening;
     match error {
         Error::Rejected(_) => count(&listening.refused),
-        Error::Handshake(BadHello::Foreign(_)) => count(&listening.foreign),
+        Error::Handshake(BadHandshake::Foreign(_)) => count(&listening.foreign),
         Error::Handshake(_) | Error::Frame(_) => count(&listening.broken),
         Error::Silent(_) => count(&listening.silent),
         // Somebody connected and left again, as load balancers do to check the port.
@@ -126,11 +127,13 @@ fn log_refusal(shared: &Shared, from: SocketAddr, error: &Error, lines: &LogLimi
     let Some(others) = lines.allow(shared.config.clock.monotonic_ns()) else { return };
     match error {
         Error::Rejected(refusal) => tracing::warn!(%from, others, "refused: {refusal}"),
-        Error::Handshake(BadHello::Foreign(Foreign::Http1 | Foreign::Http2)) => tracing::warn!(
-            %from,
-            others,
-            "closed: a gRPC or HTTP client connected to the peer port; clients have to use the gRPC port (6355 by default)"
-        ),
+        Error::Handshake(BadHandshake::Foreign(ForeignProtocol::Http1 | ForeignProtocol::Http2)) => {
+            tracing::warn!(
+                %from,
+                others,
+                "closed: a gRPC or HTTP client connected to the peer port; clients have to use the gRPC port (6355 by default)"
+            )
+        }
         _ => tracing::warn!(%from, others, "closed: the handshake failed: {error}"),
     }
 }

@@ -19,11 +19,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use z4_net::Writer;
+use z4_net::StreamWriter;
 
 use crate::batch::Batch;
 use crate::frame::Kind;
-use crate::status::Count;
+use crate::status::TrafficCount;
 
 /// Frames are sent in batches. Once a batch has this many bytes, no more frames are added. If a connection breaks,
 /// at most one batch is lost.
@@ -33,7 +33,7 @@ const DIRECT_BYTES_MAX: usize = 16 << 10;
 
 /// The writing half of a connection, and what has still to be written to it.
 pub(crate) struct Wire {
-    pub writer: Writer,
+    pub writer: StreamWriter,
     pub batch: Batch,
 }
 
@@ -68,16 +68,16 @@ struct State {
     wire: Option<Wire>,
     /// Whether a frame could not be written to `wire` completely. The sender writes the rest, or meets the same error.
     is_stuck: bool,
-    sent: Count,
-    dropped: Count,
+    sent: TrafficCount,
+    dropped: TrafficCount,
 }
 
 /// How many frames of a connection were sent, were dropped, and are waiting to be sent.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Counters {
-    pub sent: Count,
-    pub dropped: Count,
-    pub waiting: Count,
+    pub sent: TrafficCount,
+    pub dropped: TrafficCount,
+    pub waiting: TrafficCount,
 }
 
 impl Queue {
@@ -126,8 +126,8 @@ impl Queue {
     }
 
     /// Moves waiting frames into `batch` until the batch is large enough. Returns how many frames were moved.
-    pub(crate) fn take(&self, batch: &mut Batch) -> Count {
-        let mut taken = Count::default();
+    pub(crate) fn take(&self, batch: &mut Batch) -> TrafficCount {
+        let mut taken = TrafficCount::default();
         let mut bodies = {
             let mut state = self.state();
             let fits = state
@@ -152,13 +152,13 @@ impl Queue {
     }
 
     /// Counts frames that were written to the socket as sent.
-    pub(crate) fn written(&self, frames: Count) {
+    pub(crate) fn written(&self, frames: TrafficCount) {
         let mut state = self.state();
         state.sent.add(frames.frames, frames.bytes as usize);
     }
 
     /// Counts frames as dropped, because their connection broke.
-    pub(crate) fn lost(&self, frames: Count) {
+    pub(crate) fn lost(&self, frames: TrafficCount) {
         let mut state = self.state();
         state.dropped.add(frames.frames, frames.bytes as usize);
     }
@@ -212,7 +212,7 @@ impl Queue {
     /// Returns how many frames were sent, were dropped, and are waiting to be sent.
     pub(crate) fn counters(&self) -> Counters {
         let state = self.state();
-        let waiting = Count { frames: state.frames.len() as u64, bytes: state.bytes as u64 };
+        let waiting = TrafficCount { frames: state.frames.len() as u64, bytes: state.bytes as u64 };
         Counters { sent: state.sent, dropped: state.dropped, waiting }
     }
 }
@@ -233,13 +233,13 @@ mod tests {
         assert!(queue.push(body(500)));
         assert!(!queue.push(body(1)));
         let mut batch = Batch::default();
-        assert_eq!(queue.take(&mut batch), Count { frames: 1, bytes: 500 });
+        assert_eq!(queue.take(&mut batch), TrafficCount { frames: 1, bytes: 500 });
         assert!((0..3).all(|_| queue.push(body(1))));
         assert!(!queue.push(body(1)));
         assert!(!queue.push(body(1_001)));
         let seen = queue.counters();
-        assert_eq!(seen.dropped, Count { frames: 3, bytes: 1_003 });
-        assert_eq!(seen.waiting, Count { frames: 3, bytes: 3 });
+        assert_eq!(seen.dropped, TrafficCount { frames: 3, bytes: 1_003 });
+        assert_eq!(seen.waiting, TrafficCount { frames: 3, bytes: 3 });
     }
 
     #[tokio::test]
@@ -282,13 +282,13 @@ mod tests {
         queue.age();
         assert!(queue.push(body(2)));
         queue.age();
-        assert_eq!(queue.counters().waiting, Count { frames: 1, bytes: 2 });
-        assert_eq!(queue.counters().dropped, Count { frames: 1, bytes: 1 });
+        assert_eq!(queue.counters().waiting, TrafficCount { frames: 1, bytes: 2 });
+        assert_eq!(queue.counters().dropped, TrafficCount { frames: 1, bytes: 1 });
         queue.take(&mut Batch::default());
         queue.age();
         assert!(queue.push(body(3)));
         queue.age();
-        assert_eq!(queue.counters().waiting, Count { frames: 1, bytes: 3 });
+        assert_eq!(queue.counters().waiting, TrafficCount { frames: 1, bytes: 3 });
     }
 
     #[test]

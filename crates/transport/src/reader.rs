@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{error::Elapsed, timeout};
 
 use crate::error::Error;
-use crate::frame::{BadFrame, HEAD_BYTES, Head};
-use crate::status::Contact;
+use crate::frame::{BadFrame, FrameHeader, HEAD_BYTES};
+use crate::status::LastContact;
 
 /// How many bytes to read from the socket at once.
 const READ_BYTES: usize = 128 << 10;
@@ -27,7 +27,7 @@ pub(crate) struct FrameReader<'a> {
     buffer: BytesMut,
     /// The longest time without receiving anything. After that, the reader returns an error.
     silence: Duration,
-    contact: Option<Arc<Contact>>,
+    contact: Option<Arc<LastContact>>,
 }
 
 impl<'a> FrameReader<'a> {
@@ -35,7 +35,7 @@ impl<'a> FrameReader<'a> {
     pub(crate) fn new(
         socket: &'a mut (dyn AsyncRead + Send + Unpin),
         silence: Duration,
-        contact: Option<Arc<Contact>>,
+        contact: Option<Arc<LastContact>>,
     ) -> Self {
         Self { socket, buffer: BytesMut::new(), silence, contact }
     }
@@ -69,14 +69,14 @@ impl<'a> FrameReader<'a> {
     /// # Errors
     /// [`Error::Closed`] if the connection ended between two frames; otherwise a timeout, a failed socket or a bad
     /// header.
-    pub(crate) async fn head(&mut self, len_max: usize) -> Result<Head, Error> {
+    pub(crate) async fn head(&mut self, len_max: usize) -> Result<FrameHeader, Error> {
         while self.buffer.len() < HEAD_BYTES {
             if self.fill().await? == 0 {
                 return Err(if self.buffer.is_empty() { Error::Closed } else { BadFrame::Half.into() });
             }
         }
         let bytes = self.buffer.first_chunk().expect("a whole head was read");
-        let head = Head::read(bytes, len_max)?;
+        let head = FrameHeader::read(bytes, len_max)?;
         self.buffer.advance(HEAD_BYTES);
         Ok(head)
     }
@@ -85,7 +85,7 @@ impl<'a> FrameReader<'a> {
     ///
     /// # Errors
     /// A timeout, a failed socket, an early end, or a wrong checksum.
-    pub(crate) async fn body(&mut self, head: &Head) -> Result<Bytes, Error> {
+    pub(crate) async fn body(&mut self, head: &FrameHeader) -> Result<Bytes, Error> {
         let mut body = BytesMut::with_capacity(head.len);
         loop {
             let here = self.buffer.len().min(head.len - body.len());

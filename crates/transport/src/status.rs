@@ -9,11 +9,11 @@ use z4_env::Clock;
 use z4_types::HostId;
 
 use crate::error::Error;
-use crate::hello::Lane;
+use crate::hello::TrafficLane;
 
 /// A number of frames, and the length of their bodies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Count {
+pub struct TrafficCount {
     /// The number of frames.
     pub frames: u64,
     /// Total length of the bodies of these frames in bytes.
@@ -59,11 +59,11 @@ pub struct OutgoingStatus {
     /// How many attempts to connect have failed, and how many connections have broken.
     pub failures: u64,
     /// Frames that were written to the socket.
-    pub sent: Count,
+    pub sent: TrafficCount,
     /// Frames that were not sent: the queue was full, the frame was too large or too old, or the connection broke.
-    pub dropped: Count,
+    pub dropped: TrafficCount,
     /// Frames that are waiting to be sent.
-    pub waiting: Count,
+    pub waiting: TrafficCount,
     /// Why the last attempt failed or the last connection ended. Kept after a new connection is made.
     pub last_error: Option<String>,
 }
@@ -74,7 +74,7 @@ pub struct IncomingStatus {
     /// Whether the lane is connected.
     pub connected: bool,
     /// Frames that were received and passed to the handler.
-    pub received: Count,
+    pub received: TrafficCount,
     /// Connections that were closed because their data was damaged or broke the rules of the protocol.
     pub broken: u64,
     /// How many bytes of received frames the handler holds at the moment.
@@ -102,7 +102,7 @@ pub struct ListeningStatus {
     pub failed: u64,
 }
 
-impl Count {
+impl TrafficCount {
     pub(crate) fn add(&mut self, frames: u64, bytes: usize) {
         self.frames += frames;
         self.bytes += bytes as u64;
@@ -112,31 +112,31 @@ impl Count {
 impl PeerStatus {
     /// Returns the state of the lane on which we send to this host.
     #[must_use]
-    pub fn outgoing(&self, lane: Lane) -> &OutgoingStatus {
+    pub fn outgoing(&self, lane: TrafficLane) -> &OutgoingStatus {
         match lane {
-            Lane::Urgent => &self.urgent,
-            Lane::Bulk => &self.bulk,
+            TrafficLane::Urgent => &self.urgent,
+            TrafficLane::Bulk => &self.bulk,
         }
     }
 
     /// Returns the state of the lane on which this host sends to us.
     #[must_use]
-    pub fn incoming(&self, lane: Lane) -> &IncomingStatus {
+    pub fn incoming(&self, lane: TrafficLane) -> &IncomingStatus {
         match lane {
-            Lane::Urgent => &self.from_urgent,
-            Lane::Bulk => &self.from_bulk,
+            TrafficLane::Urgent => &self.from_urgent,
+            TrafficLane::Bulk => &self.from_bulk,
         }
     }
 }
 
 /// When we last received something from a host.
-pub(crate) struct Contact {
+pub(crate) struct LastContact {
     clock: Arc<dyn Clock>,
     /// When something was last received, in nanoseconds of the monotonic clock. 0 means never.
     last_ns: AtomicU64,
 }
 
-impl Contact {
+impl LastContact {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, last_ns: AtomicU64::new(0) }
     }
@@ -206,7 +206,7 @@ impl Link {
 /// Counters for the port to which other hosts connect, while they are in use. [`ListeningStatus`] is a copy of
 /// them.
 #[derive(Default)]
-pub(crate) struct Listening {
+pub(crate) struct ListenerCounters {
     pub lanes: AtomicU64,
     pub asks: AtomicU64,
     pub refused: AtomicU64,
@@ -217,7 +217,7 @@ pub(crate) struct Listening {
     pub failed: AtomicU64,
 }
 
-impl Listening {
+impl ListenerCounters {
     pub(crate) fn status(&self) -> ListeningStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         ListeningStatus {

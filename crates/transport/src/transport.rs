@@ -9,33 +9,33 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use z4_env::{Frame, Net};
+use z4_env::{Frame, PeerNetwork};
 use z4_net::Listener;
 use z4_types::HostId;
 
-use crate::ask::{self, Asks, RawAnswer};
+use crate::ask::{self, RawResponse, RequestLimiter};
 use crate::calls::Calls;
 use crate::config::Config;
 use crate::dial::{self, Control, Outgoing};
 use crate::error::Error;
-use crate::handler::Handler;
-use crate::hello::{Lane, Purpose, Reason, Refusal};
+use crate::handler::PeerHandler;
+use crate::hello::{ConnectionPurpose, HandshakeRefusal, RefusalReason, TrafficLane};
 use crate::inbound::Inbound;
 use crate::listen;
 use crate::queue::Queue;
-use crate::status::{Contact, Link, Listening, OutgoingStatus, PeerStatus, Status};
+use crate::status::{LastContact, Link, ListenerCounters, OutgoingStatus, PeerStatus, Status};
 
 /// Every tokio task of the transport holds a clone of this sender, so that a shutdown can wait until the last task
 /// has ended.
-pub(crate) type Alive = mpsc::Sender<Infallible>;
+pub(crate) type ShutdownGuard = mpsc::Sender<Infallible>;
 
 /// The data that all tokio tasks of a transport share.
 pub(crate) struct Shared {
     pub config: Config,
-    pub handler: Arc<dyn Handler>,
+    pub handler: Arc<dyn PeerHandler>,
     pub inbound: Inbound,
-    pub listening: Listening,
-    pub asks: Asks,
+    pub listening: ListenerCounters,
+    pub asks: RequestLimiter,
 }
 
 /// Another host to which we send.
@@ -57,13 +57,13 @@ pub struct Transport {
     stop: watch::Sender<bool>,
     runtime: Handle,
     /// `None` once the transport is stopping.
-    alive: Mutex<Option<Alive>>,
+    alive: Mutex<Option<ShutdownGuard>>,
     ended: mpsc::Receiver<Infallible>,
 }
 
 /// A handle to send messages to other hosts. It works on any thread and never blocks. All clones do the same.
 #[derive(Clone)]
-pub struct Port(Arc<Peers>);
+pub struct FrameSender(Arc<Peers>);
 
 impl Transport {
     /// Starts to listen for other hosts. Opens no connections before [`Transport::set_peers`].
@@ -76,7 +76,7 @@ impl Transport {
     pub fn start(
         config: Config,
         listener: impl Into<Listener>,
-        handler: Arc<dyn Handler>,
+        handler: Arc<dyn PeerHandler>,
     ) -> Result<Self, Error> {
         config.check()?;
         let (alive, ended) = mpsc::channel(1);
@@ -85,8 +85,8 @@ impl Transport {
             config,
             handler,
             inbound: Inbound::default(),
-            listening: Listening::default(),
-            asks: Asks::default(),
+            listening: ListenerCounters::default(),
+            asks: RequestLimiter::default(),
         });
         let runtime = Handle::current();
         runtime.spawn(listen::run(Arc::clone(&shared), listener.into(), stop.subscribe(), alive.clone()));
@@ -104,7 +104,7 @@ impl Transport {
 
     /// Sets the hosts to which we send, each with its address (host:port). We connect to new hosts, and reconnect
     /// to those with a new address. Connections from and to removed hosts are closed. This host itself may be in
-    /// the set and is ignored. All hosts that are connected to us are checked again with [`Handler::admit`]. May be
+    /// the set and is ignored. All hosts that are connected to us are checked again with [`PeerHandler::admit`]. May be
     /// called on any thread.
     pub fn set_peers(&self, addresses: &BTreeMap<HostId, String>) {
         let own = &self.shared.config.identity.host;
@@ -130,17 +130,17 @@ impl Transport {
         self.shared.inbound.end_lanes(|identity, lane| {
             let unlisted = removed.contains(&identity.host).then(|| {
                 let text = format!("host {} is no longer one of the hosts that we know", identity.host);
-                Refusal::new(Reason::UnknownHost, text)
+                HandshakeRefusal::new(RefusalReason::UnknownHost, text)
             });
-            self.shared.handler.admit(identity, Purpose::Lane(lane)).err().or(unlisted)
+            self.shared.handler.admit(identity, ConnectionPurpose::Lane(lane)).err().or(unlisted)
         });
         self.calls.retain(|host| addresses.contains_key(host));
         self.shared.inbound.forget(|host| !addresses.contains_key(host));
     }
 
-    fn dial(&self, host: &HostId, address: &str, alive: &Alive) -> Peer {
+    fn dial(&self, host: &HostId, address: &str, alive: &ShutdownGuard) -> Peer {
         let sizes = &self.shared.config.sizes;
-        let contact = Arc::new(Contact::new(Arc::clone(&self.shared.config.clock)));
+        let contact = Arc::new(LastContact::new(Arc::clone(&self.shared.config.clock)));
         let control = watch::Sender::new(Control { address: address.to_owned(), closing: false });
         let lane = |lane| {
             let outgoing = Arc::new(Outgoing {
@@ -154,7 +154,7 @@ impl Transport {
             self.runtime.spawn(dial::run(shared, task, control.subscribe(), alive.clone()));
             outgoing
         };
-        Peer { urgent: lane(Lane::Urgent), bulk: lane(Lane::Bulk), control }
+        Peer { urgent: lane(TrafficLane::Urgent), bulk: lane(TrafficLane::Bulk), control }
     }
 
     /// Queues `frame` for the host `to` and returns at once. Returns false if it was dropped, because the queue is
@@ -165,8 +165,8 @@ impl Transport {
 
     /// Returns a handle for sending messages.
     #[must_use]
-    pub fn port(&self) -> Port {
-        Port(Arc::clone(&self.peers))
+    pub fn port(&self) -> FrameSender {
+        FrameSender(Arc::clone(&self.peers))
     }
 
     /// Sends a single request to the host at `address`, and returns its answer.
@@ -180,7 +180,7 @@ impl Transport {
         expects: Option<&HostId>,
         question: Bytes,
         deadline: Duration,
-    ) -> Result<RawAnswer, Error> {
+    ) -> Result<RawResponse, Error> {
         ask::ask(&self.shared.config, address, expects, question, deadline).await
     }
 
@@ -211,15 +211,15 @@ impl Transport {
         for (host, lane, incoming, contact) in self.shared.inbound.status() {
             let of: &mut PeerStatus = status.peers.entry(host).or_default();
             match lane {
-                Lane::Urgent => of.from_urgent = incoming,
-                Lane::Bulk => of.from_bulk = incoming,
+                TrafficLane::Urgent => of.from_urgent = incoming,
+                TrafficLane::Bulk => of.from_bulk = incoming,
             }
             of.last_contact_ms = of.last_contact_ms.into_iter().chain(contact).min();
         }
         status
     }
 
-    /// Stops listening, sends the waiting frames as far as [`crate::Timing::grace`] allows, and tells each
+    /// Stops listening, sends the waiting frames as far as [`crate::TimingConfig::grace`] allows, and tells each
     /// connected host that we are stopping. Returns when the last connection has ended.
     pub async fn shutdown(mut self) {
         self.stop();
@@ -286,7 +286,7 @@ impl Peers {
     }
 }
 
-impl Net for Port {
+impl PeerNetwork for FrameSender {
     fn send(&mut self, to: &HostId, frame: Frame) -> bool {
         self.0.send(to, frame)
     }

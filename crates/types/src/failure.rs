@@ -7,13 +7,13 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use crate::id::TaskId;
-use crate::kind::Kind;
+use crate::kind::ErrorKind;
 
 /// An error, and what the caller should do about it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// What the caller should do.
-    pub kind: Kind,
+    pub kind: ErrorKind,
     /// The stable name of the error: one of [`crate::reason`], unless it comes from a newer server or a proxy.
     pub reason: Cow<'static, str>,
     /// The message for people.
@@ -23,10 +23,11 @@ pub struct Failure {
     /// The field of the request that is wrong.
     pub field: Option<String>,
     /// The leader that should have been asked. Boxed, because it is rarely set.
-    pub leader: Option<Box<Leader>>,
+    pub leader: Option<Box<LeaderHint>>,
     /// The task that is the reason for the error, such as the one that already has the key.
     pub task: Option<Box<TaskId>>,
-    /// A finer distinction than the reason. It is never sent, so it exists only in the process that created the failure.
+    /// A finer distinction than the reason. It is never sent, so it exists only in the process that created the
+    /// failure.
     pub detail: Option<FailureDetail>,
 }
 
@@ -41,7 +42,7 @@ pub enum FailureDetail {
 
 /// The leader of the shard that a call was about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leader {
+pub struct LeaderHint {
     /// The name of the host.
     pub host: String,
     /// The address of the leader's gRPC API, as host:port.
@@ -51,7 +52,7 @@ pub struct Leader {
 impl Failure {
     /// Creates a failure without a delay or a field.
     #[must_use]
-    pub fn new(kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
+    pub fn new(kind: ErrorKind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         let (reason, message) = (reason.into(), message.into());
         Self { kind, reason, message, retry_after: None, field: None, leader: None, task: None, detail: None }
     }
@@ -59,7 +60,7 @@ impl Failure {
     /// Creates a failure of kind `Invalid` for `field`, whose name is put before the message.
     #[must_use]
     pub fn invalid(field: &str, reason: &'static str, message: impl std::fmt::Display) -> Self {
-        Self::new(Kind::Invalid, reason, format!("{field}: {message}")).with_field(field)
+        Self::new(ErrorKind::Invalid, reason, format!("{field}: {message}")).with_field(field)
     }
 
     /// Sets how long to wait before trying again.
@@ -86,7 +87,7 @@ impl Failure {
     /// Sets the leader that the caller should ask instead.
     #[must_use]
     pub fn with_leader(mut self, host: impl Into<String>, address: impl Into<String>) -> Self {
-        self.leader = Some(Box::new(Leader { host: host.into(), address: address.into() }));
+        self.leader = Some(Box::new(LeaderHint { host: host.into(), address: address.into() }));
         self
     }
 

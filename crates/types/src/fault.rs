@@ -4,12 +4,12 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, Location, catch_unwind};
 
-use crate::Kind;
-use crate::reader::Malformed;
+use crate::ErrorKind;
+use crate::reader::MalformedBytes;
 
 thread_local! {
-    /// Where this thread's latest check has failed, or its latest panic has begun. Neither a [`Fault`], whose fields
-    /// are public API, nor the payload of a panic can carry that.
+    /// Where this thread's latest check has failed, or its latest panic has begun. Neither a [`ReplicaFault`], whose
+    /// fields are public API, nor the payload of a panic can carry that.
     static LOCATION: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
@@ -17,28 +17,28 @@ thread_local! {
 /// not the fault of a caller, and is never sent to callers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}")]
-pub struct Fault {
+pub struct ReplicaFault {
     /// What to do about the fault.
-    pub kind: Kind,
+    pub kind: ErrorKind,
     /// What happened, and what to do about it, as a text for people.
     pub what: String,
 }
 
-impl Fault {
+impl ReplicaFault {
     /// Returns the fault for stored data that contradicts itself or cannot be understood.
     #[must_use]
     #[cold]
     #[track_caller]
     pub fn corrupt(what: impl Into<String>) -> Self {
         CaughtFault::note_location(Location::caller());
-        Self { kind: Kind::Corrupt, what: what.into() }
+        Self { kind: ErrorKind::Corrupt, what: what.into() }
     }
 }
 
-impl From<Malformed> for Fault {
+impl From<MalformedBytes> for ReplicaFault {
     #[cold]
     #[track_caller]
-    fn from(malformed: Malformed) -> Self {
+    fn from(malformed: MalformedBytes) -> Self {
         Self::corrupt(format!(
             "cannot read an entry or row ({}): it is damaged, or a newer version of z4 has written it",
             malformed.0
@@ -51,7 +51,7 @@ impl From<Malformed> for Fault {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CaughtFault {
     /// A panic has the kind `Corrupt`, like a failed check. The text may quote users' data.
-    pub fault: Fault,
+    pub fault: ReplicaFault,
     /// `file:line`, or empty if it is not known.
     pub location: String,
 }
@@ -62,11 +62,13 @@ impl CaughtFault {
     /// # Errors
     /// If `work` fails or panics.
     #[inline]
-    pub fn catch<T>(work: impl FnOnce() -> Result<T, Fault>) -> Result<T, Self> {
+    pub fn catch<T>(work: impl FnOnce() -> Result<T, ReplicaFault>) -> Result<T, Self> {
         let fault = match catch_unwind(AssertUnwindSafe(work)) {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(fault)) => fault,
-            Err(panic) => Fault { kind: Kind::Corrupt, what: format!("panic: {}", panic_message(&*panic)) },
+            Err(panic) => {
+                ReplicaFault { kind: ErrorKind::Corrupt, what: format!("panic: {}", panic_message(&*panic)) }
+            }
         };
         Err(Self { fault, location: LOCATION.take() })
     }

@@ -30,7 +30,7 @@ pub struct TaskId(pub u128);
 /// Identifies a lease. Each delivery of a task gets a new token, which is larger than all earlier ones in the same
 /// bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Token(pub u64);
+pub struct LeaseToken(pub u64);
 
 /// The number of a shard. A shard is a Raft group with its data. Shard 0 is the registry, which knows all hosts and
 /// shards.
@@ -46,9 +46,9 @@ pub struct ClusterId(pub u128);
 ///
 /// Hosts that lose all disks and start with the same settings have the same [`ClusterId`] again, but another life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Life(pub u64);
+pub struct ClusterIncarnation(pub u64);
 
-impl Life {
+impl ClusterIncarnation {
     /// Reads a life from its digits, or from a name that ends with a dash and these digits.
     #[must_use]
     pub fn at_end_of(name: &str) -> Option<Self> {
@@ -188,7 +188,7 @@ impl fmt::Display for ShardId {
     }
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for LeaseToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -200,7 +200,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-impl fmt::Display for Life {
+impl fmt::Display for ClusterIncarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }

@@ -3,7 +3,7 @@
 /// What the caller should do about an error. All errors in z4 can be converted to one of these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
-pub enum Kind {
+pub enum ErrorKind {
     /// Correct the request. It can never succeed as it is.
     Invalid,
     /// Change the request. This version of z4 does not support what it asks for.
@@ -31,7 +31,7 @@ pub enum Kind {
     // A new kind also belongs in `ALL`. Then a test asks for its gRPC code.
 }
 
-impl Kind {
+impl ErrorKind {
     /// All kinds. Hosts tell each other the position in this list, so add new ones at the end.
     pub const ALL: &[Self] = &[
         Self::Internal,

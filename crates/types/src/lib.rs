@@ -5,7 +5,7 @@
 //!
 //! # Not here
 //! - Encodings on disk and wire: those belong to the crate that owns the bytes (`docs/FORMATS.md`). They
-//!   share only the [`Reader`] and the `put_` functions.
+//!   share only the [`ByteReader`] and the `put_` functions.
 //! - Protobuf messages: `z4-proto` converts at the doors.
 
 mod bucket;
@@ -39,24 +39,35 @@ mod version;
 
 pub use bucket::{BUCKETS, BucketId};
 pub use bucket_set::BucketSet;
-pub use failure::{Failure, FailureDetail, Leader};
-pub use fault::{CaughtFault, Fault, panic_message};
-pub use id::{ClusterId, HostId, Life, ParseIdError, RequestId, ShardId, TaskId, Token};
-pub use kind::Kind;
-pub use log::{Entry, EntryKind, HardState};
-pub use losses::{Loss, Losses};
+pub use failure::{Failure, FailureDetail, LeaderHint};
+pub use fault::{CaughtFault, ReplicaFault, panic_message};
+pub use id::{ClusterId, ClusterIncarnation, HostId, LeaseToken, ParseIdError, RequestId, ShardId, TaskId};
+pub use kind::ErrorKind;
+pub use log::{EntryKind, HardState, LogEntry};
+pub use losses::{SalvageLoss, SalvageLosses};
 pub use planted::PlantedBug;
 pub use queue::{InvalidQueueName, QueueName};
-pub use reader::{Malformed, Reader, put_len, put_long_bytes, put_long_text, put_u32, put_u64, put_u128};
-pub use renewal::Renewal;
+pub use reader::{
+    ByteReader, MalformedBytes, put_len, put_long_bytes, put_long_text, put_u32, put_u64, put_u128,
+};
+pub use renewal::CounterFloor;
 pub use shard_kind::{InvalidShardKind, ShardKind};
-pub use since::{Since, with_wire_version};
-pub use stored_texts::{FailedChange, RESCUE_ADVICE, TaskChangeText, host_state_text, needs_rescue};
+pub use since::{SinceVersion, with_wire_version};
+pub use stored_texts::{FailedChangeAudit, RESCUE_ADVICE, TaskChangeText, host_state_text, needs_rescue};
 pub use task_state::{TaskState, TaskStates};
 pub use task_type::{TYPE_LABEL, set_task_type, take_task_type, task_type};
 pub use text::{cut, cut_middle, edit_distance, hex, unhex, uuid};
 pub use thread_safe::ThreadSafe;
-pub use time::{Duration, Millis, Time};
+pub use time::{DurationMs, Millis, ShardTime};
 pub use units::{Index, Priority, Term};
-pub use values::{InvalidDuration, InvalidTime, SubMillis};
+pub use values::{InvalidDuration, InvalidTime, SubMillisPolicy};
 pub use version::{ClusterVersion, VersionGate};
+
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::{
+    ByteReader as Reader, ClusterIncarnation as Life, CounterFloor as Renewal, DurationMs as Duration,
+    ErrorKind as Kind, FailedChangeAudit as FailedChange, LeaderHint as Leader, LeaseToken as Token,
+    LogEntry as Entry, MalformedBytes as Malformed, ReplicaFault as Fault, SalvageLoss as Loss,
+    SalvageLosses as Losses, ShardTime as Time, SinceVersion as Since, SubMillisPolicy as SubMillis,
+};

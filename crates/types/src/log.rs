@@ -15,7 +15,7 @@ pub enum EntryKind {
 
 /// An entry of a shard's Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Entry {
+pub struct LogEntry {
     /// The entry's position in the log.
     pub index: Index,
     /// The Raft term in which the entry was proposed.

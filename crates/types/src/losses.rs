@@ -13,11 +13,11 @@ const NAME_BYTES_MAX: usize = 1 << 10;
 
 /// What was in the rows of a shard that have no good copy, as far as its other rows tell.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Losses {
+pub struct SalvageLosses {
     /// How many tasks each queue loses, whether or not their ids are known.
     pub tasks: BTreeMap<String, u64>,
     /// The things that are lost or changed.
-    pub named: Vec<Loss>,
+    pub named: Vec<SalvageLoss>,
     /// How many more did not fit into that list.
     pub left_out: u64,
     bytes: usize,
@@ -25,7 +25,7 @@ pub struct Losses {
 
 /// One thing that is lost or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Loss {
+pub struct SalvageLoss {
     /// What happens to it, for programs, such as `task-lost`. `recovery.proto` lists all kinds.
     pub kind: String,
     /// Its queue, if it has one.
@@ -36,8 +36,8 @@ pub struct Loss {
     pub text: String,
 }
 
-impl Losses {
-    /// Adds a [`Loss`] with these fields, or only counts it if the list is full.
+impl SalvageLosses {
+    /// Adds a [`SalvageLoss`] with these fields, or only counts it if the list is full.
     pub fn add(&mut self, kind: &str, queue: &str, name: &str, text: &str) {
         let name = cut(name, NAME_BYTES_MAX);
         let bytes = self.bytes + kind.len() + queue.len() + name.len() + text.len();
@@ -49,7 +49,7 @@ impl Losses {
             return;
         }
         self.bytes = bytes;
-        self.named.push(Loss {
+        self.named.push(SalvageLoss {
             kind: kind.into(),
             queue: queue.into(),
             name: name.into(),

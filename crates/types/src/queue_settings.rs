@@ -2,7 +2,8 @@
 //!
 //! A setting is an option of `z4t`, a line in the dashboard, a word in the audit trail, a path in an update mask and
 //! often a column in SQL. None of these has a list of its own. They read [`SETTINGS`], and have code for each
-//! [`Kind`]. So a new setting of a known kind needs no edit there. `docs/ARCHITECTURE.md` says what it does need.
+//! [`SettingKind`]. So a new setting of a known kind needs no edit there. `docs/ARCHITECTURE.md` says what it does
+//! need.
 //!
 //! # Invariants
 //! - Paths, names, flags and columns are promises to users. They never change.
@@ -10,17 +11,24 @@
 //! - Defaults, limits, bytes, and what a setting does: `z4-tasks`.
 //! - Reading and writing a value by its path: `z4_proto::settings`.
 
-use Section::{Delivery, EachGroup, Failures, Keeping, Webhook};
+use SettingSection::{Delivery, EachGroup, Failures, Keeping, Webhook};
+
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::{
+    SettingDisplay as Shown, SettingKind as Kind, SettingSection as Section, SettingSpec as Setting,
+    SqlColumn as Column,
+};
 
 /// One setting of a queue or of a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Setting {
+pub struct SettingSpec {
     /// Its field in the message `QueueSettings`. This is also its key in the JSON of `z4t`.
     pub path: &'static str,
     /// Its field in `z4_tasks::Settings`. This is also its name in the audit trail.
     pub name: &'static str,
     /// The kind of its value.
-    pub kind: Kind,
+    pub kind: SettingKind,
     /// Its option in `z4t`, without the dashes.
     pub flag: &'static str,
     /// Another name of the option, which is accepted but not shown.
@@ -28,14 +36,14 @@ pub struct Setting {
     /// The help of the option.
     pub help: &'static str,
     /// How the dashboard shows it.
-    pub shown: Shown,
+    pub shown: SettingDisplay,
     /// Its columns in the SQL table `queues`.
-    pub columns: &'static [Column],
+    pub columns: &'static [SqlColumn],
 }
 
 /// The kinds of values that settings have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum SettingKind {
     /// A duration.
     Duration,
     /// A whole number.
@@ -77,9 +85,9 @@ pub enum Kind {
 
 /// How the dashboard shows a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shown {
+pub struct SettingDisplay {
     /// The card that it is on.
-    pub section: Section,
+    pub section: SettingSection,
     /// Its name on that card.
     pub label: &'static str,
     /// The words for a value, which takes the place of `{}`.
@@ -90,7 +98,7 @@ pub struct Shown {
 
 /// What a setting is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Section {
+pub enum SettingSection {
     /// When tasks are delivered, and for how long.
     Delivery,
     /// What happens when they fail.
@@ -105,7 +113,7 @@ pub enum Section {
 
 /// A column of the SQL table `queues`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Column {
+pub struct SqlColumn {
     /// Its place in `SELECT *`, counted from 0. A new column comes last.
     pub index: usize,
     /// Its name.
@@ -126,202 +134,212 @@ pub fn hide_path(url: &str) -> String {
     format!("{scheme}://{}/{HIDDEN}", rest.split(['/', '?', '#']).next().unwrap_or_default())
 }
 
-const COUNT_32: Kind = Kind::Count { max: u32::MAX as u64 };
-const COUNT_64: Kind = Kind::Count { max: u64::MAX };
+const COUNT_32: SettingKind = SettingKind::Count { max: u32::MAX as u64 };
+const COUNT_64: SettingKind = SettingKind::Count { max: u64::MAX };
 
 /// All settings, in the order in which the help and the dashboard list them.
-pub static SETTINGS: &[Setting] = &[
-    Setting {
+pub static SETTINGS: &[SettingSpec] = &[
+    SettingSpec {
         path: "retry",
         name: "retry",
-        kind: Kind::Retry,
+        kind: SettingKind::Retry,
         flag: "retry",
         alias: Some("backoff"),
         help: "How long to wait before a failed task is tried again. 5s:10m means 5s at first, then twice as \
                long each time, up to 10m",
-        shown: Shown { section: Failures, label: "Retry", on: "{}", off: None },
+        shown: SettingDisplay { section: Failures, label: "Retry", on: "{}", off: None },
         columns: &[
-            Column { index: 22, name: "retry_initial_ms", part: Some("initial") },
-            Column { index: 23, name: "retry_max_ms", part: Some("cap") },
+            SqlColumn { index: 22, name: "retry_initial_ms", part: Some("initial") },
+            SqlColumn { index: 23, name: "retry_max_ms", part: Some("cap") },
         ],
     },
-    Setting {
+    SettingSpec {
         path: "max_attempts",
         name: "max_attempts",
         kind: COUNT_32,
         flag: "max-attempts",
         alias: None,
         help: "Give up on a task after N failures. It is then marked as dead, but not deleted",
-        shown: Shown { section: Failures, label: "Attempts", on: "{}", off: None },
-        columns: &[Column { index: 17, name: "max_attempts", part: None }],
+        shown: SettingDisplay { section: Failures, label: "Attempts", on: "{}", off: None },
+        columns: &[SqlColumn { index: 17, name: "max_attempts", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "non_retryable_reasons",
         name: "non_retryable",
-        kind: Kind::Reasons,
+        kind: SettingKind::Reasons,
         flag: "non-retryable",
         alias: None,
         help: "Give up on a task at once if it fails for exactly this reason; may be given several times",
-        shown: Shown { section: Failures, label: "Not retried", on: "{}", off: Some("no reasons") },
+        shown: SettingDisplay { section: Failures, label: "Not retried", on: "{}", off: Some("no reasons") },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "lease_duration",
         name: "lease_duration",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "lease",
         alias: None,
         help: "How long a consumer may hold a task before others get it, 100ms to 12h. Consumers can ask for \
                another time",
-        shown: Shown { section: Delivery, label: "Lease", on: "{}", off: None },
-        columns: &[Column { index: 16, name: "lease_ms", part: None }],
+        shown: SettingDisplay { section: Delivery, label: "Lease", on: "{}", off: None },
+        columns: &[SqlColumn { index: 16, name: "lease_ms", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "time_limit",
         name: "time_limit",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "time-limit",
         alias: None,
         help: "How long one attempt may take, for tasks that have no limit of their own. After that, it has \
                failed",
-        shown: Shown { section: Delivery, label: "Time limit", on: "{}", off: Some("none") },
-        columns: &[Column { index: 33, name: "time_limit_ms", part: None }],
+        shown: SettingDisplay { section: Delivery, label: "Time limit", on: "{}", off: Some("none") },
+        columns: &[SqlColumn { index: 33, name: "time_limit_ms", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "rate",
         name: "rate",
-        kind: Kind::Rate { burst_flag: "burst" },
+        kind: SettingKind::Rate { burst_flag: "burst" },
         flag: "rate",
         alias: None,
         help: "Limit how many tasks start in a given time: 100/s, 30/m, 5/h or 1/d",
-        shown: Shown { section: Delivery, label: "Rate", on: "{}", off: Some("no limit") },
-        columns: &[Column { index: 21, name: "rate_per_second", part: Some("billionths") }],
+        shown: SettingDisplay { section: Delivery, label: "Rate", on: "{}", off: Some("no limit") },
+        columns: &[SqlColumn { index: 21, name: "rate_per_second", part: Some("billionths") }],
     },
-    Setting {
+    SettingSpec {
         path: "concurrency",
         name: "concurrency",
         kind: COUNT_32,
         flag: "concurrency",
         alias: None,
         help: "How many tasks of the queue may run at the same time",
-        shown: Shown { section: Delivery, label: "Concurrency", on: "{}", off: Some("no limit") },
-        columns: &[Column { index: 20, name: "concurrency", part: None }],
+        shown: SettingDisplay { section: Delivery, label: "Concurrency", on: "{}", off: Some("no limit") },
+        columns: &[SqlColumn { index: 20, name: "concurrency", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "max_backlog",
         name: "max_backlog",
         kind: COUNT_64,
         flag: "max-backlog",
         alias: None,
         help: "Refuse new tasks while N tasks wait or run",
-        shown: Shown { section: Keeping, label: "Backlog", on: "at most {}", off: Some("no limit") },
-        columns: &[Column { index: 19, name: "max_backlog", part: None }],
+        shown: SettingDisplay { section: Keeping, label: "Backlog", on: "at most {}", off: Some("no limit") },
+        columns: &[SqlColumn { index: 19, name: "max_backlog", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "default_ttl",
         name: "ttl",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "ttl",
         alias: None,
         help: "Drop tasks that are not done this long after they were due",
-        shown: Shown { section: Keeping, label: "Time to live", on: "{}", off: Some("for ever") },
-        columns: &[Column { index: 24, name: "ttl_ms", part: None }],
+        shown: SettingDisplay { section: Keeping, label: "Time to live", on: "{}", off: Some("for ever") },
+        columns: &[SqlColumn { index: 24, name: "ttl_ms", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "default_priority",
         name: "priority",
-        kind: Kind::Count { max: u8::MAX as u64 },
+        kind: SettingKind::Count { max: u8::MAX as u64 },
         flag: "priority",
         alias: None,
         help: "Priority of tasks that are pushed without one, 0 to 255: lower numbers run first",
-        shown: Shown { section: Delivery, label: "Priority", on: "{}", off: None },
-        columns: &[Column { index: 18, name: "default_priority", part: None }],
+        shown: SettingDisplay { section: Delivery, label: "Priority", on: "{}", off: None },
+        columns: &[SqlColumn { index: 18, name: "default_priority", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "ageing",
         name: "ageing",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "ageing",
         alias: None,
         help: "Raise the priority of a waiting task by one step each time it has waited this long",
-        shown: Shown { section: Delivery, label: "Ageing", on: "one priority every {}", off: Some("off") },
-        columns: &[Column { index: 27, name: "ageing_ms", part: None }],
+        shown: SettingDisplay {
+            section: Delivery,
+            label: "Ageing",
+            on: "one priority every {}",
+            off: Some("off"),
+        },
+        columns: &[SqlColumn { index: 27, name: "ageing_ms", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "retention",
         name: "retention",
-        kind: Kind::Retention { count_flag: "retention-count" },
+        kind: SettingKind::Retention { count_flag: "retention-count" },
         flag: "retention",
         alias: None,
         help: "Keep finished tasks for this long; 0s means that they are deleted at once",
-        shown: Shown { section: Keeping, label: "Finished tasks", on: "for {}", off: Some("not kept") },
+        shown: SettingDisplay {
+            section: Keeping,
+            label: "Finished tasks",
+            on: "for {}",
+            off: Some("not kept"),
+        },
         columns: &[
-            Column { index: 25, name: "retention_ms", part: Some("age") },
-            Column { index: 26, name: "retention_count", part: Some("count") },
+            SqlColumn { index: 25, name: "retention_ms", part: Some("age") },
+            SqlColumn { index: 26, name: "retention_count", part: Some("count") },
         ],
     },
-    Setting {
+    SettingSpec {
         path: "dead_retention",
         name: "dead_retention",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "dead-retention",
         alias: None,
         help: "Delete tasks that die from now on after this long [default: keep them]",
-        shown: Shown { section: Keeping, label: "Dead tasks", on: "for {}", off: Some("kept") },
-        columns: &[Column { index: 34, name: "dead_retention_ms", part: None }],
+        shown: SettingDisplay { section: Keeping, label: "Dead tasks", on: "for {}", off: Some("kept") },
+        columns: &[SqlColumn { index: 34, name: "dead_retention_ms", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "dead_letter_queue",
         name: "dead_letter_queue",
-        kind: Kind::Text { value_name: "QUEUE" },
+        kind: SettingKind::Text { value_name: "QUEUE" },
         flag: "dead-letter-queue",
         alias: None,
         help: "Move tasks that die from now on to this queue [default: keep them here]",
-        shown: Shown { section: Keeping, label: "Dead-letter queue", on: "{}", off: None },
-        columns: &[Column { index: 35, name: "dead_letter_queue", part: None }],
+        shown: SettingDisplay { section: Keeping, label: "Dead-letter queue", on: "{}", off: None },
+        columns: &[SqlColumn { index: 35, name: "dead_letter_queue", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "events_kept",
         name: "events",
         kind: COUNT_64,
         flag: "events-kept",
         alias: Some("events"),
         help: "Keep the last N events, which say what happened to the queue's tasks; 0 keeps none",
-        shown: Shown { section: Keeping, label: "Events", on: "the last {}", off: Some("not kept") },
-        columns: &[Column { index: 28, name: "events_kept", part: None }],
+        shown: SettingDisplay { section: Keeping, label: "Events", on: "the last {}", off: Some("not kept") },
+        columns: &[SqlColumn { index: 28, name: "events_kept", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "breaker",
         name: "breaker",
-        kind: Kind::Breaker,
+        kind: SettingKind::Breaker,
         flag: "breaker",
         alias: None,
         help: "Pause the queue if too many tasks fail: 95:20:1m:5m pauses it for 5m if 95% of at least 20 tasks \
                fail within 1m",
-        shown: Shown { section: Failures, label: "Circuit breaker", on: "{}", off: Some("off") },
+        shown: SettingDisplay { section: Failures, label: "Circuit breaker", on: "{}", off: Some("off") },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "groups.concurrency",
         name: "group_concurrency",
         kind: COUNT_32,
         flag: "group-concurrency",
         alias: None,
         help: "How many tasks of one group may run at the same time",
-        shown: Shown { section: EachGroup, label: "Concurrency", on: "{}", off: Some("no limit") },
-        columns: &[Column { index: 29, name: "group_concurrency", part: None }],
+        shown: SettingDisplay { section: EachGroup, label: "Concurrency", on: "{}", off: Some("no limit") },
+        columns: &[SqlColumn { index: 29, name: "group_concurrency", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "groups.rate",
         name: "group_rate",
-        kind: Kind::Rate { burst_flag: "group-burst" },
+        kind: SettingKind::Rate { burst_flag: "group-burst" },
         flag: "group-rate",
         alias: None,
         help: "Limit how many tasks of each group start in a given time: 100/s, 30/m, 5/h or 1/d",
-        shown: Shown { section: EachGroup, label: "Rate", on: "{}", off: Some("no limit") },
-        columns: &[Column { index: 30, name: "group_rate_per_second", part: Some("billionths") }],
+        shown: SettingDisplay { section: EachGroup, label: "Rate", on: "{}", off: Some("no limit") },
+        columns: &[SqlColumn { index: 30, name: "group_rate_per_second", part: Some("billionths") }],
     },
-    Setting {
+    SettingSpec {
         path: "groups.weight",
         name: "group_weight",
         kind: COUNT_32,
@@ -329,27 +347,32 @@ pub static SETTINGS: &[Setting] = &[
         alias: None,
         help: "Weight of groups that have none of their own, 1 to 1000: with a higher weight, a group gets more \
                of the deliveries",
-        shown: Shown { section: EachGroup, label: "Weight", on: "{}", off: None },
+        shown: SettingDisplay { section: EachGroup, label: "Weight", on: "{}", off: None },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "groups.serial",
         name: "group_serial",
-        kind: Kind::Switch,
+        kind: SettingKind::Switch,
         flag: "serial",
         alias: None,
         help: "Run the tasks of each group one at a time, in their order",
-        shown: Shown { section: EachGroup, label: "Order", on: "one task at a time", off: Some("any") },
-        columns: &[Column { index: 31, name: "group_serial", part: None }],
+        shown: SettingDisplay {
+            section: EachGroup,
+            label: "Order",
+            on: "one task at a time",
+            off: Some("any"),
+        },
+        columns: &[SqlColumn { index: 31, name: "group_serial", part: None }],
     },
-    Setting {
+    SettingSpec {
         path: "retroactive",
         name: "retroactive",
-        kind: Kind::Switch,
+        kind: SettingKind::Switch,
         flag: "retroactive",
         alias: None,
         help: "Let a new --max-attempts and a longer --ttl apply to existing tasks too",
-        shown: Shown {
+        shown: SettingDisplay {
             section: Failures,
             label: "Changed limits",
             on: "apply to all tasks",
@@ -357,64 +380,64 @@ pub static SETTINGS: &[Setting] = &[
         },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "labels",
         name: "labels",
-        kind: Kind::Labels,
+        kind: SettingKind::Labels,
         flag: "label",
         alias: None,
         help: "A label of the queue itself, such as team=shop; may be given several times",
-        shown: Shown { section: Keeping, label: "Labels", on: "{}", off: Some("none") },
+        shown: SettingDisplay { section: Keeping, label: "Labels", on: "{}", off: Some("none") },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "webhook",
         name: "webhook",
-        kind: Kind::Text { value_name: "URL" },
+        kind: SettingKind::Text { value_name: "URL" },
         flag: "webhook",
         alias: None,
         help: "Post each task to this URL. The first time, z4t shows the secret that signs the requests",
-        shown: Shown { section: Webhook, label: "URL", on: "{}", off: None },
+        shown: SettingDisplay { section: Webhook, label: "URL", on: "{}", off: None },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "webhook_hosts",
         name: "webhook_hosts",
-        kind: Kind::Text { value_name: "HOSTS" },
+        kind: SettingKind::Text { value_name: "HOSTS" },
         flag: "webhook-hosts",
         alias: None,
         help: "The hosts that a task may name in its label z4.webhook.url, such as a.example,*.b.example",
-        shown: Shown { section: Webhook, label: "Hosts for tasks", on: "{}", off: None },
+        shown: SettingDisplay { section: Webhook, label: "Hosts for tasks", on: "{}", off: None },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "webhook_timeout",
         name: "webhook_timeout",
-        kind: Kind::Duration,
+        kind: SettingKind::Duration,
         flag: "webhook-timeout",
         alias: None,
         help: "How long a request may take, up to 30m [default: 30s]",
-        shown: Shown { section: Webhook, label: "Timeout", on: "{}", off: None },
+        shown: SettingDisplay { section: Webhook, label: "Timeout", on: "{}", off: None },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "webhook_secret",
         name: "webhook_secret",
-        kind: Kind::Secret { value_name: "new|whsec_…" },
+        kind: SettingKind::Secret { value_name: "new|whsec_…" },
         flag: "webhook-secret",
         alias: None,
         help: "Replace the secret that signs the requests. The old one signs them too for 24 hours",
-        shown: Shown { section: Webhook, label: "Secret", on: "{}", off: None },
+        shown: SettingDisplay { section: Webhook, label: "Secret", on: "{}", off: None },
         columns: &[],
     },
-    Setting {
+    SettingSpec {
         path: "webhook_headers",
         name: "webhook_headers",
-        kind: Kind::Secret { value_name: "NAME: VALUE" },
+        kind: SettingKind::Secret { value_name: "NAME: VALUE" },
         flag: "webhook-header",
         alias: None,
         help: "A header for the requests to the queue's own URL; may be given several times",
-        shown: Shown { section: Webhook, label: "Headers", on: "{}", off: None },
+        shown: SettingDisplay { section: Webhook, label: "Headers", on: "{}", off: None },
         columns: &[],
     },
 ];

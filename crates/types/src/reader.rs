@@ -5,13 +5,14 @@
 /// The error for bytes that cannot be decoded, with the name of the value that was expected. Each crate converts it to
 /// its own error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Malformed(pub &'static str);
+pub struct MalformedBytes(pub &'static str);
 
 /// Reads values one after the other from a slice of bytes.
 ///
-/// The methods take `what`, the name of the value. If there are too few bytes left, they return it as [`Malformed`].
+/// The methods take `what`, the name of the value. If there are too few bytes left, they return it as
+/// [`MalformedBytes`].
 #[derive(Debug, Clone, Copy)]
-pub struct Reader<'a> {
+pub struct ByteReader<'a> {
     rest: &'a [u8],
 }
 
@@ -19,13 +20,13 @@ macro_rules! numbers {
     ($($type:ident),*) => {$(
         /// Reads a little-endian number.
         #[inline]
-        pub fn $type(&mut self, what: &'static str) -> Result<$type, Malformed> {
+        pub fn $type(&mut self, what: &'static str) -> Result<$type, MalformedBytes> {
             self.array(what).map($type::from_le_bytes)
         }
     )*};
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     /// Returns a reader at the start of `bytes`.
     #[inline]
     #[must_use]
@@ -44,44 +45,44 @@ impl<'a> Reader<'a> {
 
     /// Reads `N` bytes.
     #[inline]
-    pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(Malformed(what))?;
+    pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], MalformedBytes> {
+        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(MalformedBytes(what))?;
         self.rest = rest;
         Ok(*head)
     }
 
     /// Reads `len` bytes.
     #[inline]
-    pub fn bytes(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let (head, rest) = self.rest.split_at_checked(len).ok_or(Malformed(what))?;
+    pub fn bytes(&mut self, len: usize, what: &'static str) -> Result<&'a [u8], MalformedBytes> {
+        let (head, rest) = self.rest.split_at_checked(len).ok_or(MalformedBytes(what))?;
         self.rest = rest;
         Ok(head)
     }
 
     /// Reads `len` bytes, which must be UTF-8.
     #[inline]
-    pub fn text(&mut self, len: usize, what: &'static str) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.bytes(len, what)?).map_err(|_| Malformed(what))
+    pub fn text(&mut self, len: usize, what: &'static str) -> Result<&'a str, MalformedBytes> {
+        std::str::from_utf8(self.bytes(len, what)?).map_err(|_| MalformedBytes(what))
     }
 
     /// Reads bytes that start with their length as a u32.
     #[inline]
-    pub fn long_bytes(&mut self, what: &'static str) -> Result<&'a [u8], Malformed> {
+    pub fn long_bytes(&mut self, what: &'static str) -> Result<&'a [u8], MalformedBytes> {
         let len = self.u32(what)? as usize;
         self.bytes(len, what)
     }
 
     /// Reads a text that starts with its length as a u32.
     #[inline]
-    pub fn long_text(&mut self, what: &'static str) -> Result<&'a str, Malformed> {
+    pub fn long_text(&mut self, what: &'static str) -> Result<&'a str, MalformedBytes> {
         let len = self.u32(what)? as usize;
         self.text(len, what)
     }
 
     /// Checks that all bytes were read. Otherwise returns an error that contains `what`.
     #[inline]
-    pub fn end(&self, what: &'static str) -> Result<(), Malformed> {
-        if self.rest.is_empty() { Ok(()) } else { Err(Malformed(what)) }
+    pub fn end(&self, what: &'static str) -> Result<(), MalformedBytes> {
+        if self.rest.is_empty() { Ok(()) } else { Err(MalformedBytes(what)) }
     }
 }
 
@@ -112,14 +113,14 @@ pub fn put_len(out: &mut Vec<u8>, len: usize) {
     put_u32(out, u32::try_from(len).expect("commands, rows and messages are far below 4 GiB"));
 }
 
-/// Appends what [`Reader::long_bytes`] reads.
+/// Appends what [`ByteReader::long_bytes`] reads.
 #[inline]
 pub fn put_long_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     put_len(out, bytes.len());
     out.extend_from_slice(bytes);
 }
 
-/// Appends what [`Reader::long_text`] reads.
+/// Appends what [`ByteReader::long_text`] reads.
 #[inline]
 pub fn put_long_text(out: &mut Vec<u8>, text: &str) {
     put_long_bytes(out, text.as_bytes());

@@ -7,14 +7,14 @@ const EPOCH: Millis = Millis(1_735_689_600_000);
 
 /// The shard may have forgotten numbers that it has given out, such as tokens and revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Renewal {
+pub struct CounterFloor {
     /// Numbers that must never go back continue above this one.
     pub floor: u64,
     /// Whether the rows come from a backup. Otherwise only the end of the log may be lost.
     pub is_restore: bool,
 }
 
-impl Renewal {
+impl CounterFloor {
     /// Returns when a floor was chosen.
     #[must_use]
     pub fn time_of(floor: u64) -> Millis {

@@ -13,14 +13,14 @@ thread_local! {
     static WIRE_VERSION: Cell<u8> = const { Cell::new(u8::MAX) };
 }
 
-/// Marks a field as new in the cluster version `VERSION`: `#[serde(with = "z4_types::Since::<3>")]`.
+/// Marks a field as new in the cluster version `VERSION`: `#[serde(with = "z4_types::SinceVersion::<3>")]`.
 ///
 /// In older versions the field takes no bytes, and the receiver gets its default. So a call must refuse a request that
 /// depends on the field until the cluster has that version.
 #[derive(Debug)]
-pub struct Since<const VERSION: u8>;
+pub struct SinceVersion<const VERSION: u8>;
 
-impl<const VERSION: u8> Since<VERSION> {
+impl<const VERSION: u8> SinceVersion<VERSION> {
     /// Writes the field, or nothing.
     pub fn serialize<S: Serializer>(field: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
         if WIRE_VERSION.get() >= VERSION { field.serialize(serializer) } else { serializer.serialize_unit() }

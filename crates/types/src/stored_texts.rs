@@ -16,7 +16,7 @@ pub fn needs_rescue(trouble: &str) -> bool {
 
 /// An entry of the audit trail which says that the change in an earlier entry has failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FailedChange<'a> {
+pub struct FailedChangeAudit<'a> {
     /// False if the outcome is unknown, so that the change may have been made.
     pub is_certain: bool,
     /// The [reason](crate::reason) of the failure.
@@ -25,7 +25,7 @@ pub struct FailedChange<'a> {
     pub change: &'a str,
 }
 
-impl<'a> FailedChange<'a> {
+impl<'a> FailedChangeAudit<'a> {
     /// The kind of these entries.
     pub const KIND: &'static str = "change-failed";
     const CERTAIN: &'static str = "this has failed";
@@ -40,7 +40,7 @@ impl<'a> FailedChange<'a> {
     }
 }
 
-impl fmt::Display for FailedChange<'_> {
+impl fmt::Display for FailedChangeAudit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcome = if self.is_certain { Self::CERTAIN } else { Self::UNCERTAIN };
         write!(f, "{outcome} ({}): {}", self.reason, self.change)
@@ -121,10 +121,10 @@ mod tests {
             (true, "this has failed (WHY): purge (a): b"),
             (false, "this may have failed (WHY): purge (a): b"),
         ] {
-            let failed = FailedChange { is_certain, reason: "WHY", change: "purge (a): b" };
+            let failed = FailedChangeAudit { is_certain, reason: "WHY", change: "purge (a): b" };
             assert_eq!(failed.to_string(), text, "{ADVICE}");
-            assert_eq!(FailedChange::read("change-failed", text), Some(failed), "{ADVICE}");
-            assert_eq!(FailedChange::read("queue-purged", text), None);
+            assert_eq!(FailedChangeAudit::read("change-failed", text), Some(failed), "{ADVICE}");
+            assert_eq!(FailedChangeAudit::read("queue-purged", text), None);
         }
     }
 

@@ -1,8 +1,8 @@
 //! Points and spans of time, in whole milliseconds.
 //!
 //! People mean two things by time. A date is what the clock on the wall shows; a lease of thirty seconds ends when
-//! thirty seconds have passed, whatever somebody does to that clock meanwhile. So log entries carry a [`Time`]: the
-//! wall clock, which may be set forward or back, and elapsed time, which only goes on (ADR-0012).
+//! thirty seconds have passed, whatever somebody does to that clock meanwhile. So log entries carry a [`ShardTime`]:
+//! the wall clock, which may be set forward or back, and elapsed time, which only goes on (ADR-0012).
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -15,21 +15,21 @@ pub struct Millis(pub u64);
 
 /// A span of time in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Duration(pub u64);
+pub struct DurationMs(pub u64);
 
 /// A moment, as shown by both clocks of a shard: the wall clock, and a clock for elapsed time.
 ///
 /// Elapsed time is also in milliseconds since 1970: it is what the wall clock would show if nobody had ever set it
 /// to another time. So the difference between the two only changes when somebody changes the wall clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Time {
+pub struct ShardTime {
     /// The time of the wall clock, which is used for dates. It can go back.
     pub wall: Millis,
     /// Elapsed time, which is used for durations, such as those of leases and back-off. It never goes back.
     pub elapsed: Millis,
 }
 
-impl Time {
+impl ShardTime {
     /// Returns the moment at `elapsed`, if the wall clock is `ahead_ms` milliseconds ahead of elapsed time.
     #[must_use]
     pub fn new(elapsed: Millis, ahead_ms: i64) -> Self {
@@ -56,7 +56,7 @@ impl Time {
     }
 }
 
-impl From<Millis> for Time {
+impl From<Millis> for ShardTime {
     /// Returns a moment for which both clocks show `now`, as if nobody had ever changed the wall clock.
     fn from(now: Millis) -> Self {
         Self { wall: now, elapsed: now }
@@ -78,12 +78,12 @@ impl Millis {
 
     /// Returns the time between `earlier` and `self`. Zero if `earlier` is in fact later.
     #[must_use]
-    pub fn since(self, earlier: Self) -> Duration {
-        Duration(self.0.saturating_sub(earlier.0))
+    pub fn since(self, earlier: Self) -> DurationMs {
+        DurationMs(self.0.saturating_sub(earlier.0))
     }
 }
 
-impl Duration {
+impl DurationMs {
     /// Returns a duration of this many seconds.
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
@@ -91,18 +91,18 @@ impl Duration {
     }
 }
 
-impl Add<Duration> for Millis {
+impl Add<DurationMs> for Millis {
     type Output = Self;
     /// Adds a duration. If the result is too large, it is [`Millis::NEVER`].
-    fn add(self, span: Duration) -> Self {
+    fn add(self, span: DurationMs) -> Self {
         Self(self.0.saturating_add(span.0))
     }
 }
 
-impl Sub<Duration> for Millis {
+impl Sub<DurationMs> for Millis {
     type Output = Self;
     /// Subtracts a duration. The result is never before 1970.
-    fn sub(self, span: Duration) -> Self {
+    fn sub(self, span: DurationMs) -> Self {
         Self(self.0.saturating_sub(span.0))
     }
 }
@@ -113,7 +113,7 @@ impl fmt::Display for Millis {
     }
 }
 
-impl fmt::Display for Duration {
+impl fmt::Display for DurationMs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}ms", self.0)
     }
@@ -125,12 +125,12 @@ mod tests {
 
     #[test]
     fn two_clocks_name_the_same_moment() {
-        let now = Time::new(Millis(10_000), -3_000);
+        let now = ShardTime::new(Millis(10_000), -3_000);
         assert_eq!((now.wall, now.ahead_ms()), (Millis(7_000), -3_000));
         assert_eq!(now.wall_at(Millis(12_000)), Millis(9_000));
         assert_eq!(now.elapsed_at(Millis(9_000)), Millis(12_000));
         assert_eq!(now.wall_at(Millis::NEVER), Millis::NEVER);
         assert_eq!(now.elapsed_at(Millis(0)), Millis(0));
-        assert_eq!(Time::from(Millis(5)).ahead_ms(), 0);
+        assert_eq!(ShardTime::from(Millis(5)).ahead_ms(), 0);
     }
 }

@@ -29,8 +29,12 @@ mod size;
 mod tests;
 mod time;
 
-pub use duration::{InOneUnit, InvalidDuration};
+pub use duration::{InvalidDuration, SingleUnitDuration};
 pub use number::{count, parse_count, things};
 pub use rate::{InvalidRate, parse_rate, rate_in_words, rate_text};
 pub use size::{InvalidSize, parse_size, rough_size, size_text};
-pub use time::{InvalidTime, Moment, SubMillis};
+pub use time::{InvalidTime, SubMillisPolicy, TimeSpec};
+
+// Names from 0.2.0, kept so that existing programs compile.
+#[doc(hidden)]
+pub use self::{SingleUnitDuration as InOneUnit, SubMillisPolicy as SubMillis, TimeSpec as Moment};

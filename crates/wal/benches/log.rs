@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use z4_env::{Clock, RealClock, RealDisk};
-use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
-use z4_wal::{Batch, Config, Record, Wal};
+use z4_types::{EntryKind, HardState, Index, LogEntry, ShardId, Term};
+use z4_wal::{Config, ShardRecord, Wal, WriteBatch};
 
 const ENTRY_BYTES: usize = 256;
 const NANOS_PER_SIZE: u64 = 1_000_000_000;
@@ -51,11 +51,15 @@ fn measure(wal: &mut Wal, mut next: u64, size: u64) -> Result<u64, Box<dyn Error
     let before = wal.stats();
     let mut appending = 0;
     while clock.monotonic_ns() < NANOS_PER_SIZE {
-        let entry =
-            |index| Entry { index: Index(index), term: Term(1), kind: EntryKind::Normal, data: data.clone() };
+        let entry = |index| LogEntry {
+            index: Index(index),
+            term: Term(1),
+            kind: EntryKind::Normal,
+            data: data.clone(),
+        };
         let hard_state = Some(HardState { term: Term(1), vote: 1, commit: Index(next - 1) });
         let entries = (next..next + size).map(entry).collect();
-        let batch = Batch { records: vec![Record { shard, hard_state, truncate: None, entries }] };
+        let batch = WriteBatch { records: vec![ShardRecord { shard, hard_state, truncate: None, entries }] };
         let start = clock.monotonic_ns();
         wal.append(&batch)?;
         appending += clock.monotonic_ns() - start;

@@ -7,7 +7,7 @@
 //! `docs/FORMATS.md`, "WAL segment and record", "Body", draws the layout.
 
 use bytes::Bytes;
-use z4_types::{Entry, EntryKind, Index, ShardId, Term};
+use z4_types::{EntryKind, Index, LogEntry, ShardId, Term};
 
 /// Encoded log entries start with a header: how many entries follow, and their total length. This is the length of
 /// the header in bytes.
@@ -19,16 +19,16 @@ const CHECKED: usize = 24;
 
 /// A log entry inside a buffer; its data is not copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct View<'a> {
+pub(crate) struct EntryView<'a> {
     pub(crate) index: Index,
     pub(crate) term: Term,
     pub(crate) kind: EntryKind,
     pub(crate) data: &'a [u8],
-    /// The stored checksum of the entry. [`View::is_valid`] verifies it.
+    /// The stored checksum of the entry. [`EntryView::is_valid`] verifies it.
     pub(crate) crc: u32,
 }
 
-impl<'a> View<'a> {
+impl<'a> EntryView<'a> {
     /// Reads the log entry at the start of `bytes`. Does not verify its checksum. If there is no entry, the error
     /// says why.
     pub(crate) fn parse(bytes: &'a [u8]) -> Result<Self, &'static str> {
@@ -61,14 +61,19 @@ impl<'a> View<'a> {
     }
 
     /// Copies the log entry out of the buffer.
-    pub(crate) fn to_entry(self) -> Entry {
-        Entry { index: self.index, term: self.term, kind: self.kind, data: Bytes::copy_from_slice(self.data) }
+    pub(crate) fn to_entry(self) -> LogEntry {
+        LogEntry {
+            index: self.index,
+            term: self.term,
+            kind: self.kind,
+            data: Bytes::copy_from_slice(self.data),
+        }
     }
 }
 
 /// Returns how many bytes [`encode`] will append for `entries`.
 #[must_use]
-pub fn encoded_len(entries: &[Entry]) -> usize {
+pub fn encoded_len(entries: &[LogEntry]) -> usize {
     HEADER + entries.iter().map(|e| ENTRY_HEADER + e.data.len()).sum::<usize>()
 }
 
@@ -77,7 +82,7 @@ pub fn encoded_len(entries: &[Entry]) -> usize {
 /// # Panics
 /// Panics if there are no entries, if their indexes are not consecutive, or if they take 4 GiB or more. Callers limit
 /// their batches to much less.
-pub fn encode(shard: ShardId, entries: &[Entry], out: &mut Vec<u8>) {
+pub fn encode(shard: ShardId, entries: &[LogEntry], out: &mut Vec<u8>) {
     assert!(!entries.is_empty(), "a body has at least one entry");
     let bytes = encoded_len(entries) - HEADER;
     out.reserve(HEADER + bytes);
@@ -99,7 +104,7 @@ pub fn encode(shard: ShardId, entries: &[Entry], out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns a reason if `bytes` does not start with complete entries of `shard` with valid checksums.
-pub fn decode(shard: ShardId, bytes: &Bytes) -> Result<(Vec<Entry>, usize), &'static str> {
+pub fn decode(shard: ShardId, bytes: &Bytes) -> Result<(Vec<LogEntry>, usize), &'static str> {
     let views = views(bytes)?;
     let mut entries = Vec::with_capacity(views.count());
     let mut at = HEADER;
@@ -108,7 +113,7 @@ pub fn decode(shard: ShardId, bytes: &Bytes) -> Result<(Vec<Entry>, usize), &'st
             return Err("an entry's checksum does not match");
         }
         let data = bytes.slice(at + ENTRY_HEADER..at + view.len());
-        entries.push(Entry { index: view.index, term: view.term, kind: view.kind, data });
+        entries.push(LogEntry { index: view.index, term: view.term, kind: view.kind, data });
         at += view.len();
     }
     Ok((entries, at))
@@ -116,7 +121,7 @@ pub fn decode(shard: ShardId, bytes: &Bytes) -> Result<(Vec<Entry>, usize), &'st
 
 /// Checks the structure of the encoded log entries at the start of `bytes`, and returns the entries without copying
 /// them. Does not verify checksums.
-pub(crate) fn views(bytes: &[u8]) -> Result<Views<'_>, &'static str> {
+pub(crate) fn views(bytes: &[u8]) -> Result<EntryViews<'_>, &'static str> {
     if bytes.len() < HEADER {
         return Err("a body's header is cut off");
     }
@@ -125,7 +130,7 @@ pub(crate) fn views(bytes: &[u8]) -> Result<Views<'_>, &'static str> {
     let mut rest = entries;
     let mut expected = None;
     for _ in 0..count {
-        let view = View::parse(rest)?;
+        let view = EntryView::parse(rest)?;
         if expected.is_some_and(|e| e != view.index) {
             return Err("the indexes of a body are not consecutive");
         }
@@ -135,23 +140,23 @@ pub(crate) fn views(bytes: &[u8]) -> Result<Views<'_>, &'static str> {
     if count == 0 || !rest.is_empty() {
         return Err("the count and the length of a body disagree");
     }
-    Ok(Views { rest: entries })
+    Ok(EntryViews { rest: entries })
 }
 
 /// Encoded log entries whose structure [`views`] has checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Views<'a> {
+pub(crate) struct EntryViews<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Iterator for Views<'a> {
-    type Item = View<'a>;
+impl<'a> Iterator for EntryViews<'a> {
+    type Item = EntryView<'a>;
 
-    fn next(&mut self) -> Option<View<'a>> {
+    fn next(&mut self) -> Option<EntryView<'a>> {
         if self.rest.is_empty() {
             return None;
         }
-        let view = View::parse(self.rest).expect("the structure was checked when the body was opened");
+        let view = EntryView::parse(self.rest).expect("the structure was checked when the body was opened");
         self.rest = &self.rest[view.len()..];
         Some(view)
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use z4_types::{Index, Kind, ShardId};
+use z4_types::{ErrorKind, Index, ShardId};
 
 /// An error of the write-ahead log.
 #[derive(Debug, thiserror::Error)]
@@ -88,14 +88,14 @@ pub enum Error {
 impl Error {
     /// Returns what the caller should do about the error.
     #[must_use]
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Error::Corrupt { .. } => Kind::Corrupt,
-            Error::Version { .. } => Kind::Unsupported,
-            Error::Full { .. } => Kind::Overloaded,
-            Error::TooLarge { .. } | Error::SegmentBytes { .. } => Kind::Invalid,
-            Error::Gone { .. } => Kind::NotFound,
-            Error::Io { .. } | Error::Poisoned => Kind::Internal,
+            Error::Corrupt { .. } => ErrorKind::Corrupt,
+            Error::Version { .. } => ErrorKind::Unsupported,
+            Error::Full { .. } => ErrorKind::Overloaded,
+            Error::TooLarge { .. } | Error::SegmentBytes { .. } => ErrorKind::Invalid,
+            Error::Gone { .. } => ErrorKind::NotFound,
+            Error::Io { .. } | Error::Poisoned => ErrorKind::Internal,
         }
     }
 }

@@ -14,7 +14,7 @@
 use std::ops::ControlFlow;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-use z4_types::{Entry, HardState, Index, ShardId, Term};
+use z4_types::{HardState, Index, LogEntry, ShardId, Term};
 
 use crate::body::{self, u32_at, u64_at};
 
@@ -92,7 +92,7 @@ pub(crate) enum RecordKind {
 
 /// A record of the log inside a buffer; its data is not copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct View<'a> {
+pub(crate) struct RecordView<'a> {
     /// Distance from the start of this record to the start of the next one, in bytes.
     pub(crate) length: usize,
     pub(crate) batch: u64,
@@ -103,12 +103,12 @@ pub(crate) struct View<'a> {
     pub(crate) truncate: Option<Index>,
     /// The term of the entry before the first one, if that is another term and the log has that entry.
     pub(crate) term_before: Option<Term>,
-    pub(crate) entries: Option<body::Views<'a>>,
+    pub(crate) entries: Option<body::EntryViews<'a>>,
     /// Where the log entries in this record begin, in bytes from the start of the record.
     pub(crate) entries_at: usize,
 }
 
-impl<'a> View<'a> {
+impl<'a> RecordView<'a> {
     /// Reads the record at offset `at` of a log file. If there is no valid record, the error says why. `verify`
     /// says whether to check the checksum. This is only unnecessary for bytes that we have just encoded (and it is
     /// skipped by a bug that tests activate on purpose).
@@ -198,7 +198,7 @@ impl<'a> Encoder<'a> {
         hard_state: Option<&HardState>,
         truncate: Option<Index>,
         term_before: Option<Term>,
-        entries: &[Entry],
+        entries: &[LogEntry],
     ) {
         let at = self.begin(shard, 1);
         if let Some(hard_state) = hard_state {
@@ -278,14 +278,14 @@ pub(crate) fn search<'a>(
     at: usize,
     sequence: u64,
     least: u64,
-    mut see: impl FnMut(usize, View<'a>) -> ControlFlow<()>,
+    mut see: impl FnMut(usize, RecordView<'a>) -> ControlFlow<()>,
 ) {
     // A batch has at least one record, so real batch numbers in this segment are not larger than this. Comparing the
     // number first saves us the checksums of nearly all old records.
     let most = least + (segment.len() / RECORD_HEADER) as u64;
     for at in (at..segment.len().saturating_sub(RECORD_HEADER - 1)).step_by(ALIGN) {
         if (least..=most).contains(&u64_at(segment, at + 8))
-            && let Ok(view) = View::parse(segment, at, sequence, true)
+            && let Ok(view) = RecordView::parse(segment, at, sequence, true)
             && see(at, view).is_break()
         {
             return;
@@ -313,8 +313,12 @@ mod tests {
 
     /// Returns the record that a new leader writes: one entry without data.
     fn election(number: u64) -> Vec<u8> {
-        let entry =
-            Entry { index: Index(number), term: Term(number), kind: EntryKind::Normal, data: [][..].into() };
+        let entry = LogEntry {
+            index: Index(number),
+            term: Term(number),
+            kind: EntryKind::Normal,
+            data: [][..].into(),
+        };
         let mut bytes = Vec::new();
         let mut encoder = Encoder::new(&mut bytes);
         encoder.log(ShardId(2), None, None, None, &[entry]);
@@ -328,7 +332,7 @@ mod tests {
         let (old, new) = (election(3), election(7));
         for written in 0..=new.len() {
             let torn = [&new[..written], &old[written..]].concat();
-            assert_eq!(View::parse(&torn, 0, 7, true).is_ok(), torn == new, "after {written} bytes");
+            assert_eq!(RecordView::parse(&torn, 0, 7, true).is_ok(), torn == new, "after {written} bytes");
         }
     }
 }

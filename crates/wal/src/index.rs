@@ -16,7 +16,7 @@ use z4_env::File;
 use z4_types::{HardState, Index, ShardId, Term};
 
 use crate::body::ENTRY_HEADER;
-use crate::format::{RecordKind, View};
+use crate::format::{RecordKind, RecordView};
 
 /// Where a log entry is stored on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,7 @@ impl Log {
     }
 
     /// Adds a record that starts at `offset` of log file number `sequence`.
-    pub(crate) fn add_record(&mut self, view: &View<'_>, sequence: u64, offset: u64) {
+    pub(crate) fn add_record(&mut self, view: &RecordView<'_>, sequence: u64, offset: u64) {
         if let Some(segment) = self.segments.get_mut(&sequence) {
             segment.end = offset + view.length as u64;
         }

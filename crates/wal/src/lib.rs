@@ -4,7 +4,7 @@
 //! A Raft replica may vote or acknowledge an entry only once that is safely on its disk. The obvious design gives each
 //! shard a log file of its own. With a thousand shards on a host, that means a thousand syncs, and a sync is the most
 //! expensive thing a disk does. So all shards of a host share one log. The driver collects what every shard has to
-//! persist into a [`Batch`]. [`Wal::append`] writes it with one call, and [`Wal::sync`] makes it durable with one
+//! persist into a [`WriteBatch`]. [`Wal::append`] writes it with one call, and [`Wal::sync`] makes it durable with one
 //! fdatasync.
 //!
 //! The log is cut into files of 32 MiB, the *segments*. They are filled with zeros in advance and reused by renaming. A
@@ -60,7 +60,7 @@ mod tests;
 
 pub use error::Error;
 pub use reader::Reader;
-pub use recover::{Recovered, ShardLog};
-pub use salvage::{Fragment, Remains, Salvaged};
-pub use spare::SpareMaker;
-pub use wal::{Batch, Config, Record, Stats, Wal};
+pub use recover::{RecoveredLog, ShardLog};
+pub use salvage::{LogFragment, SalvagedLog, SalvagedShardLog};
+pub use spare::SegmentPreallocator;
+pub use wal::{Config, ShardRecord, Stats, Wal, WriteBatch};

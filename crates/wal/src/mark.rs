@@ -19,14 +19,14 @@ const PLACES: usize = 62;
 
 /// The content of the file.
 #[derive(Debug, Clone)]
-pub(crate) struct Mark {
+pub(crate) struct SyncMark {
     /// A batch that was synced, or 0.
     pub(crate) batch: u64,
     /// For the shards of each place: no later batch than this has entries that the base lacks.
     places: [u64; PLACES],
 }
 
-impl Mark {
+impl SyncMark {
     /// Returns a mark by which every shard may have entries up to `batch`.
     pub(crate) fn at(batch: u64) -> Self {
         Self { batch, places: [batch; PLACES] }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use z4_env::File;
-use z4_types::{Entry, Index, ShardId, Term};
+use z4_types::{Index, LogEntry, ShardId, Term};
 
 use crate::body::{self, ENTRY_HEADER};
 use crate::error::Error;
@@ -47,7 +47,7 @@ impl Reader {
         from: Index,
         to: Index,
         max_bytes: usize,
-    ) -> Result<Vec<Entry>, Error> {
+    ) -> Result<Vec<LogEntry>, Error> {
         let runs = self.plan(shard, from, to, max_bytes)?;
         let mut entries = Vec::with_capacity(runs.iter().map(|r| r.locations.len()).sum());
         for run in &runs {
@@ -121,7 +121,7 @@ impl Reader {
 
     /// Finds out why log entries could not be read, and returns the right error: either their file was reused in
     /// the meantime, or they are damaged.
-    fn explain(&self, shard: ShardId, run: &Run, fault: Fault) -> Result<Vec<Entry>, Error> {
+    fn explain(&self, shard: ShardId, run: &Run, fault: Fault) -> Result<Vec<LogEntry>, Error> {
         let now = self.lock().shards.get(&shard).and_then(|g| g.get(fault.index));
         if now != Some(run.locations[(fault.index.0 - run.first.0) as usize]) {
             return Err(Error::Gone { shard, index: fault.index });
@@ -147,7 +147,7 @@ struct Fault {
     source: Option<std::io::Error>,
 }
 
-fn read_run(shard: ShardId, run: &Run, entries: &mut Vec<Entry>) -> Result<(), Fault> {
+fn read_run(shard: ShardId, run: &Run, entries: &mut Vec<LogEntry>) -> Result<(), Fault> {
     let mut buffer = vec![0; run.bytes];
     let fault = |at: usize, index, source| Fault { index, offset: u64::from(run.offset) + at as u64, source };
     run.file
@@ -156,13 +156,13 @@ fn read_run(shard: ShardId, run: &Run, entries: &mut Vec<Entry>) -> Result<(), F
     let buffer = Bytes::from(buffer);
     let mut at = 0;
     for (index, location) in (run.first.0..).map(Index).zip(&run.locations) {
-        let view = body::View::parse(&buffer[at..]).map_err(|_| fault(at, index, None))?;
+        let view = body::EntryView::parse(&buffer[at..]).map_err(|_| fault(at, index, None))?;
         let expected = view.index == index && view.term == location.term && view.len() == location.bytes();
         if !expected || !view.is_valid(shard) {
             return Err(fault(at, index, None));
         }
         let data = buffer.slice(at + ENTRY_HEADER..at + view.len());
-        entries.push(Entry { index, term: view.term, kind: view.kind, data });
+        entries.push(LogEntry { index, term: view.term, kind: view.kind, data });
         at += view.len();
     }
     Ok(())

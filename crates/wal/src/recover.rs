@@ -32,12 +32,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use z4_env::{Disk, File, OpenMode};
-use z4_types::{Entry, HardState, Index, PlantedBug, ShardId};
+use z4_types::{HardState, Index, LogEntry, PlantedBug, ShardId};
 
 use crate::error::Error;
-use crate::format::{RECORD_HEADER, RecordKind, SEGMENT_HEADER, SegmentHeader, VERSION, View, search};
+use crate::format::{RECORD_HEADER, RecordKind, RecordView, SEGMENT_HEADER, SegmentHeader, VERSION, search};
 use crate::index::{Log, Segment, parse_name, segment_path};
-use crate::wal::{Active, Config};
+use crate::wal::{ActiveSegment, Config};
 
 /// What the log contains for one shard after a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,12 +45,12 @@ pub struct ShardLog {
     /// The newest hard state (term, vote and commit index), or the default if none was written.
     pub hard_state: HardState,
     /// The entries whose effects are not durable in `z4-store` yet, in order and without gaps.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LogEntry>,
 }
 
 /// What the log contained when it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// What was found for each shard that has a record in the log. For shards that are missing here, the log has
     /// neither a hard state nor entries.
     pub shards: BTreeMap<ShardId, ShardLog>,
@@ -59,10 +59,10 @@ pub struct Recovered {
 /// What was found in the log's directory while opening a log.
 pub(crate) struct OpenedLog {
     pub(crate) log: Log,
-    pub(crate) recovered: Recovered,
+    pub(crate) recovered: RecoveredLog,
     pub(crate) spares: Vec<u64>,
     /// The newest file of the log; `None` if there is no log yet.
-    pub(crate) active: Option<Active>,
+    pub(crate) active: Option<ActiveSegment>,
     pub(crate) next_batch: u64,
     pub(crate) sealed: bool,
 }
@@ -185,14 +185,14 @@ fn was_used(file: &dyn File, path: &Path, length: u64, sequence: u64) -> Result<
         return Err(unreadable.damage(path));
     }
     let starts = (SEGMENT_HEADER..bytes.len().saturating_sub(RECORD_HEADER - 1)).step_by(8);
-    Ok(starts.into_iter().any(|at| View::parse(&bytes, at, sequence, true).is_ok()))
+    Ok(starts.into_iter().any(|at| RecordView::parse(&bytes, at, sequence, true).is_ok()))
 }
 
 /// What is known so far while the log is read after a restart.
 struct Replay<'a> {
     log: Log,
     /// The entries that were found for each shard and whose effects are not durable in `z4-store` yet.
-    tails: BTreeMap<ShardId, Vec<Entry>>,
+    tails: BTreeMap<ShardId, Vec<LogEntry>>,
     floor: &'a BTreeMap<ShardId, Index>,
     /// The number that the next batch in the log must have.
     batch: u64,
@@ -214,12 +214,12 @@ struct Stop {
 }
 
 /// The first page of a file that the disk cannot read.
-pub(crate) struct Unreadable {
+pub(crate) struct UnreadablePage {
     offset: usize,
     error: io::Error,
 }
 
-impl Unreadable {
+impl UnreadablePage {
     fn damage(&self, file: &Path) -> Error {
         let why = format!("the disk cannot read it: {}", self.error);
         Error::Corrupt { file: file.to_owned(), offset: self.offset as u64, why }
@@ -234,14 +234,14 @@ impl Unreadable {
 }
 
 /// Fills `bytes` from the start of a file. Pages that the disk cannot read become zeros.
-pub(crate) fn read_pages(file: &dyn File, bytes: &mut [u8]) -> Option<Unreadable> {
+pub(crate) fn read_pages(file: &dyn File, bytes: &mut [u8]) -> Option<UnreadablePage> {
     file.read_exact_at(bytes, 0).err()?;
 
     let mut first = None;
     for (page, offset) in bytes.chunks_mut(SEGMENT_HEADER).zip((0..).step_by(SEGMENT_HEADER)) {
         if let Err(error) = file.read_exact_at(page, offset as u64) {
             page.fill(0);
-            first = first.or(Some(Unreadable { offset, error }));
+            first = first.or(Some(UnreadablePage { offset, error }));
         }
     }
     first
@@ -267,8 +267,8 @@ impl Replay<'_> {
         bytes: &mut [u8],
         segment: &OpenSegment,
         synced: u64,
-        unreadable: Option<&Unreadable>,
-    ) -> Result<Active, Error> {
+        unreadable: Option<&UnreadablePage>,
+    ) -> Result<ActiveSegment, Error> {
         let sequence = segment.header.sequence;
         // Planted bug: records at the end are accepted without a valid checksum.
         let verify = !PlantedBug::TornTailAccepted.is_on();
@@ -325,7 +325,7 @@ impl Replay<'_> {
 
         let allocated = if grows { end } else { bytes.len() } as u64;
         self.log.segments.get_mut(&sequence).expect("inserted before").bytes = allocated;
-        Ok(Active { sequence, file: file.clone(), end: end as u64, allocated })
+        Ok(ActiveSegment { sequence, file: file.clone(), end: end as u64, allocated })
     }
 
     /// Reads complete batches up to number `until`, or up to the first invalid record.
@@ -338,7 +338,7 @@ impl Replay<'_> {
             let mut at = batch_at;
             loop {
                 let stop = |why| Some(Stop { batch_at, last_batch_at, at, why });
-                let view = match View::parse(bytes, at, sequence, verify) {
+                let view = match RecordView::parse(bytes, at, sequence, verify) {
                     Err(why) => return stop(why),
                     Ok(view) if view.batch != self.batch => return stop("a record belongs to another batch"),
                     Ok(view) => view,
@@ -359,7 +359,7 @@ impl Replay<'_> {
         None
     }
 
-    fn add_record(&mut self, view: &View<'_>, sequence: u64, offset: u64) {
+    fn add_record(&mut self, view: &RecordView<'_>, sequence: u64, offset: u64) {
         self.log.add_record(view, sequence, offset);
         if view.kind == RecordKind::Forget {
             self.tails.remove(&view.shard);
@@ -384,9 +384,9 @@ impl Replay<'_> {
 
     /// Returns what was found in the log. Before that, checks that the entries of each shard begin right after
     /// those whose effects are durable in `z4-store`.
-    fn finish(self, dir: &Path) -> Result<(Log, Recovered), Error> {
+    fn finish(self, dir: &Path) -> Result<(Log, RecoveredLog), Error> {
         let Self { mut log, mut tails, floor, .. } = self;
-        let mut recovered = Recovered::default();
+        let mut recovered = RecoveredLog::default();
         for (shard, index) in &log.shards {
             let entries = tails.remove(shard).unwrap_or_default();
             let floor = floor.get(shard).copied().unwrap_or_default();

@@ -24,7 +24,7 @@ use z4_types::{Index, PlantedBug, ShardId};
 
 use crate::error::Error;
 use crate::index::{ShardIndex, segment_path};
-use crate::wal::{Record, Wal};
+use crate::wal::{ShardRecord, Wal};
 
 /// A log file can only be reused when no shard needs it any more. So a shard that writes nothing would keep an old
 /// file in use forever. If that file is more than this many files behind the newest one, the shard's data is
@@ -219,7 +219,7 @@ impl Wal {
                 },
                 None => Vec::new(),
             };
-            self.to_copy.push(Record { shard, hard_state, truncate: None, entries });
+            self.to_copy.push(ShardRecord { shard, hard_state, truncate: None, entries });
         }
         Ok(())
     }

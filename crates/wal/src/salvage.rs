@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use z4_env::{Disk, OpenMode};
-use z4_types::{Entry, HardState, Index, ShardId, Term};
+use z4_types::{HardState, Index, LogEntry, ShardId, Term};
 
-use crate::format::{ALIGN, RECORD_HEADER, SEGMENT_HEADER, SegmentHeader, View};
+use crate::format::{ALIGN, RECORD_HEADER, RecordView, SEGMENT_HEADER, SegmentHeader};
 use crate::index::{parse_name, segment_path};
-use crate::mark::{self, Mark};
+use crate::mark::{self, SyncMark};
 use crate::recover::{io_error, read_pages};
 use crate::{Error, Reader, Wal};
 
@@ -31,29 +31,29 @@ const SCRUB_BYTES: usize = 256 << 10;
 
 /// Consecutive entries that were once in a leader's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fragment {
+pub struct LogFragment {
     /// The term of the entry before them in that log.
     pub term_before: Term,
     /// At least one.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LogEntry>,
 }
 
 /// What is left of one shard in a damaged log.
 #[derive(Debug, Clone, Default)]
-pub struct Remains {
+pub struct SalvagedShardLog {
     /// The newest hard state that can be read. There may have been newer ones.
     pub hard_state: HardState,
     /// The entries that the base does not have, in the order in which they were written.
-    pub fragments: Vec<Fragment>,
+    pub fragments: Vec<LogFragment>,
     /// Whether the log certainly had no later entries.
     pub has_end: bool,
 }
 
 /// What is left of each shard.
-pub type Salvaged = BTreeMap<ShardId, Remains>;
+pub type SalvagedLog = BTreeMap<ShardId, SalvagedShardLog>;
 
-impl Remains {
-    fn add(&mut self, view: &View<'_>, (floor, floor_term): (Index, Term)) {
+impl SalvagedShardLog {
+    fn add(&mut self, view: &RecordView<'_>, (floor, floor_term): (Index, Term)) {
         if let Some(found) = view.hard_state {
             let newest = if found.term >= self.hard_state.term { found } else { self.hard_state };
             self.hard_state = HardState { commit: found.commit.max(self.hard_state.commit), ..newest };
@@ -66,13 +66,13 @@ impl Remains {
             let term_before = before.replace(entry.term).unwrap_or(implied);
 
             // After a hole, or where a new leader has overwritten entries, another fragment begins.
-            let precedes = |last: &Entry| (last.index.next(), last.term) == (entry.index, term_before);
+            let precedes = |last: &LogEntry| (last.index.next(), last.term) == (entry.index, term_before);
             match self.fragments.last_mut() {
                 _ if entry.index <= floor => {}
                 Some(last) if last.entries.last().is_some_and(precedes) => {
                     last.entries.push(entry.to_entry())
                 }
-                _ => self.fragments.push(Fragment { term_before, entries: vec![entry.to_entry()] }),
+                _ => self.fragments.push(LogFragment { term_before, entries: vec![entry.to_entry()] }),
             }
         }
     }
@@ -89,7 +89,7 @@ struct Coverage {
 }
 
 impl Coverage {
-    fn add(&mut self, view: &View<'_>, has_skipped_bytes: bool) {
+    fn add(&mut self, view: &RecordView<'_>, has_skipped_bytes: bool) {
         // If the end of a segment or a whole one is missing, only the numbers show it.
         if has_skipped_bytes || view.batch != self.next_batch {
             self.last_hole = view.batch;
@@ -101,7 +101,7 @@ impl Coverage {
     }
 
     /// Returns whether the last entries of `shard` are among those that were read.
-    fn has_end(&self, shard: ShardId, mark: &Mark) -> bool {
+    fn has_end(&self, shard: ShardId, mark: &SyncMark) -> bool {
         // Without the mark, a log that was cut off looks complete.
         if mark.batch == 0 {
             return false;
@@ -133,13 +133,14 @@ impl Wal {
         disk: &dyn Disk,
         dir: &Path,
         floor: &BTreeMap<ShardId, (Index, Term)>,
-    ) -> Result<Salvaged, Error> {
+    ) -> Result<SalvagedLog, Error> {
         // The batches of two logs cannot be compared.
         let is_again = Self::is_set_aside(disk, dir)?;
-        let mark = if is_again { Mark::at(0) } else { Mark::read(disk, dir) };
+        let mark = if is_again { SyncMark::at(0) } else { SyncMark::read(disk, dir) };
         rename_segments(disk, dir, is_again).map_err(io_error("set aside", dir))?;
 
-        let mut salvaged: Salvaged = floor.keys().map(|shard| (*shard, Remains::default())).collect();
+        let mut salvaged: SalvagedLog =
+            floor.keys().map(|shard| (*shard, SalvagedShardLog::default())).collect();
         let mut coverage = Coverage { last_entries: BTreeMap::new(), next_batch: 1, last_hole: 0 };
         for sequence in aside(disk, dir)? {
             let bytes = readable(disk, &segment_path(dir, sequence).with_extension(ASIDE))?;
@@ -236,12 +237,12 @@ fn rename_segments(disk: &dyn Disk, dir: &Path, is_again: bool) -> std::io::Resu
 }
 
 /// Returns the first valid record at or after the offset `from`, and where it is.
-fn next_record(bytes: &[u8], from: usize, sequence: u64) -> Option<(usize, View<'_>)> {
+fn next_record(bytes: &[u8], from: usize, sequence: u64) -> Option<(usize, RecordView<'_>)> {
     // The length of a damaged record cannot be trusted, so we try every place at which one can begin.
     (from..=bytes.len().checked_sub(RECORD_HEADER)?).step_by(ALIGN).find_map(|at| {
         // The checksum is the expensive part, so it comes last.
-        View::parse(bytes, at, sequence, false).ok()?;
-        Some((at, View::parse(bytes, at, sequence, true).ok()?))
+        RecordView::parse(bytes, at, sequence, false).ok()?;
+        Some((at, RecordView::parse(bytes, at, sequence, true).ok()?))
     })
 }
 
@@ -249,7 +250,7 @@ fn first_damage(bytes: &[u8], sequence: u64) -> Option<(usize, &'static str)> {
     let mut at = SEGMENT_HEADER;
     while at < bytes.len() {
         z4_env::share_cpu();
-        match View::parse(bytes, at, sequence, true) {
+        match RecordView::parse(bytes, at, sequence, true) {
             Ok(view) => at += view.length,
             Err(why) => return Some((at, why)),
         }

@@ -2,8 +2,8 @@
 //! their blocks.
 //!
 //! `fallocate` alone would not be enough: it reserves the blocks, but the first write to each still changes metadata.
-//! So every byte is written once. As this takes long, the caller runs [`SpareMaker`] on a background thread. It writes
-//! in small parts with pauses, because one sync of 64 MiB delayed the syncs of the log by up to 100 ms.
+//! So every byte is written once. As this takes long, the caller runs [`SegmentPreallocator`] on a background thread.
+//! It writes in small parts with pauses, because one sync of 64 MiB delayed the syncs of the log by up to 100 ms.
 //!
 //! # Invariants
 //! - A file named `.spare` has its full length on disk: it was written and synced as `.tmp` first, or was a segment.
@@ -23,7 +23,7 @@ const CHUNK: usize = 256 << 10;
 const KEPT_PER_TARGET: usize = 4;
 
 /// The spare files of a log: files that are already filled with zeros and will become parts of the log.
-pub(crate) struct Spares {
+pub(crate) struct SpareSegments {
     dir: PathBuf,
     segment_bytes: u64,
     target: usize,
@@ -33,14 +33,14 @@ pub(crate) struct Spares {
 #[derive(Default)]
 struct Pool {
     ready: VecDeque<u64>,
-    /// The least number of files that were ready at any time since [`Spares::take_unneeded`].
+    /// The least number of files that were ready at any time since [`SpareSegments::take_unneeded`].
     unused: usize,
     /// The name of the next spare file. Each name is used once per process. The number in this name has no meaning:
     /// the file gets its real number when it becomes part of the log.
     next: u64,
 }
 
-impl Spares {
+impl SpareSegments {
     pub(crate) fn new(dir: &Path, segment_bytes: u64, target: usize, found: Vec<u64>) -> Self {
         let next = found.iter().max().map_or(1, |n| n + 1);
         let pool = Mutex::new(Pool { ready: found.into(), unused: 0, next });
@@ -95,12 +95,12 @@ impl Spares {
 
 /// Creates spare files for a log, one per call. Clones create spare files for the same log.
 #[derive(Clone)]
-pub struct SpareMaker {
+pub struct SegmentPreallocator {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) spares: Arc<Spares>,
+    pub(crate) spares: Arc<SpareSegments>,
 }
 
-impl SpareMaker {
+impl SegmentPreallocator {
     /// Creates one spare file and makes it durable. Returns false if there are enough already. Call this on one
     /// background thread, each time a log file is full or was recycled. If two threads call it at once, they may
     /// create one file too many.

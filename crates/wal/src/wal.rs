@@ -21,15 +21,15 @@ use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use z4_env::{Disk, File, OpenMode};
-use z4_types::{Entry, HardState, Index, ShardId};
+use z4_types::{HardState, Index, LogEntry, ShardId};
 
 use crate::error::{Error, is_full};
-use crate::format::{Encoder, SEGMENT_HEADER, SegmentHeader, View, stamp};
+use crate::format::{Encoder, RecordView, SEGMENT_HEADER, SegmentHeader, stamp};
 use crate::index::{Log, Segment, segment_path};
-use crate::mark::{self, Mark};
+use crate::mark::{self, SyncMark};
 use crate::reader::Reader;
-use crate::recover::{self, Recovered};
-use crate::spare::{SpareMaker, Spares};
+use crate::recover::{self, RecoveredLog};
+use crate::spare::{SegmentPreallocator, SpareSegments};
 
 /// Batches are encoded into a buffer that is reused. Between batches, the buffer keeps at most this many bytes of
 /// memory, so that a single large batch does not use the memory forever.
@@ -59,7 +59,7 @@ impl Config {
 /// What is written to the log for one shard as part of a batch. The fields are applied in this order, all of them
 /// or none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub struct ShardRecord {
     /// The shard that the record is about.
     pub shard: ShardId,
     /// The new hard state (term, vote and commit index), if it has changed. Neither its term nor its commit index
@@ -70,15 +70,15 @@ pub struct Record {
     pub truncate: Option<Index>,
     /// Consecutive entries to append. The first one either follows the last entry of the log, or replaces an entry,
     /// or follows the released index after a snapshot.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<LogEntry>,
 }
 
 /// Everything that is written to the log with one call and synced at once. After a crash, a batch is recovered
 /// completely or not at all.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct WriteBatch {
     /// What to write for each shard, in order. A shard may have more than one record.
-    pub records: Vec<Record>,
+    pub records: Vec<ShardRecord>,
 }
 
 /// Counters of the log since [`Wal::open`], and current sizes.
@@ -105,7 +105,7 @@ pub struct Stats {
 }
 
 /// The newest log file, to which batches are appended.
-pub(crate) struct Active {
+pub(crate) struct ActiveSegment {
     pub(crate) sequence: u64,
     pub(crate) file: Arc<dyn File>,
     /// The offset at which the next batch will be written, in bytes.
@@ -119,8 +119,8 @@ pub struct Wal {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) config: Config,
     pub(crate) log: Arc<RwLock<Log>>,
-    pub(crate) spares: Arc<Spares>,
-    pub(crate) active: Active,
+    pub(crate) spares: Arc<SpareSegments>,
+    pub(crate) active: ActiveSegment,
     /// The number that the next batch gets.
     next_batch: u64,
     /// Whether a batch was written but not synced yet.
@@ -134,10 +134,10 @@ pub struct Wal {
     pub(crate) to_forget: BTreeMap<ShardId, Index>,
     /// Records of idle shards that are written again with the next batch, so that old log files can be freed.
     /// Invariant: nothing was appended since they were read.
-    pub(crate) to_copy: Vec<Record>,
+    pub(crate) to_copy: Vec<ShardRecord>,
     buffer: Vec<u8>,
     pub(crate) counters: Stats,
-    pub(crate) mark: Mark,
+    pub(crate) mark: SyncMark,
     /// None if the disk had no room for it.
     pub(crate) mark_file: Option<Arc<dyn File>>,
 }
@@ -158,15 +158,15 @@ impl Wal {
         disk: Arc<dyn Disk>,
         config: Config,
         floor: &BTreeMap<ShardId, Index>,
-    ) -> Result<(Self, Recovered), Error> {
+    ) -> Result<(Self, RecoveredLog), Error> {
         let least = SEGMENT_HEADER as u64;
         let most = u64::from(u32::MAX);
         if config.segment_bytes < least || config.segment_bytes > most {
             return Err(Error::SegmentBytes { segment_bytes: config.segment_bytes, least, most });
         }
 
-        let found = recover::recover(&*disk, &config, floor, Mark::read(&*disk, &config.dir).batch)?;
-        let spares = Spares::new(&config.dir, config.segment_bytes, config.spares, found.spares);
+        let found = recover::recover(&*disk, &config, floor, SyncMark::read(&*disk, &config.dir).batch)?;
+        let spares = SpareSegments::new(&config.dir, config.segment_bytes, config.spares, found.spares);
         let spares = Arc::new(spares);
         let log = Arc::new(RwLock::new(found.log));
 
@@ -187,7 +187,7 @@ impl Wal {
         // The mark only helps to notice damage. The log works without it.
         let mark_file = disk.open(&config.dir.join(mark::NAME), OpenMode::CreateOrOpen).ok();
         let mut wal = Self {
-            mark: Mark::at(found.next_batch - 1),
+            mark: SyncMark::at(found.next_batch - 1),
             mark_file,
             disk,
             config,
@@ -216,9 +216,9 @@ impl Wal {
     /// still be used. `Internal` for any other error of the system: end the process.
     ///
     /// # Panics
-    /// Panics if the last batch was not synced, or if a record breaks the rules of [`Record`], since such a log could
-    /// not be recovered.
-    pub fn append(&mut self, batch: &Batch) -> Result<(), Error> {
+    /// Panics if the last batch was not synced, or if a record breaks the rules of [`ShardRecord`], since such a log
+    /// could not be recovered.
+    pub fn append(&mut self, batch: &WriteBatch) -> Result<(), Error> {
         let is_empty = batch.records.is_empty() && self.to_forget.is_empty() && self.to_copy.is_empty();
         self.write(batch, is_empty)
     }
@@ -255,7 +255,7 @@ impl Wal {
             || !self.to_forget.is_empty()
             || !self.to_copy.is_empty()
         {
-            self.write(&Batch::default(), true)?;
+            self.write(&WriteBatch::default(), true)?;
         }
         self.sync()
     }
@@ -268,8 +268,8 @@ impl Wal {
 
     /// Returns an object that creates spare files for this log, on another thread.
     #[must_use]
-    pub fn spare_maker(&self) -> SpareMaker {
-        SpareMaker { disk: self.disk.clone(), spares: self.spares.clone() }
+    pub fn spare_maker(&self) -> SegmentPreallocator {
+        SegmentPreallocator { disk: self.disk.clone(), spares: self.spares.clone() }
     }
 
     /// Returns how many bytes of records can be appended before the log needs new disk space. This is the free part
@@ -291,7 +291,7 @@ impl Wal {
         Stats { segments: log.segments.len(), bytes, spares, spare_bytes, ..self.counters }
     }
 
-    fn write(&mut self, batch: &Batch, seal: bool) -> Result<(), Error> {
+    fn write(&mut self, batch: &WriteBatch, seal: bool) -> Result<(), Error> {
         match self.write_with_copies(batch, seal) {
             // Copies can wait, and `room` does not count them. They must not keep out a batch that fits.
             Err(Error::Full { .. }) if !self.to_copy.is_empty() => {
@@ -302,7 +302,7 @@ impl Wal {
         }
     }
 
-    fn write_with_copies(&mut self, batch: &Batch, seal: bool) -> Result<(), Error> {
+    fn write_with_copies(&mut self, batch: &WriteBatch, seal: bool) -> Result<(), Error> {
         self.usable()?;
         assert!(!self.pending, "a batch is written only after the last one was synced");
         self.check(batch);
@@ -314,9 +314,9 @@ impl Wal {
 
         // Copied records go first, so that new ones override them.
         let log = self.log.read();
-        let mut earlier = BTreeMap::<_, Vec<&[Entry]>>::new();
+        let mut earlier = BTreeMap::<_, Vec<&[LogEntry]>>::new();
         for record in self.to_copy.iter().chain(&batch.records) {
-            let Record { shard, hard_state, truncate, entries } = record;
+            let ShardRecord { shard, hard_state, truncate, entries } = record;
 
             // If its neighbours are damaged, a record must say by itself which entry it continues (ADR-0037). That term
             // is left out if it is the same as that of the first entry.
@@ -373,9 +373,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Checks a batch before it is written. Panics if a record breaks the rules of [`Record`], because a log with a
-    /// gap could never be opened again.
-    fn check(&self, batch: &Batch) {
+    /// Checks a batch before it is written. Panics if a record breaks the rules of [`ShardRecord`], because a log with
+    /// a gap could never be opened again.
+    fn check(&self, batch: &WriteBatch) {
         let log = self.read();
         for (at, record) in batch.records.iter().enumerate() {
             let shard = record.shard;
@@ -418,7 +418,7 @@ impl Wal {
         if SEGMENT_HEADER as u64 + length > u64::from(u32::MAX) {
             return Err(Error::TooLarge { bytes: length });
         }
-        let Active { end, allocated, .. } = self.active;
+        let ActiveSegment { end, allocated, .. } = self.active;
         let used = end > SEGMENT_HEADER as u64;
         let fits = end + length <= self.config.segment_bytes.max(allocated);
         let better = allocated < self.config.segment_bytes && self.spares.ready() > 0;
@@ -439,7 +439,7 @@ impl Wal {
 
     /// Writes the encoded batch to the end of the newest log file.
     fn write_buffer(&mut self) -> Result<(), Error> {
-        let Active { ref file, end, allocated, .. } = self.active;
+        let ActiveSegment { ref file, end, allocated, .. } = self.active;
         let behind = end + self.buffer.len() as u64;
         if behind <= allocated {
             let written = file.write_all_at(&self.buffer, end);
@@ -466,11 +466,12 @@ impl Wal {
 
     /// Adds the records that were just written to the index.
     fn add_record(&mut self) {
-        let Active { sequence, end, allocated, .. } = self.active;
+        let ActiveSegment { sequence, end, allocated, .. } = self.active;
         let mut log = self.log.write();
         let mut at = 0;
         while at < self.buffer.len() {
-            let view = View::parse(&self.buffer, at, sequence, false).expect("it was encoded a moment ago");
+            let view =
+                RecordView::parse(&self.buffer, at, sequence, false).expect("it was encoded a moment ago");
             log.add_record(&view, sequence, end + at as u64);
             at += view.length;
         }
@@ -547,11 +548,11 @@ impl CreateError {
 fn create_segment(
     disk: &dyn Disk,
     dir: &Path,
-    spares: &Spares,
+    spares: &SpareSegments,
     log: &RwLock<Log>,
     sequence: u64,
     first_batch: u64,
-) -> Result<Active, CreateError> {
+) -> Result<ActiveSegment, CreateError> {
     let spare = spares.take();
     let from = spare.map_or_else(|| dir.join(format!("{sequence:016x}.wal.tmp")), |name| spares.path(name));
     let to = segment_path(dir, sequence);
@@ -578,5 +579,5 @@ fn create_segment(
     disk.sync_dir(dir).map_err(fatal("sync", dir))?;
     let segment = Segment { file: file.clone(), bytes: allocated, end: 0 };
     log.write().segments.insert(sequence, segment);
-    Ok(Active { sequence, file, end: SEGMENT_HEADER as u64, allocated })
+    Ok(ActiveSegment { sequence, file, end: SEGMENT_HEADER as u64, allocated })
 }

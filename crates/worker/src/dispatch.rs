@@ -30,7 +30,7 @@ mod types;
 
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Millis, QueueName, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use crate::{Process, Share, Stop};
 use handler::{Handler, Runs};
@@ -121,7 +121,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
 /// What the leaders say. A lane that has left is ignored.
 impl<T, O: Clone> Dispatcher<T, O> {
     /// Notes that a [`Request::Open`] has succeeded, and how long its leases last.
-    pub fn opened(&mut self, key: LaneKey, lease: Duration) {
+    pub fn opened(&mut self, key: LaneKey, lease: DurationMs) {
         self.with(key.handler, |handler, _| handler.opened(key.lane, lease));
     }
 
@@ -136,7 +136,7 @@ impl<T, O: Clone> Dispatcher<T, O> {
     }
 
     /// Notes that a leader has ended a lease.
-    pub fn revoked(&mut self, key: LaneKey, token: Token, stop: Stop, now: Millis) {
+    pub fn revoked(&mut self, key: LaneKey, token: LeaseToken, stop: Stop, now: Millis) {
         self.with(key.handler, |handler, _| handler.revoked(key.lane, token, stop, now));
     }
 

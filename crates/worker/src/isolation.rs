@@ -15,16 +15,16 @@
 use std::collections::BTreeMap;
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
 /// A handler that has been running for this long may go on for much longer, so nobody waits for its end.
-pub(crate) const LONG_RUN: Duration = Duration(2_000);
+pub(crate) const LONG_RUN: DurationMs = DurationMs(2_000);
 /// How long a suspect waits for a chance to run alone, before it runs beside others.
-const ISOLATION_WAIT_MAX: Duration = Duration(60_000);
+const ISOLATION_WAIT_MAX: DurationMs = DurationMs(60_000);
 /// A suspect that has waited this long is given back, because another worker may be idle.
-pub(crate) const SUSPECT_HOLD_MAX: Duration = Duration(2_000);
+pub(crate) const SUSPECT_HOLD_MAX: DurationMs = DurationMs(2_000);
 /// The longest turn of other tasks between two suspects. That is enough to ask for tasks and to get them.
-const REST_MAX: Duration = Duration(500);
+const REST_MAX: DurationMs = DurationMs(500);
 /// By this factor, a suspect's limits grow with each further interruption.
 const GROWTH: u64 = 4;
 /// They grow at most so often. That makes a day and a half of [`LONG_RUN`].
@@ -108,12 +108,12 @@ impl Isolation {
 
 /// Returns how long a task with so many interruptions in a row waits to run alone, before it runs beside others.
 #[must_use]
-pub fn isolation_wait(interruptions: u32) -> Duration {
+pub fn isolation_wait(interruptions: u32) -> DurationMs {
     grown(ISOLATION_WAIT_MAX, interruptions)
 }
 
 /// Returns a limit for a suspect with so many interruptions.
-pub(crate) fn grown(limit: Duration, interruptions: u32) -> Duration {
+pub(crate) fn grown(limit: DurationMs, interruptions: u32) -> DurationMs {
     let growths = interruptions.saturating_sub(INTERRUPTIONS_TO_ISOLATE.into()).min(GROWTHS_MAX);
-    Duration(limit.0 * GROWTH.pow(growths))
+    DurationMs(limit.0 * GROWTH.pow(growths))
 }

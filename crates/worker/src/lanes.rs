@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use crate::{Action, Care, Delivery, LaneId, Lease, Share};
 
@@ -26,7 +26,7 @@ use crate::{Action, Care, Delivery, LaneId, Lease, Share};
 const DRY_AFTER_MS: (u64, u64) = (50, 1_000);
 
 /// How long a new lane may take to connect and deliver, before lanes of worse ranks stop waiting for it.
-const TRIAL: Duration = Duration(300);
+const TRIAL: DurationMs = DurationMs(300);
 
 /// A task that has not begun.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Ready<T, P> {
     pub(crate) interruptions: u32,
     pub(crate) expires_soon: bool,
     pub(crate) has_time_limit: bool,
-    pub(crate) time_limit: Option<Duration>,
+    pub(crate) time_limit: Option<DurationMs>,
     pub(crate) since: Millis,
     pub(crate) payload: P,
     pub(crate) task: T,
@@ -77,7 +77,7 @@ struct Lane<T, P> {
     wet: bool,
     /// Until when the lane is new, unless it delivers. `None`: it has not been dealt with yet.
     new_until: Option<Millis>,
-    dry_after: Duration,
+    dry_after: DurationMs,
     /// The unused credit, as it was given: when and how much, the oldest first.
     grants: VecDeque<(Millis, u32)>,
     /// Invariant: the sum of `grants`.
@@ -120,7 +120,7 @@ impl<T, P> Lanes<T, P> {
             connected: false,
             wet: false,
             new_until: None,
-            dry_after: Duration(DRY_AFTER_MS.0),
+            dry_after: DurationMs(DRY_AFTER_MS.0),
             grants: VecDeque::new(),
             credit: 0,
             ready: VecDeque::new(),
@@ -150,11 +150,11 @@ impl<T, P> Lanes<T, P> {
         }
     }
 
-    pub(crate) fn round_trip(&mut self, lane: LaneId, took: Duration) {
+    pub(crate) fn round_trip(&mut self, lane: LaneId, took: DurationMs) {
         if let Some(lane) = self.lanes.get_mut(&lane) {
             // It rises at once and falls slowly, because round trips vary.
             let wanted = took.0.saturating_mul(2).max(lane.dry_after.0 * 7 / 8);
-            lane.dry_after = Duration(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
+            lane.dry_after = DurationMs(wanted.clamp(DRY_AFTER_MS.0, DRY_AFTER_MS.1));
         }
     }
 

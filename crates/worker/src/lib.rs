@@ -29,7 +29,7 @@
 //!
 //! ```
 //! use z4_worker::{Action, Care, Delivery, Pool, Process, Rules, Share};
-//! use z4_types::{Millis, TaskId, Token};
+//! use z4_types::{Millis, TaskId, LeaseToken};
 //!
 //! let mut process = Process::default();
 //! let mut pool = Pool::new(Rules { concurrency: 2, hold: 4, total: None }, &mut process);
@@ -40,7 +40,7 @@
 //! let care = Care::Ordinary;
 //! let delivery = Delivery {
 //!     id: TaskId(7),
-//!     token: Token(1),
+//!     token: LeaseToken(1),
 //!     care,
 //!     interruptions: 0,
 //!     expires_soon: false,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_types::{Duration, Millis, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use crate::isolation::{Isolation, LONG_RUN, SUSPECT_HOLD_MAX, Waited, grown};
 use crate::lanes::{Lanes, Ready};
@@ -11,16 +11,16 @@ use crate::{Action, Care, Delivery, LaneId, Lease, Process, Rules, Share, Stop};
 
 /// A task that has waited this long for a place is given back, because another worker may be idle. This also limits how
 /// late a task can begin after a cancel whose message was lost.
-pub const READY_WAIT_MAX: Duration = Duration(200);
+pub const READY_WAIT_MAX: DurationMs = DurationMs(200);
 /// A task that is still held after this time has begun. If it has a time limit, its lease is extended then, to tell the
 /// server.
-pub const BEGUN_AFTER: Duration = Duration(READY_WAIT_MAX.0 + 20);
+pub const BEGUN_AFTER: DurationMs = DurationMs(READY_WAIT_MAX.0 + 20);
 /// How long a handler can clean up after its time limit.
-pub const TIME_LIMIT_GRACE: Duration = Duration(5_000);
+pub const TIME_LIMIT_GRACE: DurationMs = DurationMs(5_000);
 /// How long the process stands still for an answer about `alone`. That is enough for a change of leader.
-pub const ANSWER_WAIT_MAX: Duration = Duration(10_000);
+pub const ANSWER_WAIT_MAX: DurationMs = DurationMs(10_000);
 /// How much of its time limit a task may lose while it waits for an answer about `alone`.
-pub const START_DELAY_MAX: Duration = Duration(1_000);
+pub const START_DELAY_MAX: DurationMs = DurationMs(1_000);
 /// Beyond its places, a pool holds as many tasks as it begins in this many microseconds. That hides a few commits.
 const AHEAD_US: u64 = 50_000;
 /// After a shorter run, the estimate moves towards it by one part in this many.
@@ -32,7 +32,7 @@ struct Run<T, P> {
     since: Millis,
     /// From then on, nobody waits for its end.
     long_at: Millis,
-    time_limit: Option<Duration>,
+    time_limit: Option<DurationMs>,
     /// Its entry in `Pool::overdue`.
     overdue_at: Option<Millis>,
     payload: P,
@@ -236,7 +236,7 @@ impl<T, P: PartialEq> Pool<T, P> {
 
     /// Notes how long the server has taken to answer some settlements. Without this, the queues of a slow or distant
     /// server look empty, and their order and weights are lost.
-    pub fn round_trip(&mut self, lane: LaneId, took: Duration) {
+    pub fn round_trip(&mut self, lane: LaneId, took: DurationMs) {
         self.lanes.round_trip(lane, took);
     }
 
@@ -328,11 +328,11 @@ impl<T, P: PartialEq> Pool<T, P> {
         &mut self,
         lease: Lease,
         payload: P,
-        time_limit: Option<Duration>,
+        time_limit: Option<DurationMs>,
         told: Option<Stop>,
         now: Millis,
     ) {
-        self.enter(lease, payload, time_limit, Duration(0), now);
+        self.enter(lease, payload, time_limit, DurationMs(0), now);
         if let Some(stop) = told {
             self.revoked(lease, stop, now);
         }
@@ -524,7 +524,7 @@ impl<T, P: PartialEq> Pool<T, P> {
         false
     }
 
-    fn run(&mut self, ready: Ready<T, P>, long_after: Duration, now: Millis) {
+    fn run(&mut self, ready: Ready<T, P>, long_after: DurationMs, now: Millis) {
         let Ready { lease, payload, time_limit, task, .. } = ready;
         self.left -= 1;
         self.enter(lease, payload, time_limit, long_after, now);
@@ -535,8 +535,8 @@ impl<T, P: PartialEq> Pool<T, P> {
         &mut self,
         lease: Lease,
         payload: P,
-        time_limit: Option<Duration>,
-        long_after: Duration,
+        time_limit: Option<DurationMs>,
+        long_after: DurationMs,
         now: Millis,
     ) {
         let long_at = now + long_after;
@@ -579,5 +579,5 @@ pub(crate) fn estimate_after(estimate_us: Option<u64>, took_us: u64) -> u64 {
 
 /// Returns the range of all leases of one task.
 fn leases_of(id: TaskId, lane: LaneId) -> std::ops::RangeInclusive<Lease> {
-    Lease { id, lane, token: Token(0) }..=Lease { id, lane, token: Token(u64::MAX) }
+    Lease { id, lane, token: LeaseToken(0) }..=Lease { id, lane, token: LeaseToken(u64::MAX) }
 }

@@ -2,7 +2,7 @@
 
 mod world;
 
-use z4_types::{Duration, Millis, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use crate::Action::{Abandon, Alone, Begin, Beside, Credit, GiveBack, Suspect, Tell};
 use crate::Care::{Confirm, Isolate, Ordinary};
@@ -12,7 +12,7 @@ const LANE: LaneId = LaneId(0);
 
 /// Returns the lease of a task. The tens are the task's id, so 10 and 11 are two deliveries of one task.
 fn lease(token: u64) -> Lease {
-    Lease { id: TaskId((token / 10).into()), lane: LANE, token: Token(token) }
+    Lease { id: TaskId((token / 10).into()), lane: LANE, token: LeaseToken(token) }
 }
 
 fn begin(token: u64) -> Action<()> {
@@ -34,7 +34,7 @@ struct Worker {
     interruptions: u32,
     expires_soon: bool,
     has_time_limit: bool,
-    time_limit: Option<Duration>,
+    time_limit: Option<DurationMs>,
 }
 
 impl Worker {
@@ -72,7 +72,7 @@ impl Worker {
     fn deliver(&mut self, tasks: &[(u64, Care)]) -> Vec<Action<()>> {
         let delivery = |&(token, care)| Delivery {
             id: lease(token).id,
-            token: Token(token),
+            token: LeaseToken(token),
             care,
             interruptions: if care == Isolate { self.interruptions } else { 0 },
             expires_soon: self.expires_soon,
@@ -289,7 +289,7 @@ fn a_twin_waits_for_the_old_run_and_begins_only_if_that_has_not_done_its_work() 
         worker.deliver(&[(10, Ordinary)]);
         let twin = Delivery {
             id: TaskId(1),
-            token: Token(11),
+            token: LeaseToken(11),
             care: Ordinary,
             interruptions: 0,
             expires_soon: false,
@@ -363,7 +363,7 @@ fn p13_a_twin_does_not_begin_after_the_old_run_has_used_up_its_time() {
 #[test]
 fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit() {
     for stop in [Stop::LeaseLost, Stop::Cancelled, Stop::Expired] {
-        let mut worker = Worker { time_limit: Some(Duration(60_000)), ..Worker::new(1, None) };
+        let mut worker = Worker { time_limit: Some(DurationMs(60_000)), ..Worker::new(1, None) };
         worker.deliver(&[(10, Ordinary)]);
         worker.revoke(10, stop);
         assert_eq!(worker.at(59_999), []);
@@ -377,7 +377,7 @@ fn a_hung_handler_loses_its_place_even_if_its_lease_ends_before_its_time_limit()
 
 #[test]
 fn a_run_without_a_lease_counts_within_its_time_limit_and_leaves_no_timer() {
-    let mut worker = Worker { time_limit: Some(Duration(60_000)), ..Worker::new(1, None) };
+    let mut worker = Worker { time_limit: Some(DurationMs(60_000)), ..Worker::new(1, None) };
     worker.deliver(&[(10, Ordinary)]);
     worker.revoke(10, Stop::LeaseLost);
     worker.at(30_000);

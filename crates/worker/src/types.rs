@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use z4_types::{Duration, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, TaskId};
 
 /// The size of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Lease {
     /// The lane that has delivered it.
     pub lane: LaneId,
     /// The token of this delivery.
-    pub token: Token,
+    pub token: LeaseToken,
 }
 
 /// How a task must be begun, so that the server can tell which task has crashed a process.
@@ -63,7 +63,7 @@ pub struct Delivery<T, P = ()> {
     /// The id of the task.
     pub id: TaskId,
     /// The token of its lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// How it must be begun.
     pub care: Care,
     /// How often in a row its lease has ended without a report.
@@ -73,7 +73,7 @@ pub struct Delivery<T, P = ()> {
     /// Whether the time limit started at delivery. A suspect's limit starts later.
     pub has_time_limit: bool,
     /// How long the attempt may take. `None` if there is no limit, or if the server runs 0.1.0.
-    pub time_limit: Option<Duration>,
+    pub time_limit: Option<DurationMs>,
     /// The pool keeps this while the task runs. An old run settles a new delivery only if their payloads are equal.
     pub payload: P,
     /// What the handler gets.

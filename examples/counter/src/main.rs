@@ -9,7 +9,7 @@
 use std::{error::Error, path::Path, time::Duration};
 
 use z4_embed::{
-    Config, Context, Fault, Host, HostId, Index, Json, Machines, Placement, RequestId, Table, Typed,
+    Config, Context, Host, HostId, Index, Json, Machines, Placement, ReplicaFault, RequestId, Table, Typed,
     TypedShard,
 };
 
@@ -22,14 +22,14 @@ impl Typed for Counter {
     type Reply = u64;
     type Event = u64;
 
-    fn apply(&self, context: &mut Context<'_, u64>, number: u64) -> Result<u64, Fault> {
+    fn apply(&self, context: &mut Context<'_, u64>, number: u64) -> Result<u64, ReplicaFault> {
         let sum = number.saturating_add(context.get("sum")?.unwrap_or(0));
         context.put("sum", &sum)?;
         context.emit(sum);
         Ok(sum)
     }
 
-    fn query(&self, table: &Table<'_>, (): ()) -> Result<u64, Fault> {
+    fn query(&self, table: &Table<'_>, (): ()) -> Result<u64, ReplicaFault> {
         Ok(table.get("sum")?.unwrap_or(0))
     }
 }

@@ -4,7 +4,7 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::http::StatusCode;
 use axum::routing::{get, put};
-use z4_embed::{Answer, Bytes, Error, Kind, Request, RequestId, Shard};
+use z4_embed::{Bytes, Error, ErrorKind, MachineResponse, Request, RequestId, Shard};
 
 /// The longest body of a request, bytes.
 const BODY_BYTES_MAX: usize = 256;
@@ -34,13 +34,13 @@ async fn stale_balance(State(ledger): State<Shard>, Path(name): Path<String>) ->
     reply(ledger.query_stale(name).await)
 }
 
-fn reply(answer: Result<Answer, Error>) -> Reply {
+fn reply(answer: Result<MachineResponse, Error>) -> Reply {
     let status = match answer.as_ref().map_err(Error::kind) {
         Ok(answer) if answer.bytes.starts_with(b"invalid") => StatusCode::BAD_REQUEST,
         Ok(answer) if answer.bytes.starts_with(b"refused") => StatusCode::CONFLICT,
         Ok(_) => StatusCode::OK,
-        Err(Kind::Unavailable | Kind::Overloaded) => StatusCode::SERVICE_UNAVAILABLE,
-        Err(Kind::OutcomeUnknown) => StatusCode::GATEWAY_TIMEOUT,
+        Err(ErrorKind::Unavailable | ErrorKind::Overloaded) => StatusCode::SERVICE_UNAVAILABLE,
+        Err(ErrorKind::OutcomeUnknown) => StatusCode::GATEWAY_TIMEOUT,
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
     match answer {

@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use z4_embed::{At, Bytes, Files, Index, Outcome, Time};
+use z4_embed::{ApplyOutcome, Bytes, FileMachine, Index, LogPosition, ShardTime};
 
 /// The only account that may go below zero. All money comes from here.
 const BANK: &str = "bank";
@@ -31,7 +31,7 @@ pub(crate) struct Ledger {
     balances: BTreeMap<String, i128>,
 }
 
-impl Files for Ledger {
+impl FileMachine for Ledger {
     fn open(&mut self, dir: &Path) -> io::Result<Index> {
         let [index, length, checksum] = read_head(dir)?;
         let journal = File::options().read(true).append(true).create(true).open(dir.join("journal"))?;
@@ -44,7 +44,7 @@ impl Files for Ledger {
         Ok(Index(index))
     }
 
-    fn apply(&mut self, _: &At, command: &Bytes) -> io::Result<Outcome> {
+    fn apply(&mut self, _: &LogPosition, command: &Bytes) -> io::Result<ApplyOutcome> {
         let Some((from, to, amount)) = std::str::from_utf8(command).ok().and_then(parse) else {
             return Ok("invalid: write FROM TO AMOUNT, such as: bank ann 100".into());
         };
@@ -53,10 +53,10 @@ impl Files for Ledger {
         }
         self.book(from, to, amount)?;
         let answer = format!("done: {from} has {}, {to} has {}", self.balance(from), self.balance(to));
-        Ok(Outcome::from(answer).with_event(command.clone()))
+        Ok(ApplyOutcome::from(answer).with_event(command.clone()))
     }
 
-    fn query(&self, _: Time, account: &Bytes) -> io::Result<Bytes> {
+    fn query(&self, _: ShardTime, account: &Bytes) -> io::Result<Bytes> {
         Ok(self.balance(&String::from_utf8_lossy(account)).to_string().into())
     }
 
@@ -131,9 +131,9 @@ mod tests {
     fn open_returns_to_the_last_sync_and_notices_a_changed_journal() -> io::Result<()> {
         let (dir, mut ledger) = (tempfile::tempdir()?, Ledger::default());
         assert_eq!(ledger.open(dir.path())?, Index(0));
-        ledger.apply(&At::default(), &"bank ann 100".into())?;
+        ledger.apply(&LogPosition::default(), &"bank ann 100".into())?;
         ledger.sync(Index(7))?;
-        ledger.apply(&At::default(), &"ann bob 30".into())?;
+        ledger.apply(&LogPosition::default(), &"ann bob 30".into())?;
         ledger = Ledger::default();
         assert_eq!((ledger.open(dir.path())?, ledger.balance("ann")), (Index(7), 100));
         assert_eq!(fs::read_to_string(dir.path().join("journal"))?, "bank ann 100\n");

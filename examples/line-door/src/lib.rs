@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use z4_net::{Listener, Stream};
 use z4_service::{Caller, Deadline, Lease, Service, Session, refused};
 use z4_tasks::command::{NewTask, Settlement, Verdict};
-use z4_types::{Failure, QueueName, Token, reason};
+use z4_types::{Failure, LeaseToken, QueueName, reason};
 
 /// A longer line ends the connection.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -69,7 +69,7 @@ async fn answer(session: &Session, line: &str) -> Result<String, Failure> {
             }))
         }
         ["ack", id, token] => {
-            let ack = Settlement::new(parse(id)?, Token(parse(token)?), Verdict::Ack);
+            let ack = Settlement::new(parse(id)?, LeaseToken(parse(token)?), Verdict::Ack);
             session.call().tasks().settle(vec![ack]).await?.remove(0).map_err(|refusal| refused(&refusal))?;
             Ok("ok".to_owned())
         }

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
-use z4_embed::{Bytes, Error, Index, Kind, RequestId, TypedShard};
+use z4_embed::{Bytes, Error, ErrorKind, Index, RequestId, TypedShard};
 
 use crate::machine::{Claim, Locks};
 
@@ -70,10 +70,10 @@ fn bad(text: &str) -> Reply {
 impl From<Error> for Reply {
     fn from(error: Error) -> Self {
         let status = match error.kind() {
-            Kind::Invalid => StatusCode::BAD_REQUEST,
-            Kind::NotFound => StatusCode::GONE,
-            Kind::Unavailable | Kind::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
-            Kind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+            ErrorKind::Invalid => StatusCode::BAD_REQUEST,
+            ErrorKind::NotFound => StatusCode::GONE,
+            ErrorKind::Unavailable | ErrorKind::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self(status, json!({ "error": error.to_string() }))

@@ -7,10 +7,10 @@
 //! An alarm releases a lock whose time is over. Only comparing times would also end locks during an outage.
 
 use serde::{Deserialize, Serialize};
-use z4_embed::{Context, Duration, Fault, Lead, Millis, Table, Typed};
+use z4_embed::{Context, DurationMs, LeaderTime, Millis, ReplicaFault, Table, Typed};
 
 /// How long holders have after an outage to renew their locks.
-const GRACE: Duration = Duration(2_000);
+const GRACE: DurationMs = DurationMs(2_000);
 
 /// The table of locks. All of its state is in rows.
 pub(crate) struct Locks;
@@ -53,7 +53,7 @@ impl Typed for Locks {
         &self,
         context: &mut Context<'_, Lock>,
         (name, claim): Self::Command,
-    ) -> Result<Self::Answer, Fault> {
+    ) -> Result<Self::Answer, ReplicaFault> {
         let old = context.get::<Row>(format!("lock/{name}"))?.unwrap_or_default();
         if old.version != claim.version || old.holder.as_ref().is_some_and(|it| *it != claim.holder) {
             return Ok(Err(old.into_lock(name)));
@@ -77,11 +77,15 @@ impl Typed for Locks {
         Ok(Ok(lock))
     }
 
-    fn query(&self, table: &Table<'_>, name: String) -> Result<Lock, Fault> {
+    fn query(&self, table: &Table<'_>, name: String) -> Result<Lock, ReplicaFault> {
         Ok(table.get::<Row>(format!("lock/{name}"))?.unwrap_or_default().into_lock(name))
     }
 
-    fn alarm(&self, table: &Table<'_>, lead: &Lead) -> Result<Option<(Millis, Self::Command)>, Fault> {
+    fn alarm(
+        &self,
+        table: &Table<'_>,
+        lead: &LeaderTime,
+    ) -> Result<Option<(Millis, Self::Command)>, ReplicaFault> {
         let first = table.range::<(u64, Self::Command)>(b"until/", Some(b"until0"), 1)?.pop();
         Ok(first.map(|(_, (until_ms, release))| (Millis(until_ms).max(lead.since + GRACE), release)))
     }
@@ -95,7 +99,7 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use z4_embed::{At, MemoryStore, Time};
+    use z4_embed::{LogPosition, MemoryStore, ShardTime};
 
     use super::*;
 
@@ -103,8 +107,9 @@ mod tests {
     fn a_lock_outlives_an_outage_and_then_goes_to_the_next_holder_with_a_larger_token() {
         let mut rows = MemoryStore::new();
         let mut claim = |now_ms, serves_since, holder: &str, version| {
-            let lead = Lead { now: Time::new(Millis(now_ms), 0), since: Millis(serves_since) };
-            let context = &mut Context::new(&mut rows, At { time: lead.now, ..At::default() });
+            let lead = LeaderTime { now: ShardTime::new(Millis(now_ms), 0), since: Millis(serves_since) };
+            let context =
+                &mut Context::new(&mut rows, LogPosition { time: lead.now, ..LogPosition::default() });
             let alarm = Locks.alarm(&context.table(), &lead).expect("no fault");
             if let Some((_, release)) = alarm.filter(|(at, _)| at.0 <= now_ms) {
                 Locks.apply(context, release).expect("no fault").expect("is released");

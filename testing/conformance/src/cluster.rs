@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use tokio::sync::Mutex;
-use z4_client::{Client, QueuePatch, Secret};
+use z4_client::{Client, ClusterSecret, QueuePatch};
 use z4_testkit::{Servers, TIMEOUT, Wait};
 
 use crate::names::with_hosts;
@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
     /// The client by which the runner judges. It may do everything.
     pub(crate) admin: Client,
     pub(crate) addresses: Vec<String>,
-    pub(crate) secret: Option<Secret>,
+    pub(crate) secret: Option<ClusterSecret>,
     pub(crate) links: Vec<Proxy>,
     pub(crate) folder: PathBuf,
     servers: Mutex<Servers>,

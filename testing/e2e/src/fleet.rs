@@ -15,7 +15,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 use z4_client::{
-    Client, ClientBuilder, ClientTls, Connection, Consumer, HandlerError, NewTask, NewUser, Source, UserRole,
+    Client, ClientBuilder, ClientTls, Connection, Consumer, HandlerError, NewTask, NewUser, SecretSource,
+    UserRole,
 };
 use z4_testkit::{Servers, TIMEOUT, Wait, checks_latency, https, say};
 
@@ -156,7 +157,8 @@ struct Fleet {
 impl Fleet {
     async fn start(programs: &Path, hosts: usize, memory: &str) -> Result<Self> {
         let mut servers = Servers::new(&std::env::temp_dir(), hosts, || Command::new(programs.join("z4")))?;
-        let tls = ClientTls { ca: Some(Source::Text(servers.secure()?.ca_pem())), ..ClientTls::default() };
+        let tls =
+            ClientTls { ca: Some(SecretSource::Text(servers.secure()?.ca_pem())), ..ClientTls::default() };
         for server in servers.iter_mut() {
             server.set("Z4_MEMORY", memory);
             server.set("Z4_TASK_SHARDS", "1");

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use z4_client::{Client, ClientTls, NewTask, Source};
+use z4_client::{Client, ClientTls, NewTask, SecretSource};
 use z4_testkit::{Servers, TIMEOUT, isolate};
 
 use super::store::WAIT;
@@ -82,7 +82,8 @@ impl Cluster {
         let mut builder = Client::builder(self.running()).timeout(TIMEOUT);
         let secret = self.servers.secret_file();
         if secret.exists() {
-            builder = builder.tls(ClientTls { secrets: Some(Source::File(secret)), ..ClientTls::default() });
+            builder =
+                builder.tls(ClientTls { secrets: Some(SecretSource::File(secret)), ..ClientTls::default() });
         }
         Ok(builder.build()?)
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
-use z4_client::{ClientTls, NewUser, Secret, Source, UserRole};
+use z4_client::{ClientTls, ClusterSecret, NewUser, SecretSource, UserRole};
 use z4_testkit::{Port, Process, Servers, Signal, TIMEOUT, Wait, http, https};
 
 use super::tools;
@@ -29,7 +29,7 @@ pub(super) struct Store {
     /// The address for clients of each host, as `HOST:PORT`.
     pub(super) addresses: Vec<String>,
     /// The cluster secret, if the hosts have one.
-    secret: Option<Secret>,
+    secret: Option<ClusterSecret>,
     /// Keep this field last: the folder must outlive the processes that use it.
     folder: TempDir,
 }
@@ -132,7 +132,7 @@ impl Store {
     }
 
     fn admin_tls(&self) -> Option<ClientTls> {
-        let secrets = Some(Source::Text(self.secret.as_ref()?.reveal()));
+        let secrets = Some(SecretSource::Text(self.secret.as_ref()?.reveal()));
         Some(ClientTls { secrets, ..ClientTls::default() })
     }
 

@@ -9,7 +9,7 @@ use prost_reflect::MessageDescriptor;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Uri};
-use z4_net::{Proof, Remote};
+use z4_net::{RemotePeer, TlsIdentity};
 use z4_sqs::{Protocol, Signature};
 use z4_types::{ClusterId, HostId};
 
@@ -42,7 +42,7 @@ include_modules! {
 
 /// What `trust.rs` needs of `stream.rs`.
 pub(crate) mod stream {
-    pub(crate) use z4_net::Proof;
+    pub(crate) use z4_net::TlsIdentity;
 }
 
 /// A parser under test.
@@ -150,7 +150,7 @@ fn mysql_examples() -> Vec<Vec<u8>> {
 
 /// The handshake between hosts, in both directions.
 fn peer_hello(input: &[u8]) {
-    let _ = (foreign::Foreign::of(input), hello::Refusal::decode(input));
+    let _ = (foreign::ForeignProtocol::of(input), hello::HandshakeRefusal::decode(input));
     let Some((mut head, body)) = input.split_first_chunk().map(|(head, body)| (*head, body)) else { return };
     // Anybody can compute the checksum, but a fuzzer would rarely guess it.
     let head: &mut [u8; hello::ENVELOPE_BYTES] = &mut head;
@@ -165,8 +165,9 @@ fn peer_hello(input: &[u8]) {
 
 fn hello_examples() -> Vec<Vec<u8>> {
     let (cluster_name, host, address) = ("z4".into(), HostId("a".into()), "a:6356".into());
-    let identity = hello::Identity { cluster: ClusterId(7), cluster_name, host, instance: 9, address };
-    let hello = hello::Hello { versions: 1..=1, identity, expects: None, purpose: hello::Purpose::Ask };
+    let identity = hello::HostIdentity { cluster: ClusterId(7), cluster_name, host, instance: 9, address };
+    let hello =
+        hello::Hello { versions: 1..=1, identity, expects: None, purpose: hello::ConnectionPurpose::Ask };
     vec![hello.encode().into(), b"PRI * HTTP/2.0\r\n\r\n".into()]
 }
 
@@ -202,8 +203,8 @@ fn origin(input: &[u8]) {
         }
     }
     let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
-    for proof in [Proof::Plaintext, Proof::Nothing] {
-        let remote = Remote { address: ([127, 0, 0, 1], 1).into(), proof };
+    for proof in [TlsIdentity::Plaintext, TlsIdentity::Nothing] {
+        let remote = RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof };
         let admitted = origin::HostNames::new(["peer1:6356", "*.z4.example"]).admit(&remote, &request);
         assert!(admitted.is_err() || !is_cross_site);
     }
@@ -305,7 +306,7 @@ impl Signed {
 }
 
 static SIGNED: LazyLock<Signed> = LazyLock::new(|| {
-    let secret = secret::Secret::generate();
+    let secret = secret::ClusterSecret::generate();
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).expect("is a certificate");
     let host = secret.host_identity("a", &["a.z4.example".into()], UnixTime::now()).cert[0].clone();
     Signed { ca: der(&secret.ca_pem()), host, user: der(&secret.user_certificate("ann", 30).certificate) }
@@ -314,9 +315,9 @@ static SIGNED: LazyLock<Signed> = LazyLock::new(|| {
 /// The certificate that a client or a host shows, with a cluster secret and with the operator's own CA.
 fn client_certificate(input: &[u8]) {
     let (leaf, cas) = (CertificateDer::from(input), [SIGNED.ca.clone()]);
-    let _ = (certificate::Facts::of(input), secret::is_ca_of_secret(input));
+    let _ = (certificate::CertificateInfo::of(input), secret::is_ca_of_secret(input));
     for (secrets, others) in [(&cas[..], &[][..]), (&[], &cas)] {
-        let trust = trust::Trust::new(secrets, others, &["*.z4.example".into()], &SIGNED.host);
+        let trust = trust::TrustedCas::new(secrets, others, &["*.z4.example".into()], &SIGNED.host);
         match trust.holder(&leaf, std::slice::from_ref(&leaf), UnixTime::now()) {
             Ok(_) => assert!(
                 SIGNED.all().iter().any(|signed| signed[..] == *input),

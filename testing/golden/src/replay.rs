@@ -8,7 +8,7 @@ use std::fs::File;
 use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-use z4_machine::{Fault, MemoryStore, Read, Store, Visit};
+use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 use z4_types::{hex, unhex};
 
 use crate::pins::{Facts, compare, own, record, recordings, to_lines};
@@ -94,21 +94,21 @@ impl DigestStore {
     }
 }
 
-impl Read for DigestStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for DigestStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.rows.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.rows.get_many(keys, found)
     }
 }
 
-impl Store for DigestStore {
+impl RowStore for DigestStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.note_write(&[b"insert", key, value]);
         self.rows.insert(key, value);

@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use z4_host::HostMachine;
-use z4_multiraft::{DigestWatch, Driver, ReplicaStatus};
+use z4_multiraft::{DigestObserver, Driver, ReplicaStatus};
 use z4_task_shard::RowsRef;
 use z4_types::{Index, ShardId, Term};
 
@@ -97,7 +97,7 @@ impl Digests {
     /// that another replica had after the same entry. If `learn` is set, it also stores the digests of entries that
     /// no replica has applied before.
     #[must_use]
-    pub fn watch(&self, learn: bool) -> DigestWatch {
+    pub fn watch(&self, learn: bool) -> DigestObserver {
         let shared = self.clone();
         Box::new(move |shard, entry, digest| {
             let index = entry.index;

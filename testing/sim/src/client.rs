@@ -13,12 +13,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{Error, Reply, read_view};
-use z4_store::View;
+use z4_store::ReadView;
 use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, Due, NewTask, Retry, Settlement, Verdict};
 use z4_tasks::outcome::{Made, Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo, encode_create};
-use z4_types::{Duration, Millis, Priority, QueueName, RequestId, ShardId, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, ShardId, TaskId};
 
 use crate::calls::{cancelled, create_tasks, get_task, made, read_stats, settled};
 use crate::clock::SimClock;
@@ -57,11 +57,11 @@ pub enum Message {
     /// The answer to a get request.
     Got(Call, Result<(Millis, Option<Box<TaskInfo>>), Error>),
     /// The answer to a list request: a view of the data, from which the tasks are then read.
-    Viewed(Call, Result<(Millis, View), Error>),
+    Viewed(Call, Result<(Millis, ReadView), Error>),
     /// The answer to a request for the counters of a shard.
     Counted(Call, Result<Vec<(QueueName, QueueStats)>, Error>),
     /// Tasks for a consumer of the queue with this number, and the duration of their leases.
-    Delivered(usize, Duration, Vec<Delivery>),
+    Delivered(usize, DurationMs, Vec<Delivery>),
     /// The host has disconnected a consumer.
     Closed(ConsumerId),
 }
@@ -136,7 +136,7 @@ pub struct Held {
     /// The id of the leased task.
     pub id: TaskId,
     /// The token of the lease.
-    pub token: Token,
+    pub token: LeaseToken,
 }
 
 /// A connected consumer.
@@ -148,7 +148,7 @@ pub struct Consumer {
 struct Sink {
     id: ConsumerId,
     queue: usize,
-    lease: Duration,
+    lease: DurationMs,
     messages: Messages,
     alive: Arc<AtomicBool>,
 }
@@ -233,7 +233,7 @@ impl Clients {
         self.rng.below(self.queues.len() as u64) as usize
     }
 
-    fn some_lease(&mut self) -> Duration {
+    fn some_lease(&mut self) -> DurationMs {
         draw_lease(&mut self.rng, &self.work)
     }
 
@@ -471,7 +471,7 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
     let delay = 1 + rng.below(work.delay_max_ms);
     let due = match rng.below(3) {
         _ if !percent(rng, work.delayed) => Due::Now,
-        0 => Due::After(Duration(delay)),
+        0 => Due::After(DurationMs(delay)),
         1 => Due::At(Millis(now.0 + delay)),
         _ => Due::At(Millis(now.0.saturating_sub(delay))),
     };
@@ -485,8 +485,8 @@ pub(crate) fn draw_task(rng: &mut SeededRng, work: &Work, now: Millis, tag: Tag,
             None
         },
         max_attempts: percent(rng, work.few_attempts).then(|| 1 + rng.below(4) as u32),
-        retry: rng.chance(1, 4).then(|| Retry { initial: Duration(1 + delay % 5_000), ..Retry::default() }),
-        ttl: percent(rng, work.ttls).then(|| Duration(1 + rng.below(600_000))),
+        retry: rng.chance(1, 4).then(|| Retry { initial: DurationMs(1 + delay % 5_000), ..Retry::default() }),
+        ttl: percent(rng, work.ttls).then(|| DurationMs(1 + rng.below(600_000))),
         request: named.then(|| RequestId(tag.into())),
         ..NewTask::default()
     }
@@ -501,7 +501,7 @@ pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<Verdict> 
         at -= weights[choice];
         choice += 1;
     }
-    let delay = Duration(rng.below(work.delay_max_ms));
+    let delay = DurationMs(rng.below(work.delay_max_ms));
     match choice {
         0 => Some(Verdict::Ack),
         1 => Some(Verdict::Nack {
@@ -509,16 +509,16 @@ pub(crate) fn draw_verdict(rng: &mut SeededRng, work: &Work) -> Option<Verdict> 
             slow_group: None,
             reason: "no".into(),
         }),
-        2 => Some(Verdict::Release { delay: if rng.chance(1, 2) { Duration(0) } else { delay } }),
+        2 => Some(Verdict::Release { delay: if rng.chance(1, 2) { DurationMs(0) } else { delay } }),
         3 => Some(Verdict::Extend { ttl: draw_lease(rng, work) }),
         _ => None,
     }
 }
 
 /// Returns a random lease duration.
-pub(crate) fn draw_lease(rng: &mut SeededRng, work: &Work) -> Duration {
+pub(crate) fn draw_lease(rng: &mut SeededRng, work: &Work) -> DurationMs {
     let (low, high) = work.lease_ms;
-    Duration(low + rng.below(high - low + 1))
+    DurationMs(low + rng.below(high - low + 1))
 }
 
 /// Returns whether a task with this due time is due at `now`.

@@ -33,12 +33,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::Xxh3;
-use z4_env::disk::Faults as DiskFaults;
+use z4_env::disk::DiskFaults;
 use z4_env::{Clock, Rng, SeededRng};
-use z4_multiraft::Fault;
+use z4_multiraft::ReplicaFault;
 use z4_registry::{Refusal, Registry};
 use z4_tasks::QueueStats;
-use z4_types::{Kind, Millis, ShardId};
+use z4_types::{ErrorKind, Millis, ShardId};
 
 use crate::checks::{Checked, Digests, Violation, check_machines, ensure};
 use crate::clock::SimClock;
@@ -231,7 +231,7 @@ impl World {
     }
 
     fn finish(mut self, violation: Option<Violation>) -> Outcome {
-        let mut disk = z4_env::disk::Counters::default();
+        let mut disk = z4_env::disk::DiskCounters::default();
         for node in &mut self.nodes {
             drop(node.shell.take());
             self.hash.update(&node.disk.digest().to_le_bytes());
@@ -446,7 +446,7 @@ impl World {
     }
 
     /// Checks a host after something has happened to it, and cleans up if it has died.
-    fn after(&mut self, at: usize, result: Result<(), Fault>) -> Checked {
+    fn after(&mut self, at: usize, result: Result<(), ReplicaFault>) -> Checked {
         if !self.nodes[at].is_up() {
             return Ok(());
         }
@@ -462,7 +462,7 @@ impl World {
             Err(fault) if self.nodes[at].disk.is_up() => {
                 self.note(format_args!("host {at} ended: {fault}"));
                 let node = &self.nodes[at];
-                let full = fault.kind == Kind::Overloaded && node.has_errors();
+                let full = fault.kind == ErrorKind::Overloaded && node.has_errors();
                 ensure!(
                     full || node.has_eio(),
                     "FAULT",

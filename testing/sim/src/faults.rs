@@ -11,7 +11,7 @@
 
 use std::path::{Path, PathBuf};
 
-use z4_env::disk::{Counters, Faults, Injected, MemoryDisk, Op};
+use z4_env::disk::{DiskCounters, DiskFaults, DiskOp, InjectedFault, MemoryDisk};
 use z4_env::{Disk, OpenMode, Rng, SeededRng};
 use z4_host::{Config, HostMachine};
 use z4_task_shard::RowsRef;
@@ -31,17 +31,23 @@ const SOON_STARTING: u64 = 80;
 
 /// Returns how many disk errors have happened so far, including those because the disk was full.
 #[must_use]
-pub fn errors(counters: &Counters) -> u64 {
-    [Injected::ReadEio, Injected::WriteEio, Injected::SyncEio, Injected::NameEio, Injected::DiskFull]
-        .iter()
-        .map(|fault| counters.injected(*fault))
-        .sum()
+pub fn errors(counters: &DiskCounters) -> u64 {
+    [
+        InjectedFault::ReadEio,
+        InjectedFault::WriteEio,
+        InjectedFault::SyncEio,
+        InjectedFault::NameEio,
+        InjectedFault::DiskFull,
+    ]
+    .iter()
+    .map(|fault| counters.injected(*fault))
+    .sum()
 }
 
 /// Returns how many disk errors have happened so far, without those because the disk was full.
 #[must_use]
-pub fn eios(counters: &Counters) -> u64 {
-    errors(counters) - counters.injected(Injected::DiskFull)
+pub fn eios(counters: &DiskCounters) -> u64 {
+    errors(counters) - counters.injected(InjectedFault::DiskFull)
 }
 
 /// Schedules a power failure during one of the next disk calls.
@@ -53,8 +59,16 @@ pub fn crash_soon(disk: &MemoryDisk, rng: &mut SeededRng) {
 
 /// Lets one of the next disk calls fail.
 pub fn eio_soon(disk: &MemoryDisk, rng: &mut SeededRng) {
-    let op = [Op::Write, Op::Sync, Op::Sync, Op::Rename, Op::SyncDir, Op::SetLen, Op::Read, Op::Open]
-        [rng.below(8) as usize];
+    let op = [
+        DiskOp::Write,
+        DiskOp::Sync,
+        DiskOp::Sync,
+        DiskOp::Rename,
+        DiskOp::SyncDir,
+        DiskOp::SetLen,
+        DiskOp::Read,
+        DiskOp::Open,
+    ][rng.below(8) as usize];
     let within = if rng.chance(2, 3) { 3 } else { 20 };
     disk.fail_nth(op, 1 + rng.below(within));
 }
@@ -108,7 +122,7 @@ impl Stopped<'_> {
     /// or any other violation.
     pub fn try_damage(&self, rng: &mut SeededRng, reached: &mut Reached) -> Checked {
         let copy = self.disk.copy(rng.next_u64());
-        copy.set_faults(Faults::default());
+        copy.set_faults(DiskFaults::default());
         copy.set_capacity(None);
         copy.disarm();
         let newest = copy.files().into_iter().map(|(path, _)| path).rfind(|path| is_segment(path));

@@ -39,7 +39,7 @@ use z4_host::{HostMachine, Permit};
 use z4_multiraft::Driver;
 use z4_task_shard::{RowsRef, Write};
 use z4_tasks::{decode_entry, encode};
-use z4_types::{Entry, Millis, QueueName, ShardId};
+use z4_types::{LogEntry, Millis, QueueName, ShardId};
 
 pub use clients::Clients;
 pub use tap::Tap;
@@ -172,7 +172,7 @@ pub struct FullApi {
     twins: BTreeMap<ShardId, Twin>,
     /// The new entries of the shards that hold no tasks and are not the registry. Other parts of the simulator check
     /// them.
-    pub other_entries: BTreeMap<ShardId, Vec<Entry>>,
+    pub other_entries: BTreeMap<ShardId, Vec<LogEntry>>,
     /// The last shard that can have full-API queues.
     pub last_shard: ShardId,
     ledger: Ledger,
@@ -245,7 +245,7 @@ impl FullApi {
     }
 
     /// Returns the entries of a shard without tasks that were applied since the last call.
-    pub fn take_entries(&mut self, shard: ShardId) -> Vec<Entry> {
+    pub fn take_entries(&mut self, shard: ShardId) -> Vec<LogEntry> {
         self.other_entries.get_mut(&shard).map(std::mem::take).unwrap_or_default()
     }
 

@@ -20,10 +20,10 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::{Rng, SeededRng};
-use z4_host::{Answer, HostMachine, HostWrite};
+use z4_host::{HostMachine, HostWrite, MachineResponse};
 use z4_kv::{Command, KeyRange, LEADER_GRACE, Question, Range};
-use z4_multiraft::{Applied, Input, Mode, Proposal, Refused, Unanswered};
-use z4_types::{Entry, Index, RequestId, ShardId};
+use z4_multiraft::{AppliedState, Proposal, ProposalError, ProposalMode, RefusalReason, ShardRequest};
+use z4_types::{Index, LogEntry, RequestId, ShardId};
 
 use crate::checks::{Checked, Violation};
 use crate::report::Reached;
@@ -51,7 +51,7 @@ const REQUESTS: u64 = 300;
 const STREAMS: usize = 3;
 
 /// An answer on its way to a client, with the numbers of the host and of the request.
-type Message = (usize, usize, Result<Answer, Unanswered>);
+type Message = (usize, usize, Result<MachineResponse, ProposalError>);
 
 /// The clients of the key-value store, and everything they know.
 pub(crate) struct KvClients {
@@ -77,7 +77,7 @@ impl KvClients {
     /// Answers from hosts that clients cannot reach are lost. Returns lines for the trace.
     pub(crate) fn follow(
         &mut self,
-        entries: &[Entry],
+        entries: &[LogEntry],
         last: Index,
         is_reached: impl Fn(usize) -> bool,
         reached: &mut Reached,
@@ -167,10 +167,10 @@ impl KvClients {
         let reply = move |answer| drop(outbox.send((at, number, answer)));
         match request {
             Request::Write(command) => {
-                host.driver.input(Input::Write(self.shard, write(&command, number, reply)));
+                host.driver.input(ShardRequest::Write(self.shard, write(&command, number, reply)));
             }
             Request::Read(question) => {
-                let read = move |shown: Result<Applied<'_, HostMachine>, Refused>| {
+                let read = move |shown: Result<AppliedState<'_, HostMachine>, RefusalReason>| {
                     if let Ok(shown) = shown
                         && let Some(answer) = host::query(shown, &question)?
                     {
@@ -178,7 +178,7 @@ impl KvClients {
                     }
                     Ok(())
                 };
-                host.driver.input(Input::Read(self.shard, Box::new(read)));
+                host.driver.input(ShardRequest::Read(self.shard, Box::new(read)));
             }
             Request::StaleRead(question) => {
                 if let Some(answer) = host.ask(&question)? {
@@ -194,7 +194,7 @@ impl KvClients {
 fn write(
     command: &Command,
     number: usize,
-    reply: impl FnOnce(Result<Answer, Unanswered>) + Send + 'static,
+    reply: impl FnOnce(Result<MachineResponse, ProposalError>) + Send + 'static,
 ) -> HostWrite {
     let (request, reply) = (Some(RequestId(number as u128)), Box::new(reply));
     HostWrite::Other(Proposal {
@@ -202,7 +202,7 @@ fn write(
         command: command.encode(),
         grows: command.grows(),
         request,
-        mode: Mode::default(),
+        mode: ProposalMode::default(),
         reply,
     })
 }

@@ -19,7 +19,7 @@ use z4_tasks::QueueStats;
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::{MAX_ATTEMPTS_DEFAULT, REQUEST_WINDOW_MS};
-use z4_types::{BucketId, Millis, TaskId, Token};
+use z4_types::{BucketId, LeaseToken, Millis, TaskId};
 
 use crate::checks::{Checked, Violation, ensure};
 use crate::report::Reached;
@@ -52,7 +52,7 @@ struct Wanted {
 /// A lease, as its consumer knows it.
 #[derive(Debug, Clone, Copy)]
 struct Lease {
-    token: Token,
+    token: LeaseToken,
     until: Millis,
     /// Whether the consumer has received the task. If not, the host may take the lease back by itself.
     ours: bool,
@@ -105,7 +105,7 @@ struct Count {
 pub struct Model {
     wanted: BTreeMap<Tag, Wanted>,
     tasks: BTreeMap<TaskId, Task>,
-    tokens: BTreeMap<BucketId, Token>,
+    tokens: BTreeMap<BucketId, LeaseToken>,
     logged: BTreeMap<BucketId, Millis>,
     latest: Millis,
     acks: Count,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use z4_env::{Clock, Frame, Net, Rng, SeededRng};
+use z4_env::{Clock, Frame, PeerNetwork, Rng, SeededRng};
 use z4_types::HostId;
 
 use crate::clock::SimClock;
@@ -259,7 +259,7 @@ impl State {
     }
 }
 
-impl Net for SimPort {
+impl PeerNetwork for SimPort {
     fn send(&mut self, to: &HostId, frame: Frame) -> bool {
         let now = self.net.clock.monotonic_ns();
         let (from, instance) = (self.from.clone(), self.instance);

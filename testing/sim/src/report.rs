@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use z4_env::disk::Counters;
+use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
 use crate::full_api::draw::Features;
@@ -157,7 +157,7 @@ pub struct Outcome {
     /// Which states were reached, and how often.
     pub reached: Reached,
     /// Calls and faults of the disk.
-    pub disk: Counters,
+    pub disk: DiskCounters,
     /// How much time has passed in the simulation, milliseconds.
     pub simulated_ms: u64,
     /// Number of clients' calls.
@@ -243,7 +243,7 @@ pub struct Totals {
     tasks: u64,
     entries: (u64, u64),
     boots: u64,
-    disk: Counters,
+    disk: DiskCounters,
     reached: Reached,
     violations: Vec<(u64, Violation)>,
     twice: u64,

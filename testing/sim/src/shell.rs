@@ -11,7 +11,7 @@
 //! ```
 //!
 //! # Invariants
-//! - Any error of the log and any [`Fault`] ends the host, as it would end a real process.
+//! - Any error of the log and any [`ReplicaFault`] ends the host, as it would end a real process.
 //! # Not here
 //! - Restarts: see `world.rs`.
 
@@ -26,20 +26,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
-use z4_env::{Clock, DirLock, Disk, MemoryDisk, Net};
+use z4_env::{Clock, DirLock, Disk, MemoryDisk, PeerNetwork};
 use z4_host::{
     Boot, BootError, Budget, Config, HostMachine, HostRead, Opener, Published, ReplicaRecords, boot,
 };
 use z4_multiraft::{
-    Admission, Disks, Driver, Fault, Fullness, Holding, Input, LogOrder, Reserve, Room, SnapshotWork,
+    DiskFullness, DiskReserve, DiskSpace, Driver, HostDisks, LogInstruction, ReplicaFault, ShardRequest,
+    SnapshotJob, StorageUsage, WriteAdmission,
 };
 use z4_registry::Registry;
-use z4_store::{Done, Frozen};
+use z4_store::{CompletedCheckpoint, FrozenChanges};
 use z4_task_shard::Write;
 use z4_tasks::command::Command;
 use z4_tasks::{decode_entry, encode};
-use z4_types::{Entry, EntryKind, HostId, Index, Kind, Millis, PlantedBug, ShardId, Term};
-use z4_wal::{Batch, Record, SpareMaker, Wal};
+use z4_types::{EntryKind, ErrorKind, HostId, Index, LogEntry, Millis, PlantedBug, ShardId, Term};
+use z4_wal::{SegmentPreallocator, ShardRecord, Wal, WriteBatch};
 
 use crate::checks::Digests;
 use crate::clock::SimClock;
@@ -62,8 +63,8 @@ pub enum Stage {
 
 enum Checkpoint {
     Nothing,
-    Frozen(Vec<Frozen>),
-    Done(Vec<Frozen>, Done),
+    Frozen(Vec<FrozenChanges>),
+    Done(Vec<FrozenChanges>, CompletedCheckpoint),
 }
 
 /// The result of one step in writing a checkpoint or the log.
@@ -89,15 +90,15 @@ pub struct Shell {
     /// changes yet.
     pub replayed: usize,
     wal: Wal,
-    spares: SpareMaker,
-    batches: VecDeque<Batch>,
+    spares: SegmentPreallocator,
+    batches: VecDeque<WriteBatch>,
     stage: Stage,
     checkpoint: Checkpoint,
     releases: Vec<(ShardId, Index)>,
     /// What the log should do after the current batch, such as deleting old segments.
-    orders: Vec<LogOrder>,
+    orders: Vec<LogInstruction>,
     /// What the snapshot thread should do, in order.
-    works: VecDeque<SnapshotWork>,
+    works: VecDeque<SnapshotJob>,
     /// Jobs for users' state machines that have not run yet, and results that the driver has not seen yet.
     machine_work: Vec<machines::Work>,
     turns: Option<turns::Turns>,
@@ -105,7 +106,7 @@ pub struct Shell {
     port: Option<SimPort>,
     /// Log records that became durable since the last call of [`Self::take_synced`]. None if nobody wants to know
     /// them.
-    synced: Option<Vec<Record>>,
+    synced: Option<Vec<ShardRecord>>,
     published: Published,
     /// The record of the replicas that run on this host.
     pub records: ReplicaRecords,
@@ -113,7 +114,7 @@ pub struct Shell {
     sealed: bool,
     threaded: bool,
     segments_max: usize,
-    room: Room,
+    room: DiskSpace,
     /// Whether the disk was already full when the last batch was written.
     wrote_full: bool,
     /// Hashes of the commands that clients have sent while the disk had room. They may be proposed much later.
@@ -189,7 +190,7 @@ impl Shell {
             sealed: false,
             threaded: sizes.log_thread,
             segments_max: sizes.segments_max,
-            room: Room::new(Reserve { log: sizes.reserve_bytes / 4, base: sizes.reserve_bytes }),
+            room: DiskSpace::new(DiskReserve { log: sizes.reserve_bytes / 4, base: sizes.reserve_bytes }),
             wrote_full: false,
             admitted: Vec::new(),
             data_dir: config.data_dir.clone(),
@@ -212,7 +213,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn receive(&mut self, from: &HostId, body: Vec<u8>) -> Result<(), Fault> {
+    pub fn receive(&mut self, from: &HostId, body: Vec<u8>) -> Result<(), ReplicaFault> {
         self.driver.receive(from, body.into())
     }
 
@@ -226,7 +227,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host. `Overloaded` means that the disk is full, which does not end it.
-    pub fn create(&mut self, replicas: &[(ShardId, u64)]) -> Result<(), Fault> {
+    pub fn create(&mut self, replicas: &[(ShardId, u64)]) -> Result<(), ReplicaFault> {
         let opened = self.opener.create(&mut self.records, replicas)?;
         opened.into_iter().for_each(|replica| self.driver.add(replica));
         Ok(())
@@ -236,14 +237,14 @@ impl Shell {
     ///
     /// # Errors
     /// See [`Self::create`].
-    pub fn remove(&mut self, shard: ShardId) -> Result<(), Fault> {
+    pub fn remove(&mut self, shard: ShardId) -> Result<(), ReplicaFault> {
         self.opener.remove(&mut self.records, shard)?;
         self.driver.remove(shard);
         Ok(())
     }
 
     /// Returns the log records that became durable since the last call.
-    pub fn take_synced(&mut self) -> Vec<Record> {
+    pub fn take_synced(&mut self) -> Vec<ShardRecord> {
         self.synced.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -252,19 +253,19 @@ impl Shell {
         if let (Write::Propose(proposal), false) = (&write, self.is_nearly_full()) {
             self.admitted.push(xxh3_64(&proposal.encoded));
         }
-        self.driver.input(Input::Write(shard, write.into()));
+        self.driver.input(ShardRequest::Write(shard, write.into()));
     }
 
     /// Passes a read request to the driver, which runs the replicas of the host.
     pub fn read(&mut self, shard: ShardId, read: HostRead) {
-        self.driver.input(Input::Read(shard, read));
+        self.driver.input(ShardRequest::Read(shard, read));
     }
 
     /// Runs the driver, which runs the replicas of the host, until it has nothing to do but wait.
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn pass(&mut self) -> Result<(), Fault> {
+    pub fn pass(&mut self) -> Result<(), ReplicaFault> {
         self.registry = self.registry();
         self.housekeep();
         self.passes()?;
@@ -278,7 +279,7 @@ impl Shell {
     }
 
     /// The replicas contain a bug in `apply`, which must not hide it from the simulator.
-    fn check_bugs(&mut self) -> Result<(), Fault> {
+    fn check_bugs(&mut self) -> Result<(), ReplicaFault> {
         for bugs in self.driver.bugs() {
             let contained = bugs.log.records.iter().map(|record| (&record.message, &record.location));
             let others = bugs.unremedied.iter().map(|(failure, _)| (&failure.fault.what, &failure.location));
@@ -286,13 +287,13 @@ impl Shell {
                 contained.chain(others).find(|(text, _)| !text.contains("failpoint."))
             {
                 let what = format!("shard {} has hit a bug: {message} ({location})", bugs.shard);
-                return Err(Fault { kind: Kind::Internal, what });
+                return Err(ReplicaFault { kind: ErrorKind::Internal, what });
             }
         }
         Ok(())
     }
 
-    fn passes(&mut self) -> Result<(), Fault> {
+    fn passes(&mut self) -> Result<(), ReplicaFault> {
         for _ in 0..PASSES_MAX {
             self.driver.advance();
             let batch = self.driver.prepare()?;
@@ -320,15 +321,15 @@ impl Shell {
                 return Ok(());
             }
         }
-        Err(Fault {
-            kind: Kind::Internal,
+        Err(ReplicaFault {
+            kind: ErrorKind::Internal,
             what: format!("the host still has work to do after {PASSES_MAX} passes"),
         })
     }
 
     /// If the disk is nearly full, checks that the host does not let schedules create tasks. They take as much space
     /// as those of clients.
-    fn check_room(&mut self, batch: &Batch) -> Result<(), Fault> {
+    fn check_room(&mut self, batch: &WriteBatch) -> Result<(), ReplicaFault> {
         let is_full = self.is_nearly_full();
         let was_full = std::mem::replace(&mut self.wrote_full, is_full);
         // The first batch after the disk became full can contain older proposals.
@@ -340,18 +341,18 @@ impl Shell {
             self.driver.status().into_iter().filter(|status| status.leading && holds_tasks(status.shard));
         let terms: BTreeMap<ShardId, Term> = leads.map(|status| (status.shard, status.term)).collect();
         // A follower must write all entries that another leader sends.
-        let is_own = |record: &&Record, entry: &&Entry| terms.get(&record.shard) == Some(&entry.term);
+        let is_own = |record: &&ShardRecord, entry: &&LogEntry| terms.get(&record.shard) == Some(&entry.term);
         let entries = batch
             .records
             .iter()
             .flat_map(|record| record.entries.iter().filter(move |entry| is_own(&record, entry)));
         for entry in entries.filter(|entry| entry.kind == EntryKind::Normal && !entry.data.is_empty()) {
             let commands = decode_entry(&entry.data)
-                .map_err(|error| Fault { kind: Kind::Internal, what: error.to_string() })?;
+                .map_err(|error| ReplicaFault { kind: ErrorKind::Internal, what: error.to_string() })?;
             let mut fires = commands.1.iter().filter(|each| matches!(each, Command::Fire(_)) && each.grows());
             if let Some(fire) = fires.find(|fire| !self.admitted.contains(&xxh3_64(&encode(fire)))) {
                 let what = format!("a schedule created a task although the disk is full: {fire:?}");
-                return Err(Fault { kind: Kind::Internal, what });
+                return Err(ReplicaFault { kind: ErrorKind::Internal, what });
             }
         }
         Ok(())
@@ -380,9 +381,9 @@ impl Shell {
     fn carry_out_orders(&mut self) {
         for order in self.orders.drain(..) {
             match order {
-                LogOrder::Release(shard, index) => self.wal.release(shard, index),
-                LogOrder::Forget(shard) => self.wal.forget(shard),
-                LogOrder::DropAside => drop(self.wal.drop_aside()),
+                LogInstruction::Release(shard, index) => self.wal.release(shard, index),
+                LogInstruction::Forget(shard) => self.wal.forget(shard),
+                LogInstruction::DropAside => drop(self.wal.drop_aside()),
             }
         }
     }
@@ -391,10 +392,10 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn snapshot_step(&mut self) -> Result<Option<ShardId>, Fault> {
+    pub fn snapshot_step(&mut self) -> Result<Option<ShardId>, ReplicaFault> {
         let Some(work) = self.works.pop_front() else { return Ok(None) };
         let replaced = match &work {
-            SnapshotWork::Install(staged) => Some(staged.shard()),
+            SnapshotJob::Install(staged) => Some(staged.shard()),
             _ => None,
         };
         let store = self.driver.store().clone();
@@ -412,12 +413,12 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn log_step(&mut self) -> Result<Step, Fault> {
+    pub fn log_step(&mut self) -> Result<Step, ReplicaFault> {
         let Some(batch) = self.batches.front() else { return Ok(Step::Nothing) };
         match self.stage {
             Stage::Waiting => match self.wal.append(batch) {
                 Ok(()) => (self.stage, self.sealed) = (Stage::Written, false),
-                Err(error) if error.kind() == Kind::Overloaded => {
+                Err(error) if error.kind() == ErrorKind::Overloaded => {
                     self.driver.want_checkpoint();
                     return Ok(Step::Full);
                 }
@@ -443,7 +444,7 @@ impl Shell {
         Ok(Step::Done)
     }
 
-    fn finish_batches(&mut self) -> Result<(), Fault> {
+    fn finish_batches(&mut self) -> Result<(), ReplicaFault> {
         while self.log_step()? == Step::Done {}
         Ok(())
     }
@@ -452,7 +453,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn checkpoint_step(&mut self) -> Result<Step, Fault> {
+    pub fn checkpoint_step(&mut self) -> Result<Step, ReplicaFault> {
         match std::mem::replace(&mut self.checkpoint, Checkpoint::Nothing) {
             // Nobody waits for merges, so they do not count as a step.
             Checkpoint::Nothing => Ok(self.driver.store().maintain().map(|_| Step::Nothing)?),
@@ -461,7 +462,7 @@ impl Shell {
                     self.checkpoint = Checkpoint::Done(frozen, done);
                     Ok(Step::Done)
                 }
-                Err(error) if error.kind() == Kind::Overloaded => {
+                Err(error) if error.kind() == ErrorKind::Overloaded => {
                     self.driver.checkpointed(frozen, None)?;
                     Ok(Step::Full)
                 }
@@ -487,7 +488,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn abandon_checkpoint(&mut self) -> Result<bool, Fault> {
+    pub fn abandon_checkpoint(&mut self) -> Result<bool, ReplicaFault> {
         match std::mem::replace(&mut self.checkpoint, Checkpoint::Nothing) {
             Checkpoint::Frozen(frozen) => {
                 self.driver.checkpointed(frozen, None)?;
@@ -500,7 +501,7 @@ impl Shell {
         }
     }
 
-    fn release(&mut self) -> Result<(), Fault> {
+    fn release(&mut self) -> Result<(), ReplicaFault> {
         if self.releases.is_empty() {
             return Ok(());
         }
@@ -516,14 +517,14 @@ impl Shell {
         }
         if let Ok(space) = self.disk.space(&self.data_dir) {
             let in_memory = self.driver.unwritten_bytes() as u64;
-            let holding = Holding { log_room: self.wal.room(), in_memory };
-            self.room.look(&Disks { log: space, base: space }, &holding);
+            let holding = StorageUsage { log_room: self.wal.room(), in_memory };
+            self.room.look(&HostDisks { log: space, base: space }, &holding);
             // If there was room in between, schedules could create tasks, and these may be in the next batch.
             self.wrote_full &= self.is_nearly_full();
         }
         // The simulation does not test that settlements are refused too when even the reserve is used up; unit tests
         // do. Here every settlement must be in the log as it was sent.
-        self.driver.admit(self.room.fullness().admission().min(Admission::FreeingOnly));
+        self.driver.admit(self.room.fullness().admission().min(WriteAdmission::FreeingOnly));
     }
 
     /// Takes a step of the thread that creates spare log segments. A real host only logs its errors.
@@ -535,12 +536,12 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn seal(&mut self) -> Result<(), Fault> {
+    pub fn seal(&mut self) -> Result<(), ReplicaFault> {
         if self.batches.is_empty() && !self.sealed {
             match self.wal.seal() {
                 Ok(()) => self.sealed = true,
                 // The disk is full. The log continues without the seal.
-                Err(error) if error.kind() == Kind::Overloaded => {}
+                Err(error) if error.kind() == ErrorKind::Overloaded => {}
                 Err(error) => return Err(log_fault(&error)),
             }
         }
@@ -551,7 +552,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host earlier.
-    pub fn stop(&mut self) -> Result<(), Fault> {
+    pub fn stop(&mut self) -> Result<(), ReplicaFault> {
         self.driver.stop();
         self.rest()?;
         self.seal()
@@ -562,7 +563,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host earlier.
-    pub fn end(&mut self) -> Result<(), Fault> {
+    pub fn end(&mut self) -> Result<(), ReplicaFault> {
         self.driver.stop();
         for _ in 0..PASSES_MAX {
             self.pass()?;
@@ -574,8 +575,8 @@ impl Shell {
                 Step::Done => {}
             }
         }
-        Err(Fault {
-            kind: Kind::Internal,
+        Err(ReplicaFault {
+            kind: ErrorKind::Internal,
             what: format!("the host has not stopped after {PASSES_MAX} passes"),
         })
     }
@@ -585,7 +586,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn rest(&mut self) -> Result<(), Fault> {
+    pub fn rest(&mut self) -> Result<(), ReplicaFault> {
         for _ in 0..PASSES_MAX {
             self.pass()?;
             self.finish_batches()?;
@@ -601,13 +602,13 @@ impl Shell {
                 return Ok(());
             }
         }
-        Err(Fault {
-            kind: Kind::Internal,
+        Err(ReplicaFault {
+            kind: ErrorKind::Internal,
             what: format!("the host still has work to do after {PASSES_MAX} rounds"),
         })
     }
 }
 
-fn log_fault(error: &z4_wal::Error) -> Fault {
-    Fault { kind: error.kind(), what: format!("the log cannot be written: {error}") }
+fn log_fault(error: &z4_wal::Error) -> ReplicaFault {
+    ReplicaFault { kind: error.kind(), what: format!("the log cannot be written: {error}") }
 }

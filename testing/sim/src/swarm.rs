@@ -11,7 +11,7 @@ use std::path::Path;
 
 use z4_env::{Rng, SeededRng};
 use z4_host::Config;
-use z4_multiraft::{LogMode, Settings};
+use z4_multiraft::{DriverSettings, LogMode};
 
 /// The settings of one simulation, all chosen from its seed. They are printed if the simulation finds a bug.
 #[derive(Debug, Clone)]
@@ -164,7 +164,7 @@ impl HostSizes {
         config.sizes.section_bytes = self.section_bytes;
         config.sizes.inbox_bytes = self.inbox_bytes;
         config.sizes.outbox_bytes = self.outbox_bytes;
-        config.sizes.driver = Settings {
+        config.sizes.driver = DriverSettings {
             tick_ns: self.tick_ms * 1_000_000,
             checkpoint_bytes: self.checkpoint_bytes,
             checkpoint_age_ns: self.checkpoint_age_ms * 1_000_000,

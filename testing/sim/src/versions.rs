@@ -9,7 +9,7 @@
 //! - Hosts report a version without first writing it to their directories.
 
 use z4_host::{HostMachine, applied};
-use z4_multiraft::{Driver, Input};
+use z4_multiraft::{Driver, ShardRequest};
 use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
 use z4_task_shard::{TaskProposal, TaskShard, Write, policies};
 use z4_tasks::Policies;
@@ -83,7 +83,7 @@ impl VersionPlan {
             if wanted.replace(known) {
                 let proposal = TaskProposal::new(&TaskCommand::SetPolicies(wanted), Box::new(drop), None);
                 let write = Write::Propose(TaskProposal { grows: false, ..proposal });
-                driver.input(Input::Write(status.shard, write.into()));
+                driver.input(ShardRequest::Write(status.shard, write.into()));
             }
         }
     }

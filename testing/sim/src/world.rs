@@ -13,13 +13,13 @@
 use std::fmt::Write as _;
 
 use xxhash_rust::xxh3::Xxh3;
-use z4_env::disk::{Faults, Injected, MemoryDisk};
+use z4_env::disk::{DiskFaults, InjectedFault, MemoryDisk};
 use z4_env::{Clock, Rng, SeededRng};
 use z4_host::{Config, Error, change_registry};
-use z4_multiraft::{Fault, Input};
+use z4_multiraft::{ReplicaFault, ShardRequest};
 use z4_tasks::QueueStats;
 use z4_tasks::outcome::Settled;
-use z4_types::{Kind, Millis, ShardId};
+use z4_types::{ErrorKind, Millis, ShardId};
 
 use crate::checks::{Checked, Digests, Progress, Violation, check_machines, ensure};
 use crate::client::Clients;
@@ -129,11 +129,11 @@ impl World {
         let rng = SeededRng::new(swarm.seed);
         let (disk, clock) = (MemoryDisk::new(rng.fork(2).next_u64()), SimClock::new());
         clock.follow_stalls(&disk);
-        disk.set_faults(Faults {
+        disk.set_faults(DiskFaults {
             writeback_ppm: swarm.faults.writeback_ppm,
             stall_ppm: swarm.faults.stall_ppm,
             stall_ms_max: 2_000,
-            ..Faults::default()
+            ..DiskFaults::default()
         });
         let config = swarm.config("sim".as_ref());
         let digests = Digests::default();
@@ -174,7 +174,7 @@ impl World {
         let mut disk = self.disk.counters();
         // Damage is done to copies of the disk, which have counters of their own.
         for _ in 0..self.reached.count("damage refused") + self.reached.count("damage without effect") {
-            disk.fired(Injected::Rot);
+            disk.fired(InjectedFault::Rot);
         }
         Outcome {
             seed: self.swarm.seed,
@@ -232,7 +232,7 @@ impl World {
         if let Some(command) = plan
             .next_step(&self.config.host, &shell.registry(), &shell.driver, |state| self.reached.reach(state))
         {
-            shell.driver.input(Input::Write(ShardId(0), change_registry(&command, Box::new(drop))));
+            shell.driver.input(ShardRequest::Write(ShardId(0), change_registry(&command, Box::new(drop))));
         }
         plan.share_recent_bytes(&shell.registry(), &mut shell.driver);
     }
@@ -253,7 +253,7 @@ impl World {
         self.shell.as_mut().expect("a host that died was started again")
     }
 
-    fn act(&mut self, event: Event) -> Result<(), Fault> {
+    fn act(&mut self, event: Event) -> Result<(), ReplicaFault> {
         let Self { clients, model, reached, rng, .. } = self;
         let shell = self.shell.as_mut().expect("a host that died was started again");
         match event {
@@ -329,7 +329,7 @@ impl World {
     }
 
     /// Reads the answers after an event. If the host has died, checks that there was a reason, and starts it again.
-    fn after(&mut self, result: Result<(), Fault>) -> Checked {
+    fn after(&mut self, result: Result<(), ReplicaFault>) -> Checked {
         self.read_messages()?;
         self.digests.check()?;
         match result {
@@ -337,7 +337,7 @@ impl World {
             Ok(()) => {}
             Err(fault) if self.disk.is_up() => {
                 self.note(format_args!("ended: {fault}"));
-                let full = fault.kind == Kind::Overloaded
+                let full = fault.kind == ErrorKind::Overloaded
                     && faults::errors(&self.disk.counters()) > self.errors_before;
                 ensure!(
                     full || self.has_eio(),

@@ -11,7 +11,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use z4_env::{DirLock, Disk, File, OpenMode, RealDisk, Space};
+use z4_env::{DirLock, Disk, File, FilesystemSpace, OpenMode, RealDisk};
 
 /// A [`RealDisk`] whose syncs return immediately.
 pub(crate) struct UnsyncedDisk;
@@ -51,7 +51,7 @@ impl Disk for UnsyncedDisk {
         RealDisk.exists(path)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<FilesystemSpace> {
         RealDisk.space(path)
     }
 

@@ -22,9 +22,9 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
-use z4_access::{Command, Scope, Target, User};
+use z4_access::{AccessCommand, GrantTarget, RoleScope, User};
 use z4_host::{Config, Handle, Host, Network};
-use z4_net::{ClientTls, Secret};
+use z4_net::{ClientTls, ClusterSecret};
 use z4_service::{API, Caller, Service, Session, with_tasks};
 use z4_testkit::{Port, TIMEOUT, until, until_blocking};
 use z4_types::HostId;
@@ -141,7 +141,8 @@ impl<D> TestHost<D> {
             let (release, released) = std::sync::mpsc::channel();
             let handle = self.handle();
             tokio::spawn(async move { handle.router().local.look(move |_| released.recv()).await });
-            let hang = || self.handle().impairment().filter(|own| own.cause == z4_host::Cause::Driver);
+            let hang =
+                || self.handle().impairment().filter(|own| own.cause == z4_host::ImpairmentCause::Driver);
             if until("the driver hangs", async || hang()).await.is_outlier {
                 return Some(release);
             }
@@ -212,7 +213,7 @@ impl<D> TestHost<D> {
     pub fn secure(&mut self) {
         let file = self.secret_file();
         if !file.exists() {
-            std::fs::write(&file, Secret::generate().reveal()).expect("writes");
+            std::fs::write(&file, ClusterSecret::generate().reveal()).expect("writes");
         }
         self.config = self.config.clone().with_secret(file).expect("is valid");
     }
@@ -233,11 +234,11 @@ impl<D> TestHost<D> {
     }
 
     /// Creates a user with these `roles`, each limited to `scope` unless that is empty, and returns its token.
-    pub async fn add_user(&self, name: &str, roles: &[&str], scope: &[Target]) -> String {
-        let (session, scope) = (self.session(), Scope { targets: scope.iter().cloned().collect() });
+    pub async fn add_user(&self, name: &str, roles: &[&str], scope: &[GrantTarget]) -> String {
+        let (session, scope) = (self.session(), RoleScope { targets: scope.iter().cloned().collect() });
         let (token, stored) = session.call().users().new_token();
         let roles = roles.iter().map(|role| ((*role).to_owned(), scope.clone())).collect();
-        let command = Command::CreateUser {
+        let command = AccessCommand::CreateUser {
             name: name.into(),
             user: User { roles, tokens: vec![stored], ..User::default() },
         };

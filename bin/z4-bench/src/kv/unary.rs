@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::codegen::http::header::{CONTENT_TYPE, TE};
 use tonic::codegen::http::uri::{Authority, PathAndQuery, Scheme};
 use tonic::codegen::http::{HeaderValue, Request, Uri};
-use z4_proto::gather::Gather;
+use z4_proto::gather::CoalescingSocket;
 
 use crate::link::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
@@ -35,7 +35,7 @@ impl Unary {
         let (sender, connection) = Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(Gather::new(socket))
+            .handshake(CoalescingSocket::new(socket))
             .await?;
         // It ends when the last clone is dropped. If it fails, the calls get its error.
         tokio::spawn(connection);

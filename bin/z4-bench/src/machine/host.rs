@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_embed::{
-    Apply, At, Bytes, Config, Fault, Handle, Host, Machines, Outcome, Placement, Read, Shard, Store, Time,
+    ApplyOutcome, Bytes, Config, Handle, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine,
+    RowReader, RowStore, Shard, ShardTime,
 };
 
 use crate::report::{Micros, micros, record};
@@ -69,14 +70,19 @@ pub(super) struct Report {
 /// A sum in a row. Every command reads and writes the row, and every query reads it.
 struct Counter;
 
-impl Apply for Counter {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Counter {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let sum = rows.get(b"sum")?.map_or(0, |row| number(&row)).wrapping_add(number(command)).to_le_bytes();
         rows.put(b"sum", &sum);
         Ok(sum.to_vec().into())
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(rows.get(b"sum")?.unwrap_or_default().into_owned().into())
     }
 }
@@ -162,7 +168,7 @@ async fn read_here(host: Handle, name: String) -> Result<u64> {
     let newest = shard.query("").await?.index;
     loop {
         match z4_host::Handle::from(host.clone()).query_stale(shard.id(), "", newest).await {
-            Err(error) if error.kind() == z4_embed::Kind::Unavailable => sleep(POLL_INTERVAL).await,
+            Err(error) if error.kind() == z4_embed::ErrorKind::Unavailable => sleep(POLL_INTERVAL).await,
             answer => return Ok(number(&answer?.bytes)),
         }
     }
@@ -176,7 +182,7 @@ async fn call(shard: Shard, load: Load, batch: usize, until: Instant) -> Result<
         let answers = match load {
             Load::Propose => match shard.propose_batch(items).await {
                 // A long run can fill the shard's room for remembered answers. The wait counts against the rate.
-                Err(error) if error.kind() == z4_embed::Kind::Overloaded => {
+                Err(error) if error.kind() == z4_embed::ErrorKind::Overloaded => {
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use z4_host::{Config, FOR_CLIENTS};
 use z4_kv::Retention;
 use z4_multiraft::LogMode;
-use z4_net::{Files, Source, Tls, TlsConfig, machine};
+use z4_net::{CertificateFiles, HostTls, SecretSource, TlsConfig, machine};
 use z4_port::HostNames;
 use z4_service::{with_keys, with_tasks};
 use z4_types::{HostId, QueueName};
@@ -186,9 +186,9 @@ impl Settings {
     }
 
     /// Reads the secret and the certificates. Without any, checks that only this machine can reach the host.
-    fn tls(&self, read: &Reader<'_>) -> Result<Option<Tls>, Error> {
+    fn tls(&self, read: &Reader<'_>) -> Result<Option<HostTls>, Error> {
         let (file, wrong) = (
-            |name| read.optional(name).map(|path| Source::File(path.into())),
+            |name| read.optional(name).map(|path| SecretSource::File(path.into())),
             |what: &str| Error::Together(what.into()),
         );
         let secrets = match (read.value("cluster_secret"), file("cluster_secret_file")) {
@@ -199,7 +199,7 @@ impl Settings {
             (_, file) => file,
         };
         let files = match (file("tls_cert"), file("tls_key"), file("tls_ca")) {
-            (Some(certificate), Some(key), ca) => Some(Files { certificate, key, ca }),
+            (Some(certificate), Some(key), ca) => Some(CertificateFiles { certificate, key, ca }),
             (None, None, None) => None,
             _ => return Err(wrong("your own certificate needs both Z4_TLS_CERT and Z4_TLS_KEY")),
         };
@@ -249,7 +249,7 @@ impl Settings {
             peer_names: [peers, list("tls_peer_names")].concat(),
             allows_anonymous: read.bool("allow_anonymous")?,
         };
-        Tls::open(config).map(Some).map_err(|invalid| wrong(&invalid.to_string()))
+        HostTls::open(config).map(Some).map_err(|invalid| wrong(&invalid.to_string()))
     }
 
     /// Checks that an issuer is not ignored. Whoever has set one believes that callers must log in.
@@ -381,7 +381,7 @@ impl Settings {
 
 #[cfg(feature = "outbox")]
 fn outbox(read: &Reader<'_>) -> Result<Option<z4_outbox::Config>, Error> {
-    let Ok(Value::Secret(Source::Text(url))) = read.value("outbox_url") else { return Ok(None) };
+    let Ok(Value::Secret(SecretSource::Text(url))) = read.value("outbox_url") else { return Ok(None) };
     let database = z4_outbox::Database::new(url, read.optional("outbox_password_file").map(PathBuf::from))
         .map_err(|why| Error::Together(format!("Z4_OUTBOX_URL: {why}")))?;
     Ok(Some(z4_outbox::Config { database, user: read.optional("outbox_user"), is_dev: false }))

@@ -30,7 +30,7 @@ fn each_setup_that_the_debian_file_describes_is_valid() {
     check(&parse_file("z4.toml", &text).expect("is TOML"));
 
     let secret = tempfile::NamedTempFile::new().expect("a file");
-    fs::write(&secret, z4_net::Secret::generate().reveal()).expect("is writable");
+    fs::write(&secret, z4_net::ClusterSecret::generate().reveal()).expect("is writable");
     let text = uncomment(&text).replace("/etc/z4/z4.secret", &secret.path().to_string_lossy());
 
     let new_cluster = ["bootstrap_cluster", "peer_advertise_addr", "join"].as_slice();

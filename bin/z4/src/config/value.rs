@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use z4_net::Source;
+use z4_net::SecretSource;
 use z4_types::QueueName;
 use z4_types::values::{parse_count, parse_size, size_text};
 
@@ -57,7 +57,7 @@ pub(crate) enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Value {
     Text(String),
-    Secret(Source),
+    Secret(SecretSource),
     Number(u64),
     Bool(bool),
 }
@@ -72,7 +72,7 @@ const NAME_CHARS_MAX: usize = 255;
 pub(crate) fn parse(kind: Kind, raw: &Raw) -> Result<Value, String> {
     let wrong = |wanted: &str| Err(format!("{} is not {wanted}", show(raw)));
     match (kind, raw) {
-        (Kind::Secret, Raw::Text(text)) => Ok(Value::Secret(Source::Text(text.clone()))),
+        (Kind::Secret, Raw::Text(text)) => Ok(Value::Secret(SecretSource::Text(text.clone()))),
         (_, Raw::Text(text)) if z4_net::is_secret(text) => {
             Err("this is a secret or a key, which does not belong here; put it into a file, and name that"
                 .into())

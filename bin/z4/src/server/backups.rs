@@ -18,7 +18,7 @@ use std::time::Duration;
 use anyhow::Result;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use z4_backup::{Backup, Key, Place, RATE_DEFAULT};
+use z4_backup::{Backup, BackupLocation, EncryptionKey, RATE_DEFAULT};
 use z4_cron::{Expression, Schedule, Zone};
 use z4_host::Handle;
 use z4_ops::BACKUPS_TOPIC;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a failure doubles up to this.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A backup that is so late counts as overdue. At the default rate, that is enough for 100 GiB.
-const OVERDUE_AFTER: z4_types::Duration = z4_types::Duration(3_600_000);
+const OVERDUE_AFTER: z4_types::DurationMs = z4_types::DurationMs(3_600_000);
 /// An attempt without progress for so long hangs. A single request to S3 gives up sooner.
 const HANGS_AFTER: Duration = Duration::from_secs(60);
 /// How much of an error or a list goes into the audit trail.
@@ -173,11 +173,15 @@ impl Scheduler {
         Ok(true)
     }
 
-    async fn open_place(&self) -> Result<(Place, Option<Key>)> {
+    async fn open_place(&self) -> Result<(BackupLocation, Option<EncryptionKey>)> {
         // A network file system may hang.
         let Backups { to, key_file, .. } = self.settings.clone();
-        let open =
-            move || Ok((Place::open(&to, true)?, key_file.map(|file| Key::read(file.as_ref())).transpose()?));
+        let open = move || {
+            Ok((
+                BackupLocation::open(&to, true)?,
+                key_file.map(|file| EncryptionKey::read(file.as_ref())).transpose()?,
+            ))
+        };
         tokio::task::spawn_blocking(open).await?
     }
 

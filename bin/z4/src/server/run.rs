@@ -1,6 +1,6 @@
 //! Runs a server: opens ports, starts the host, serves, and stops.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 
@@ -14,12 +14,12 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use z4_host::{Host, Network};
-use z4_multiraft::Fault;
+use z4_multiraft::ReplicaFault;
 
 use z4_local_cluster::say;
 use z4_net::Listener;
 use z4_service::Service;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::doors::{self, Doors};
 use super::{logs, shortages};
@@ -78,7 +78,7 @@ pub(crate) fn serve(settings: Settings, purpose: Purpose, print_ports: bool) -> 
 async fn live(mut settings: Settings, purpose: Purpose, print_ports: bool) -> Result<ExitCode> {
     let backups = settings.backups.as_ref().map(super::Backups::open).transpose()?;
     #[cfg(feature = "oidc")]
-    let issuers = settings.oidc.as_ref().map(z4_oidc::Issuers::open).transpose()?;
+    let issuers = settings.oidc.as_ref().map(z4_oidc::TrustedIssuers::open).transpose()?;
     let ip = settings.bind;
     let bind = async |port, key| bind(SocketAddr::new(ip, port), key, purpose).await;
     let service = bind(settings.service_port, "service_port").await?;
@@ -258,10 +258,12 @@ async fn rejoin(host: Arc<Host>, settings: &Settings) -> Result<ExitCode> {
 }
 
 /// Logs why the host stopped, and what to do.
-fn report(fault: Option<&Fault>) -> ExitCode {
+fn report(fault: Option<&ReplicaFault>) -> ExitCode {
     let remedy = match fault.map(|fault| fault.kind) {
-        Some(Kind::Overloaded | Kind::Unavailable) => "free some disk space, then start the host again",
-        Some(Kind::Corrupt) => z4_host::START_EMPTY,
+        Some(ErrorKind::Overloaded | ErrorKind::Unavailable) => {
+            "free some disk space, then start the host again"
+        }
+        Some(ErrorKind::Corrupt) => z4_host::START_EMPTY,
         _ => {
             "start the host again; everything it acknowledged is in its log. If this happens again, check the disk and report it"
         }
@@ -278,15 +280,15 @@ async fn bind(address: SocketAddr, key: &str, purpose: Purpose) -> Result<Listen
             _ if purpose == Purpose::Dev => {
                 anyhow!("cannot listen on {address}: {error}; with --port 0, all ports are free ones")
             }
-            ErrorKind::AddrInUse => anyhow!(
+            io::ErrorKind::AddrInUse => anyhow!(
                 "{address} is in use by another program; stop it, or choose another port with Z4_{variable} \
                  (flag --{flag})"
             ),
-            ErrorKind::PermissionDenied => anyhow!(
+            io::ErrorKind::PermissionDenied => anyhow!(
                 "this user may not listen on {address}; choose a port above 1023 with Z4_{variable} \
                  (flag --{flag})"
             ),
-            ErrorKind::AddrNotAvailable => anyhow!(
+            io::ErrorKind::AddrNotAvailable => anyhow!(
                 "this machine does not have the address {address}; choose another one with Z4_BIND_ADDR (flag --bind-addr)"
             ),
             _ => anyhow!("cannot listen on {address}: {error}"),
@@ -327,7 +329,7 @@ fn say_ports(
         "peer_port": peers.port(),
         "sql_port": sql.map(|address| address.port()),
     });
-    let mut out = std::io::stdout().lock();
+    let mut out = io::stdout().lock();
     writeln!(out, "{line}").and_then(|()| out.flush()).context("cannot print the ports")
 }
 

@@ -9,7 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use z4_client::{
-    Client, DevServer, HandlerError, Kind, Lease, NewTask, SchedulePatch, Task, TaskState, Verdict, Waited,
+    Client, DevServer, ErrorKind, HandlerError, Lease, NewTask, SchedulePatch, Task, TaskState, Verdict,
+    Waited,
 };
 use z4_testkit::{TIMEOUT, until_blocking};
 
@@ -85,7 +86,7 @@ async fn an_ordinary_server_refuses_to_move_its_clock() {
     server.start().await.expect("starts");
     let client = Client::connect([server[0].service.address()]).expect("an address");
     let error = client.advance_clock(DAY).await.expect_err("is refused");
-    assert!(error.kind() == Kind::Unsupported && error.message().contains("z4 dev"), "{error}");
+    assert!(error.kind() == ErrorKind::Unsupported && error.message().contains("z4 dev"), "{error}");
 }
 
 #[test]

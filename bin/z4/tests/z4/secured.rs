@@ -15,7 +15,7 @@ use rcgen::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use z4_client::{Client, NewTask, NewUser, UserRole};
-use z4_net::{ClientTls, Secret, Source};
+use z4_net::{ClientTls, ClusterSecret, SecretSource};
 
 use z4_testkit::{Servers, TIMEOUT, http, https, until};
 
@@ -27,8 +27,8 @@ fn secured(count: usize) -> Servers {
     servers
 }
 
-fn secret_of(servers: &Servers) -> Secret {
-    Secret::read_all(&Source::File(servers.secret_file())).expect("reads").remove(0)
+fn secret_of(servers: &Servers) -> ClusterSecret {
+    ClusterSecret::read_all(&SecretSource::File(servers.secret_file())).expect("reads").remove(0)
 }
 
 async fn add_user(admin: &Client, name: &str, role: &str) -> String {
@@ -105,7 +105,7 @@ async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
     // So that the server can be reached under an address that its certificate does not have.
     servers[0].set("Z4_BIND_ADDR", "0.0.0.0");
     servers.start().await.expect("starts");
-    let (admin, secret, other) = (servers[0].patient_admin(), secret_of(&servers), Secret::generate());
+    let (admin, secret, other) = (servers[0].patient_admin(), secret_of(&servers), ClusterSecret::generate());
     let (boss, weak, gone) = (
         add_user(&admin, "boss", "admin").await,
         add_user(&admin, "weak", "producer").await,
@@ -113,12 +113,14 @@ async fn each_port_refuses_each_kind_of_wrong_client_and_says_why() {
     );
     admin.remove_user("gone").await.expect("is removed");
 
-    let trusting =
-        |secret: &Secret| ClientTls { ca: Some(Source::Text(secret.ca_pem())), ..ClientTls::default() };
-    let showing = |signer: &Secret, name, days| {
+    let trusting = |secret: &ClusterSecret| ClientTls {
+        ca: Some(SecretSource::Text(secret.ca_pem())),
+        ..ClientTls::default()
+    };
+    let showing = |signer: &ClusterSecret, name, days| {
         let made = signer.user_certificate(name, days);
         ClientTls {
-            certificate: Some((Source::Text(made.certificate), Source::Text(made.key))),
+            certificate: Some((SecretSource::Text(made.certificate), SecretSource::Text(made.key))),
             ..trusting(&secret)
         }
     };
@@ -306,7 +308,7 @@ async fn until_it_offers(address: &str, tls: &ClientTls, cas: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_secret_is_replaced_host_by_host_without_a_failed_push() {
     let mut servers = secured(3);
-    let (old, new) = (secret_of(&servers), Secret::generate());
+    let (old, new) = (secret_of(&servers), ClusterSecret::generate());
     let files =
         Vec::from_iter(servers.iter().map(|server| servers.folder().join(format!("{}.secret", server.id))));
     for (server, file) in servers.iter_mut().zip(&files) {
@@ -376,9 +378,12 @@ async fn certificates_and_their_ca_are_replaced_without_a_failed_push() {
         server.start().expect("starts");
     }
     let both = old_pem + &new_pem;
-    let tls = ClientTls { ca: Some(Source::Text(both.clone())), ..ClientTls::default() };
+    let tls = ClientTls { ca: Some(SecretSource::Text(both.clone())), ..ClientTls::default() };
     let as_host = ClientTls {
-        certificate: Some((Source::File(file("peer1", "CERT")), Source::File(file("peer1", "KEY")))),
+        certificate: Some((
+            SecretSource::File(file("peer1", "CERT")),
+            SecretSource::File(file("peer1", "KEY")),
+        )),
         ..tls.clone()
     };
     let admin = Client::builder(servers.addresses()).tls(as_host).timeout(TIMEOUT).build().expect("is valid");

@@ -6,7 +6,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
-use z4_client::{Client, KeyPolicy, Kind, Lease, NewTask, QueuePatch, SchedulePatch, Selection, Verdict};
+use z4_client::{
+    Client, ErrorKind, KeyPolicy, Lease, NewTask, QueuePatch, SchedulePatch, Selection, Verdict,
+};
 use z4_net::ClientTls;
 use z4_proto::v1;
 use z4_testkit::{Servers, TIMEOUT, https, until};
@@ -214,7 +216,7 @@ async fn filters_and_previews_need_the_right_to_read() -> Result<()> {
             .await
             .err(),
     ];
-    assert_eq!(refusals.map(|error| error.map(|error| error.kind())), [Some(Kind::Denied); 4]);
+    assert_eq!(refusals.map(|error| error.map(|error| error.kind())), [Some(ErrorKind::Denied); 4]);
     assert!(ann.cancel(&[id]).await?[0].is_ok());
     Ok(())
 }
@@ -233,8 +235,8 @@ async fn restored_tasks_do_not_belong_to_the_last_owner_of_their_queues_number()
     let lines = vec![json!({ "id": id.to_string(), "state": "waiting" }).to_string()];
     bob.import_tasks(v1::ImportTasksRequest { queue, lines }).await?;
 
-    assert_eq!(ann.get(id).await.err().map(|error| error.kind()), Some(Kind::Denied));
-    assert_eq!(ann.explain(id).await.err().map(|error| error.kind()), Some(Kind::Denied));
+    assert_eq!(ann.get(id).await.err().map(|error| error.kind()), Some(ErrorKind::Denied));
+    assert_eq!(ann.explain(id).await.err().map(|error| error.kind()), Some(ErrorKind::Denied));
     bob.get(id).await?;
     Ok(())
 }

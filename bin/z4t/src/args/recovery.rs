@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use z4_types::Life;
+use z4_types::ClusterIncarnation;
 
 use super::consent::Consent;
 use super::values::parse_size;
@@ -55,7 +55,7 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT."
         from: String,
         /// Use a backup of this life of a cluster
         #[arg(long, value_parser = parse_life)]
-        life: Option<Life>,
+        life: Option<ClusterIncarnation>,
         #[command(flatten)]
         key: BackupKey,
     },
@@ -77,7 +77,7 @@ pub(crate) struct Restore {
     pub(crate) shard: Option<String>,
     /// Use a backup of this life of a cluster; `z4t backup list` shows the lives
     #[arg(long, value_parser = parse_life)]
-    pub(crate) life: Option<Life>,
+    pub(crate) life: Option<ClusterIncarnation>,
     /// Replace the data of a cluster that is in use. It is saved first
     #[arg(long, conflicts_with_all = ["queue", "shard"])]
     pub(crate) replace: bool,
@@ -133,6 +133,7 @@ pub(crate) struct RescueFlags {
     pub(crate) consent: Consent,
 }
 
-fn parse_life(text: &str) -> Result<Life, &'static str> {
-    Life::at_end_of(text).ok_or("a life has 16 hexadecimal digits; `z4t backup list PLACE` shows them")
+fn parse_life(text: &str) -> Result<ClusterIncarnation, &'static str> {
+    ClusterIncarnation::at_end_of(text)
+        .ok_or("a life has 16 hexadecimal digits; `z4t backup list PLACE` shows them")
 }

@@ -3,9 +3,9 @@
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use z4_client::{QueuePatch, QueueSettings, RetryPolicy};
 use z4_proto::convert::pb_duration;
-use z4_proto::settings::{Value, parse_breaker, parse_label};
+use z4_proto::settings::{SettingValue, parse_breaker, parse_label};
 use z4_proto::v1;
-use z4_types::queue_settings::{Kind, SETTINGS, Setting};
+use z4_types::queue_settings::{SETTINGS, SettingKind, SettingSpec};
 
 use super::values::{parse_count, parse_rate};
 use crate::time::parse_span;
@@ -55,7 +55,7 @@ pub(super) fn hide_if_queue_only(option: Arg) -> Arg {
 }
 
 /// Returns the option of a setting, and the second one that some kinds have.
-fn options(setting: &Setting) -> Vec<Arg> {
+fn options(setting: &SettingSpec) -> Vec<Arg> {
     let flag = setting.flag;
     let option = Arg::new(flag).long(flag).aliases(setting.alias).help(setting.help);
     let second = |name: &'static str, help: &str| {
@@ -63,66 +63,71 @@ fn options(setting: &Setting) -> Vec<Arg> {
     };
 
     match setting.kind {
-        Kind::Duration => vec![option.value_name("DURATION").value_parser(parse_pb_span)],
-        Kind::Count { max } => {
+        SettingKind::Duration => vec![option.value_name("DURATION").value_parser(parse_pb_span)],
+        SettingKind::Count { max } => {
             vec![option.value_name("N").value_parser(move |text: &str| parse_count(text, max))]
         }
-        Kind::Switch => {
+        SettingKind::Switch => {
             let switch = option.num_args(0..=1).require_equals(true).default_missing_value("true");
             vec![switch.value_name("true|false").value_parser(value_parser!(bool))]
         }
-        Kind::Text { value_name } => vec![option.value_name(value_name)],
-        Kind::Secret { value_name } => {
+        SettingKind::Text { value_name } => vec![option.value_name(value_name)],
+        SettingKind::Secret { value_name } => {
             vec![option.value_name(value_name).action(ArgAction::Append).value_parser(parse_line)]
         }
-        Kind::Labels => {
+        SettingKind::Labels => {
             vec![option.value_name("NAME=VALUE").action(ArgAction::Append).value_parser(parse_label)]
         }
-        Kind::Reasons => vec![option.value_name("REASON").action(ArgAction::Append)],
-        Kind::Rate { burst_flag } => {
+        SettingKind::Reasons => vec![option.value_name("REASON").action(ArgAction::Append)],
+        SettingKind::Rate { burst_flag } => {
             let help =
                 "how many tasks may start at once after a quiet period [default: as many as in one second]";
             let burst = second(burst_flag, help).value_parser(|text: &str| parse_count(text, u32::MAX));
             vec![option.value_name("RATE").value_parser(parse_rate), burst]
         }
-        Kind::Retention { count_flag } => {
+        SettingKind::Retention { count_flag } => {
             let help = "keep at most N finished tasks";
             let count = second(count_flag, help).value_parser(|text: &str| parse_count(text, u64::MAX));
             vec![option.value_name("DURATION").value_parser(parse_pb_span), count]
         }
-        Kind::Retry => vec![option.value_name("FIRST[:LONGEST[:GROWTH[:JITTER]]]").value_parser(parse_retry)],
-        Kind::Breaker => {
+        SettingKind::Retry => {
+            vec![option.value_name("FIRST[:LONGEST[:GROWTH[:JITTER]]]").value_parser(parse_retry)]
+        }
+        SettingKind::Breaker => {
             vec![option.value_name("PERCENT[:TASKS[:WINDOW[:PAUSE]]]").value_parser(parse_breaker)]
         }
     }
 }
 
 /// Returns the value of a setting, if its option was given.
-fn given(setting: &Setting, matches: &ArgMatches) -> Option<Value> {
+fn given(setting: &SettingSpec, matches: &ArgMatches) -> Option<SettingValue> {
     let flag = setting.flag;
     Some(match setting.kind {
-        Kind::Duration => Value::Duration(*matches.get_one(flag)?),
-        Kind::Count { .. } => Value::Count(*matches.get_one(flag)?),
-        Kind::Text { .. } | Kind::Secret { .. } => {
-            Value::Text(Vec::from_iter(matches.get_many::<String>(flag)?.cloned()).join("\n"))
+        SettingKind::Duration => SettingValue::Duration(*matches.get_one(flag)?),
+        SettingKind::Count { .. } => SettingValue::Count(*matches.get_one(flag)?),
+        SettingKind::Text { .. } | SettingKind::Secret { .. } => {
+            SettingValue::Text(Vec::from_iter(matches.get_many::<String>(flag)?.cloned()).join("\n"))
         }
-        Kind::Labels => Value::Labels(v1::Labels {
+        SettingKind::Labels => SettingValue::Labels(v1::Labels {
             pairs: matches.get_many::<(String, String)>(flag)?.cloned().collect(),
         }),
-        Kind::Switch => Value::Switch(*matches.get_one(flag)?),
-        Kind::Reasons => {
-            Value::Reasons(v1::ReasonList { reasons: matches.get_many::<String>(flag)?.cloned().collect() })
-        }
-        Kind::Rate { burst_flag } => {
+        SettingKind::Switch => SettingValue::Switch(*matches.get_one(flag)?),
+        SettingKind::Reasons => SettingValue::Reasons(v1::ReasonList {
+            reasons: matches.get_many::<String>(flag)?.cloned().collect(),
+        }),
+        SettingKind::Rate { burst_flag } => {
             let per_second = *matches.get_one(flag)?;
-            Value::Rate(v1::Rate { per_second, burst: matches.get_one(burst_flag).copied() })
+            SettingValue::Rate(v1::Rate { per_second, burst: matches.get_one(burst_flag).copied() })
         }
-        Kind::Retention { count_flag } => {
+        SettingKind::Retention { count_flag } => {
             let age = *matches.get_one(flag)?;
-            Value::Retention(v1::Retention { age: Some(age), count: matches.get_one(count_flag).copied() })
+            SettingValue::Retention(v1::Retention {
+                age: Some(age),
+                count: matches.get_one(count_flag).copied(),
+            })
         }
-        Kind::Retry => Value::Retry(matches.get_one::<RetryPolicy>(flag)?.to_pb()),
-        Kind::Breaker => Value::Breaker(*matches.get_one(flag)?),
+        SettingKind::Retry => SettingValue::Retry(matches.get_one::<RetryPolicy>(flag)?.to_pb()),
+        SettingKind::Breaker => SettingValue::Breaker(*matches.get_one(flag)?),
     })
 }
 
@@ -150,11 +155,11 @@ mod tests {
     #[test]
     fn a_new_setting_needs_no_edit_in_z4t() {
         for (kind, typed, shown) in [
-            (Kind::Duration, "--nap=4 min", "4m"),
-            (Kind::Count { max: 2_000 }, "--nap=1,500", "1500"),
-            (Kind::Switch, "--nap", "yes"),
+            (SettingKind::Duration, "--nap=4 min", "4m"),
+            (SettingKind::Count { max: 2_000 }, "--nap=1,500", "1500"),
+            (SettingKind::Switch, "--nap", "yes"),
         ] {
-            let new = Setting { path: "nap", flag: "nap", kind, ..SETTINGS[0] };
+            let new = SettingSpec { path: "nap", flag: "nap", kind, ..SETTINGS[0] };
             let matches =
                 Command::new("set").args(options(&new)).try_get_matches_from(["set", typed]).expect(typed);
             let json = given(&new, &matches).and_then(value_json).expect(typed);

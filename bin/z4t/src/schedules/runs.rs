@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use z4_client::{Client, Kind, StoredTask, TaskId, TaskState};
+use z4_client::{Client, ErrorKind, StoredTask, TaskId, TaskState};
 
 use crate::output::{self, Mark, Text};
 use crate::time::format_run_time;
@@ -33,7 +33,7 @@ impl Runs {
             for (id, answer) in JoinSet::from_iter(calls).join_all().await {
                 let run = match answer {
                     Ok(task) => Run::of(&task),
-                    Err(error) if error.kind() == Kind::NotFound => {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
                         Run { text: "no longer kept".into(), json: json!({ "state": "gone" }) }
                     }
                     Err(error) => {

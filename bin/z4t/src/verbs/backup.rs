@@ -3,10 +3,10 @@
 use std::num::NonZeroUsize;
 
 use serde_json::json;
-use z4_backup::{Backup, Key, Listed, Manifest, Place, RATE_DEFAULT};
+use z4_backup::{Backup, BackupLocation, EncryptionKey, ListedBackup, Manifest, RATE_DEFAULT};
 use z4_proto::v1::{BeginBackupRequest, EndBackupRequest};
 use z4_types::values::rough_size;
-use z4_types::{Kind, Life};
+use z4_types::{ClusterIncarnation, ErrorKind};
 
 use crate::args::{BackupKey, BackupVerb};
 use crate::ask::{Consent, Preview};
@@ -18,7 +18,7 @@ use crate::time::format_time;
 pub(super) async fn run(z4: &Session, verb: BackupVerb) -> Result<(), Failure> {
     let (backup, note) = match verb {
         BackupVerb::List { place, key } => {
-            return list(z4, &Place::open(&place, false)?, read_key(&key)?).await;
+            return list(z4, &BackupLocation::open(&place, false)?, read_key(&key)?).await;
         }
         BackupVerb::Create { place, keep, rate, consent, key } => {
             if rate.is_some_and(|rate| rate < 1 << 20) {
@@ -27,7 +27,7 @@ pub(super) async fn run(z4: &Session, verb: BackupVerb) -> Result<(), Failure> {
             let key = read_key(&key)?;
             let Some(named) = preview_retention(z4, &place, keep, consent).await? else { return Ok(()) };
 
-            let place = Place::open(&place, true)?;
+            let place = BackupLocation::open(&place, true)?;
             let backup = create(z4, &place, key.as_ref(), rate.unwrap_or(RATE_DEFAULT)).await?;
             if let Some(keep) = keep {
                 for name in backup.prune(&place, keep, |name| named.contains(name)).await? {
@@ -44,7 +44,7 @@ pub(super) async fn run(z4: &Session, verb: BackupVerb) -> Result<(), Failure> {
     };
     match z4.is_json() {
         true => {
-            let life = Life::at_end_of(&backup.manifest.cluster);
+            let life = ClusterIncarnation::at_end_of(&backup.manifest.cluster);
             output::json(&as_json(&backup.place.to_string(), "complete", life, Some(&backup.manifest)))
         }
         false => output::line(format_args!("{}{note}", backup.place)),
@@ -59,7 +59,7 @@ async fn preview_retention(
     consent: Consent,
 ) -> Result<Option<Vec<String>>, Failure> {
     let mut preview = Preview::of(z4).await?;
-    let outdated = match (keep, z4.client.life(), Place::open(place, false)) {
+    let outdated = match (keep, z4.client.life(), BackupLocation::open(place, false)) {
         (Some(keep), Some(life), Ok(place)) => place.outdated(life, z4.clock().await.now(), keep).await?,
         _ => Vec::new(),
     };
@@ -76,13 +76,17 @@ async fn preview_retention(
     Ok(preview.agreed(z4, consent, "Remove these once the new backup is complete?")?.then_some(outdated))
 }
 
-pub(super) fn read_key(key: &BackupKey) -> Result<Option<Key>, Failure> {
-    Ok(key.backup_key_file.as_deref().map(Key::read).transpose()?)
+pub(super) fn read_key(key: &BackupKey) -> Result<Option<EncryptionKey>, Failure> {
+    Ok(key.backup_key_file.as_deref().map(EncryptionKey::read).transpose()?)
 }
 
-pub(super) async fn find(from: &str, key: Option<&Key>, life: Option<Life>) -> Result<Backup, Failure> {
-    Backup::find(Place::open(from, false)?, key, life).await.map_err(|failure| match failure.kind {
-        Kind::Conflict => Failure::Conflict(failure.message),
+pub(super) async fn find(
+    from: &str,
+    key: Option<&EncryptionKey>,
+    life: Option<ClusterIncarnation>,
+) -> Result<Backup, Failure> {
+    Backup::find(BackupLocation::open(from, false)?, key, life).await.map_err(|failure| match failure.kind {
+        ErrorKind::Conflict => Failure::Conflict(failure.message),
         _ => failure.into(),
     })
 }
@@ -107,8 +111,8 @@ pub(super) fn meter(word: &'static str, total: u64) -> impl FnMut(u64) {
 
 pub(super) async fn create(
     z4: &Session,
-    place: &Place,
-    key: Option<&Key>,
+    place: &BackupLocation,
+    key: Option<&EncryptionKey>,
     rate: u64,
 ) -> Result<Backup, Failure> {
     let client = &z4.patient_client()?;
@@ -140,7 +144,7 @@ pub(super) async fn create(
     made
 }
 
-async fn list(z4: &Session, place: &Place, key: Option<Key>) -> Result<(), Failure> {
+async fn list(z4: &Session, place: &BackupLocation, key: Option<EncryptionKey>) -> Result<(), Failure> {
     let mut table = Table::new(
         z4.format,
         [
@@ -155,7 +159,7 @@ async fn list(z4: &Session, place: &Place, key: Option<Key>) -> Result<(), Failu
     if backups.is_empty() {
         output::talk(format_args!("{place} has no backups"));
     }
-    for Listed { name, life, manifest } in backups {
+    for ListedBackup { name, life, manifest } in backups {
         let shown_life = life.map_or("unknown".into(), |life| life.to_string()).into();
         let state = match &manifest {
             Ok(Some(_)) => "complete",
@@ -179,7 +183,12 @@ async fn list(z4: &Session, place: &Place, key: Option<Key>) -> Result<(), Failu
     table.print()
 }
 
-fn as_json(path: &str, state: &str, life: Option<Life>, manifest: Option<&Manifest>) -> serde_json::Value {
+fn as_json(
+    path: &str,
+    state: &str,
+    life: Option<ClusterIncarnation>,
+    manifest: Option<&Manifest>,
+) -> serde_json::Value {
     let (at, is_encrypted) =
         manifest.map(|manifest| (format_time(manifest.at), manifest.salt.is_some())).unzip();
     json!({

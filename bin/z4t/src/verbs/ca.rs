@@ -4,7 +4,7 @@
 //! the secret is enough.
 
 use serde_json::json;
-use z4_client::Secret;
+use z4_client::ClusterSecret;
 use z4_proto::reason;
 
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ pub(super) async fn run(z4: &Session, hash: bool) -> Result<(), Failure> {
                 );
             }
             (
-                secrets.iter().map(Secret::ca_pem).collect(),
+                secrets.iter().map(ClusterSecret::ca_pem).collect(),
                 secrets.iter().map(|secret| secret.ca_hash().to_string()).collect(),
             )
         }

@@ -6,10 +6,10 @@
 
 use serde_json::json;
 use z4_access::Verb;
-use z4_client::{ClusterChange, Kind, Millis};
+use z4_client::{ClusterChange, ErrorKind, Millis};
 use z4_proto::convert::millis;
 use z4_proto::reason;
-use z4_types::shell::Command;
+use z4_types::shell::ShellCommand;
 
 use super::whoami::may;
 use crate::args::{Audit, ClusterEvents, Feed};
@@ -31,7 +31,7 @@ enum View {
 pub(super) async fn run(z4: &Session, events: ClusterEvents) -> Result<(), Failure> {
     if !events.cluster {
         let queue = events.queue.as_deref().unwrap_or("QUEUE");
-        let of_queue = Command::z4t("queue events").value(queue).text();
+        let of_queue = ShellCommand::z4t("queue events").value(queue).text();
         return Err(Failure::Usage(format!("use `z4t events --cluster`, or `{of_queue}`")));
     }
     View::All.show(z4, events.feed).await
@@ -52,7 +52,7 @@ async fn require_audit(z4: &Session) -> Result<(), Failure> {
     let what = format!(
         "user {name} has no role that allows `audit` on the cluster; an admin can grant one with `z4t user grant`"
     );
-    Err(Failure::Api(z4_types::Failure::new(Kind::Denied, reason::PERMISSION_DENIED, what).into()))
+    Err(Failure::Api(z4_types::Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, what).into()))
 }
 
 impl View {

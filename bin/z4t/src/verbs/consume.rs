@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use z4_client::{
-    Client, Connection, Consumer, ConsumerBuilder, Counts, Done, Error, HandlerError, Kind, NewTask, Success,
-    Task,
+    Client, Connection, Consumer, ConsumerBuilder, Counts, Done, Error, ErrorKind, HandlerError, NewTask,
+    Success, Task,
 };
 use z4_proto::reason;
 use z4_types::limits::RESULT_BYTES_MAX;
@@ -235,7 +235,7 @@ async fn watch(
             () = at(idle_until) => return Ok(()),
             () = at(give_up) => return Err(match state {
                 Connection::Broken(error) => error,
-                _ => z4_types::Failure::new(Kind::Unavailable, reason::DEADLINE_EXCEEDED, "no host has answered").into(),
+                _ => z4_types::Failure::new(ErrorKind::Unavailable, reason::DEADLINE_EXCEEDED, "no host has answered").into(),
             }),
         }
     }

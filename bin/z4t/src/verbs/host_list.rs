@@ -2,7 +2,7 @@
 //! silent.
 
 use serde_json::json;
-use z4_client::{Error, HostReport, Kind, Member};
+use z4_client::{Error, ErrorKind, HostReport, Member};
 
 use crate::failure::Failure;
 use crate::output::{self, Column, Table, Text};
@@ -76,7 +76,7 @@ pub(super) async fn run(z4: &Session) -> Result<(), Failure> {
 /// is older.
 async fn reports(z4: &Session) -> Result<Vec<HostReport>, Error> {
     match z4.client.host_reports().await {
-        Err(error) if matches!(error.kind(), Kind::Denied | Kind::Unsupported) => Ok(Vec::new()),
+        Err(error) if matches!(error.kind(), ErrorKind::Denied | ErrorKind::Unsupported) => Ok(Vec::new()),
         answer => answer,
     }
 }

@@ -6,7 +6,7 @@
 use std::io::Read;
 
 use serde_json::json;
-use z4_client::Kind;
+use z4_client::ErrorKind;
 use z4_proto::etcd::compare::{CompareTarget, TargetUnion};
 use z4_proto::etcd::request_op::Request;
 use z4_proto::etcd::response_op::Response;
@@ -78,7 +78,7 @@ pub(super) async fn delete(z4: &Session, key: String) -> Result<(), Failure> {
 /// Returns the pair that was deleted. None if an earlier attempt has deleted it, and it was too large to be remembered.
 fn deleted(key: &str, answer: Result<TxnResponse, z4_client::Error>) -> Result<Option<KeyValue>, Failure> {
     match answer {
-        Err(error) if error.kind() == Kind::AlreadyExists => Ok(None),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(None),
         answer => pair_in(answer?).map(Some).ok_or_else(|| missing(key)),
     }
 }
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn a_delete_that_was_done_succeeds_although_its_answer_is_lost() {
         let failed = |kind| Err(z4_types::Failure::new(kind, "ANY", "any").into());
-        assert!(matches!(deleted("a", failed(Kind::AlreadyExists)), Ok(None)));
-        assert!(deleted("a", failed(Kind::OutcomeUnknown)).is_err());
+        assert!(matches!(deleted("a", failed(ErrorKind::AlreadyExists)), Ok(None)));
+        assert!(deleted("a", failed(ErrorKind::OutcomeUnknown)).is_err());
         assert!(matches!(deleted("a", Ok(TxnResponse::default())), Err(Failure::NotFound(_))));
     }
 }

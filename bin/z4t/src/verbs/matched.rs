@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use serde_json::json;
-use z4_client::{Error, Kind, Matched, Selection, TaskId};
+use z4_client::{Error, ErrorKind, Matched, Selection, TaskId};
 use z4_types::limits::BATCH_TASKS_MAX;
 
 use super::removal::{describe_followers, followers};
@@ -92,7 +92,8 @@ impl Chosen {
                 for key in keys {
                     match z4.client.get_by_key(queue, key).await {
                         Err(error)
-                            if !must_exist && [Kind::NotFound, Kind::Denied].contains(&error.kind()) => {}
+                            if !must_exist
+                                && [ErrorKind::NotFound, ErrorKind::Denied].contains(&error.kind()) => {}
                         task => found.push(task?.id.to_string()),
                     }
                 }

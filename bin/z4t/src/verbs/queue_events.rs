@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use serde::Serialize;
-use z4_client::{Client, Error, Event, EventType, EventsFrom, Kind, WatchEvents};
+use z4_client::{Client, Error, ErrorKind, Event, EventType, EventsFrom, WatchEvents};
 use z4_types::reason;
 
 use super::pattern;
@@ -134,7 +134,7 @@ pub(super) async fn with_events(
         match client.list_events(&WatchEvents::new(&queue), 1).await {
             Ok(_) => requests.push(WatchEvents { queue, ..request.clone() }),
             Err(error) if error.reason() == reason::EVENTS_OFF => without_events.push(queue),
-            Err(error) if matches!(error.kind(), Kind::NotFound | Kind::Denied) => {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
                 output::note(format_args!("{queue} is left out: {error}"));
             }
             Err(error) => return Err(error),

@@ -1,6 +1,6 @@
 //! `queue set QUEUE`: changes settings, and shows all that are set now.
 
-use z4_client::{Kind, QueueConfig, QueueSettings};
+use z4_client::{ErrorKind, QueueConfig, QueueSettings};
 use z4_proto::v1::{Labels, Retention};
 use z4_types::queue_settings::HIDDEN;
 
@@ -54,7 +54,7 @@ async fn add_present_labels(
     given: &mut Labels,
 ) -> Result<Option<String>, Failure> {
     let config = match z4.client.queue_config(queue).await {
-        Err(error) if error.kind() == Kind::NotFound => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         config => config?,
     };
     let present = config.settings.and_then(|settings| settings.labels).unwrap_or_default();
@@ -84,8 +84,8 @@ async fn losses(
     }
 
     let old = match z4.client.queue_config(queue).await {
-        Err(error) if error.kind() == Kind::NotFound => return Ok(Vec::new()),
-        Err(error) if error.kind() == Kind::Denied => {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == ErrorKind::Denied => {
             return Ok(vec!["all that is beyond the new limits".to_owned()]);
         }
         config => config?.effective.unwrap_or_default(),

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 use z4_client::{Client, Error, PurgeState, TaskId};
-use z4_proto::removals::Followers;
+use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{Follower, PlanRemovalRequest};
 
 use super::queue_purge::ALL_STATES;
@@ -205,8 +205,8 @@ impl Plan {
 pub(super) async fn followers(
     client: &Client,
     ids: impl IntoIterator<Item = String>,
-) -> Result<Followers, Error> {
-    let mut followers = Followers::of(ids);
+) -> Result<DependentGraph, Error> {
+    let mut followers = DependentGraph::of(ids);
     while let Some(request) = followers.next_request() {
         followers.add(client.list_followers(request).await?);
     }

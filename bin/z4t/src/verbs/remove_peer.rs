@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::{Error, Kind};
+use z4_client::{Error, ErrorKind};
 
 use crate::args::HostRemove;
 use crate::ask::{Consent, Preview, some_of};
@@ -136,6 +136,6 @@ pub(super) async fn wait_until_empty(
     Ok(())
 }
 
-fn may_pass(kind: Kind) -> bool {
-    matches!(kind, Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown)
+fn may_pass(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::Unavailable | ErrorKind::Overloaded | ErrorKind::OutcomeUnknown)
 }

@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::json;
-use z4_backup::{Backup, Contents, EtcdSnapshot, Key, pieces};
+use z4_backup::{Backup, BackupContents, EncryptionKey, EtcdSnapshot, pieces};
 use z4_proto::v1::{BeginRestoreRequest, PlanRestoreRequest, ReleaseRestoreRequest};
 use z4_registry::Registry;
-use z4_types::{Kind, Millis};
+use z4_types::{ErrorKind, Millis};
 
 use super::backup;
 use super::queue_list::Queues;
@@ -32,7 +32,7 @@ use upload::Upload;
 struct Source {
     backup: Backup,
     registry: Registry,
-    key: Option<Key>,
+    key: Option<EncryptionKey>,
 }
 
 /// The cluster that is filled.
@@ -167,7 +167,7 @@ impl Target {
         let plan = match z4.patient_client()?.plan_restore(PlanRestoreRequest { find_data }).await {
             Ok(plan) => plan,
             // It takes no admin to bring back a queue.
-            Err(error) if error.kind() == Kind::Denied && !find_data => {
+            Err(error) if error.kind() == ErrorKind::Denied && !find_data => {
                 return Ok(Self {
                     registry: Registry::unknown(),
                     founded_at: Millis(0),
@@ -186,7 +186,7 @@ impl Source {
     /// Adds what comes to the preview. Refuses if that is nothing, unless the operator `accepts_empty`.
     fn announce(
         &self,
-        contents: &Contents,
+        contents: &BackupContents,
         accepts_empty: bool,
         preview: &mut Preview,
     ) -> Result<(), Failure> {
@@ -206,7 +206,7 @@ impl Source {
     }
 
     /// Checks that the queues have arrived, and prints the result.
-    async fn report(&self, z4: &Session, contents: &Contents) -> Result<(), Failure> {
+    async fn report(&self, z4: &Session, contents: &BackupContents) -> Result<(), Failure> {
         if !contents.queues.is_empty() {
             // The list leaves out shards that are in an election, so we ask again for what it lacks.
             let listed = tasks_by_queue(&Queues::all(z4).await.unwrap_or_default());
@@ -228,7 +228,7 @@ impl Source {
     }
 }
 
-/// Counts as [`Contents::queues`] does.
+/// Counts as [`BackupContents::queues`] does.
 fn tasks_by_queue(queues: &Queues) -> BTreeMap<String, u64> {
     let counted = queues.list.iter().map(|queue| {
         let stats = queue.stats.unwrap_or_default();
@@ -238,7 +238,7 @@ fn tasks_by_queue(queues: &Queues) -> BTreeMap<String, u64> {
     counted.collect()
 }
 
-fn described(contents: &Contents) -> String {
+fn described(contents: &BackupContents) -> String {
     let mut parts = Vec::new();
     parts.extend((!contents.queues.is_empty()).then(|| described_queues(&contents.queues)));
     parts.extend((contents.keys > 0).then(|| things(contents.keys, "key")));

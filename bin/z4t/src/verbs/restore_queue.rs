@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use z4_backup::{Backup, SavedQueue};
-use z4_client::{Client, Kind};
+use z4_client::{Client, ErrorKind};
 use z4_proto::v1::ImportSetupRequest;
-use z4_types::shell::Command;
+use z4_types::shell::ShellCommand;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::backup::meter;
@@ -58,12 +58,12 @@ pub(super) async fn run(
     // The audit trail would show a needless attempt as a failure.
     if client.get_queue(queue).await.is_err()
         && let Err(error) = client.create_queue(queue, Default::default()).await
-        && error.kind() != Kind::AlreadyExists
+        && error.kind() != ErrorKind::AlreadyExists
     {
         return Err(error.into());
     }
     client.pause_queue(queue, "restored from a backup", &super::author(None)).await?;
-    let resume = Command::z4t("queue resume").value(queue).text();
+    let resume = ShellCommand::z4t("queue resume").value(queue).text();
     output::talk(format_args!("{queue} is paused; when you are ready: {resume}"));
 
     // The settings are first, because they decide whether finished tasks are kept.

@@ -7,7 +7,7 @@
 //!   wins.
 
 use serde_json::json;
-use z4_client::{Kind, Placement, ShardPlacement};
+use z4_client::{ErrorKind, Placement, ShardPlacement};
 
 use crate::args::{PlacementFlags, Rule, Voters, Wait};
 use crate::ask::{Consent, Preview, some_of};
@@ -102,7 +102,7 @@ pub(super) async fn delete(z4: &Session, shard: &str, consent: Consent, wait: Wa
     z4.client.delete_shard(&shard.id.to_string()).await?;
     if has_tasks && !wait.no_wait {
         match settle(z4, &shard).await {
-            Err(error) if error.kind() == Kind::NotFound => {}
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
             Ok(_) => return Err(Failure::Failed(format!("shard {name} is still there; try again"))),
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use z4_client::Verified;
 use z4_proto::v1::{Loss, SalvageRequest, SalvageResponse};
-use z4_types::shell::Command;
+use z4_types::shell::ShellCommand;
 
 use super::shard_verify::{job_id, read_disks};
 use crate::ask::{Consent, Preview, some_of};
@@ -37,7 +37,7 @@ pub(super) async fn run(z4: &Session, shard: &str, consent: Consent) -> Result<(
 
     output::talk(format_args!("shard {} is salvaged, and its copies agree", shard.name));
     for queue in plan.lost_tasks.keys() {
-        let restore = Command::z4t("restore FROM").option("queue", queue).text();
+        let restore = ShellCommand::z4t("restore FROM").option("queue", queue).text();
         output::talk(format_args!("to bring the tasks back from a backup: {restore}"));
     }
     Ok(())

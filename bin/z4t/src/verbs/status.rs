@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use z4_client::{Client, Error, Info, Kind, Member, ScheduleStatus, ShardPlacement};
+use z4_client::{Client, Error, ErrorKind, Info, Member, ScheduleStatus, ShardPlacement};
 use z4_proto::{failures_tolerated, impairment};
-use z4_types::shell::Command;
+use z4_types::shell::ShellCommand;
 
 use super::attention::{self, Concerns};
 use super::queue_list::Queues;
@@ -127,7 +127,7 @@ async fn ask_hosts(z4: &Session) -> Result<View, Error> {
 }
 
 fn is_denied(error: &Error) -> bool {
-    error.kind() == Kind::Denied
+    error.kind() == ErrorKind::Denied
 }
 
 async fn report(z4: &Session, View { cluster, mut warnings, .. }: View) -> Result<(), Failure> {
@@ -321,7 +321,7 @@ fn standby_lag_ms(hosts: &[Member]) -> Option<u64> {
 
 fn lag_text(lag_ms: Option<u64>) -> String {
     let Some(lag_ms) = lag_ms else { return "no complete copy is known".into() };
-    format!("at most {} behind", z4_types::Duration::from_secs(lag_ms.div_ceil(1_000)).text())
+    format!("at most {} behind", z4_types::DurationMs::from_secs(lag_ms.div_ceil(1_000)).text())
 }
 
 /// Returns a warning if some queues could not be counted. Without it, "0 tasks" would look like lost data.
@@ -335,7 +335,7 @@ fn incomplete(queues: &Queues) -> Option<String> {
 fn of_schedule(schedule: &ScheduleStatus) -> Option<Problem> {
     let ScheduleStatus { queue, name, pause, .. } = schedule;
     let trouble = Text::warn(format!("schedule {name} is paused"));
-    let resume = Command::z4t("schedule resume").value(queue).value(name);
+    let resume = ShellCommand::z4t("schedule resume").value(queue).value(name);
     pause.as_ref().map(|_| Problem::new(queue, trouble, resume.text()))
 }
 
@@ -407,14 +407,14 @@ fn of_queues(queues: &Queues, concerns: &Concerns, clock: Clock) -> Vec<Problem>
         }
         if stats.dead > stats.moving {
             let trouble = Text::warn(format!("{} dead", things(stats.dead, "task")));
-            let list = Command::z4t("task list").value(name).option("state", "dead");
+            let list = ShellCommand::z4t("task list").value(name).option("state", "dead");
             problems.push(Problem::new(name, trouble, list.text()));
         }
         if let Some(pause) = &queue.pause {
             problems.push(Problem::new(
                 name,
                 Text::warn(paused(pause, clock)),
-                Command::z4t("queue resume").value(name).text(),
+                ShellCommand::z4t("queue resume").value(name).text(),
             ));
         }
     }

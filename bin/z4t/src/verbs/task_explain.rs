@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use z4_client::{Explanation, Obstacle};
-use z4_types::shell::Command;
+use z4_types::shell::ShellCommand;
 
 use crate::args::NamedTask;
 use crate::failure::Failure;
@@ -54,11 +54,13 @@ pub(super) async fn warn_of_impaired_hosts(z4: &Session) {
 /// Returns what to do so that the task can run, with the command for it.
 pub(super) fn fix(said: &Explanation) -> String {
     let command = match said.obstacle() {
-        Obstacle::Dead if said.remedy.contains("redrive") => Command::z4t("task redrive").value(&said.task),
-        Obstacle::NotDue if !said.task.is_empty() => Command::z4t("task run").value(&said.task),
-        Obstacle::NoConsumer if said.consumers == 0 => Command::z4t("consume").value(&said.queue),
+        Obstacle::Dead if said.remedy.contains("redrive") => {
+            ShellCommand::z4t("task redrive").value(&said.task)
+        }
+        Obstacle::NotDue if !said.task.is_empty() => ShellCommand::z4t("task run").value(&said.task),
+        Obstacle::NoConsumer if said.consumers == 0 => ShellCommand::z4t("consume").value(&said.queue),
         Obstacle::QueuePaused | Obstacle::QueueProbing if said.remedy.contains("resume") => {
-            Command::z4t("queue resume").value(&said.queue)
+            ShellCommand::z4t("queue resume").value(&said.queue)
         }
         _ => return said.remedy.clone(),
     };

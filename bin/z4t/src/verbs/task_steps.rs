@@ -1,7 +1,7 @@
 //! The steps around a task: `task predecessors`, and the lines about other tasks in `task get`.
 
 use serde_json::json;
-use z4_client::{Kind, Predecessor, StoredTask, TaskId, TaskState};
+use z4_client::{ErrorKind, Predecessor, StoredTask, TaskId, TaskState};
 use z4_proto::v1::ListFollowersRequest;
 
 use crate::failure::Failure;
@@ -52,7 +52,7 @@ pub(super) async fn before(z4: &Session, task: &StoredTask, is_stale: bool) -> V
                     text = Text::bad(format!("{id} (dead, in {})", other.queue))
                 }
                 Ok(other) => text = format!("{id} ({}, in {})", other.state.name(), other.queue).into(),
-                Err(error) if error.kind() == Kind::NotFound => text = format!("{id} (ended)").into(),
+                Err(error) if error.kind() == ErrorKind::NotFound => text = format!("{id} (ended)").into(),
                 // In an outage, one timeout is enough.
                 Err(error) => asks = !error.is_retryable(),
             }

@@ -10,7 +10,7 @@
 use std::io::{IsTerminal as _, stderr, stdout};
 
 use serde_json::json;
-use z4_client::{AccessChanged, Error, Kind, NewUser, Quota, Url, User};
+use z4_client::{AccessChanged, Error, ErrorKind, NewUser, Quota, Url, User};
 
 use super::user_certificate;
 use crate::access::{
@@ -173,7 +173,7 @@ async fn hand_out(
         "if `z4t user list` shows a new token of {user}, revoke it and make another with `z4t user token {user}`"
     );
     let changed = change.await.map_err(|error| match error.kind() {
-        Kind::OutcomeUnknown => Failure::NotServing(format!("{error}\n{lost}")),
+        ErrorKind::OutcomeUnknown => Failure::NotServing(format!("{error}\n{lost}")),
         _ => error.into(),
     })?;
     let token = Some(changed.token.clone()).filter(|token| !token.is_empty());

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use z4_client::{
-    Client, Error, FollowUp, Grant, Kind, Lease, NewBatch, NewTask, QueuePatch, Target, Task, Verdict, target,
+    Client, Error, ErrorKind, FollowUp, Grant, Lease, NewBatch, NewTask, QueuePatch, Target, Task, Verdict,
+    target,
 };
 use z4_testkit::until;
 use z4_types::{labels, reason};
@@ -35,7 +36,7 @@ impl Cluster {
         for missing in rights {
             let others = Vec::from_iter(rights.iter().copied().filter(|right| right != missing));
             let error = call(self.with_rights(&others).await).await.expect_err(missing);
-            assert_eq!(error.kind(), Kind::Denied, "without {missing}: {error}");
+            assert_eq!(error.kind(), ErrorKind::Denied, "without {missing}: {error}");
         }
         call(self.with_rights(rights).await).await.expect("these rights are enough")
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use z4_client::{
-    Batch, BatchState, FollowUp, KeyPolicy, Kind, Lease, NewBatch, NewTask, OnFailure, QueuePatch, Selection,
-    Success, Task, TaskId, TaskState, Verdict,
+    Batch, BatchState, ErrorKind, FollowUp, KeyPolicy, Lease, NewBatch, NewTask, OnFailure, QueuePatch,
+    Selection, Success, Task, TaskId, TaskState, Verdict,
 };
 use z4_testkit::until;
 use z4_types::{labels, reason};
@@ -208,7 +208,7 @@ async fn a_dead_letter_goes_there_and_back_and_a_loop_is_refused() {
     z4.client.create_queue(QUEUE, to("dead")).await.expect("a queue");
     for target in [QUEUE, "dead", "dead/*"] {
         let refused = z4.client.create_queue("dead", to(target)).await.expect_err("a loop or a pattern");
-        assert_eq!(refused.kind(), Kind::Invalid, "{refused}");
+        assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     }
 
     let id = z4.push(once("order").key("order-7", KeyPolicy::Fail).metadata("customer", "c7")).await;

@@ -44,7 +44,7 @@ async fn concurrent_creates_share_a_request_and_each_gets_its_own_answer() {
     let [new, old, taken, wrong] = ["a", "b", "c", "d"].map(|name| tokio::spawn(begin(&client, "q", name)));
     let batch = fake.batches.recv().await.expect("it does not wait for the first call for ever");
     assert_eq!((names(&batch.request), batch.request.request_id.as_str()), (vec!["a", "b", "c", "d"], ""));
-    let refusal = Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, "taken").with_task(TaskId(9));
+    let refusal = Failure::new(ErrorKind::AlreadyExists, reason::KEY_TAKEN, "taken").with_task(TaskId(9));
     let mistake = |field| Failure::invalid(field, reason::FIELD_INVALID, "too high");
     batch.answer(Ok(v1::BatchCreateTasksResponse {
         ids: vec![TaskId(1).to_string(), TaskId(2).to_string(), String::new(), String::new()],
@@ -74,8 +74,8 @@ async fn a_create_that_is_cancelled_is_not_sent_and_does_not_harm_the_others() {
 
 #[tokio::test]
 async fn p6_if_a_batch_fails_each_task_is_repeated_with_its_request_id() {
-    let quota = Failure::new(Kind::Overloaded, reason::QUOTA_EXCEEDED, "only room for one");
-    let lost = Failure::new(Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "the leader is gone");
+    let quota = Failure::new(ErrorKind::Overloaded, reason::QUOTA_EXCEEDED, "only room for one");
+    let lost = Failure::new(ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN, "the leader is gone");
     for failure in [quota.with_retry_after(Duration::from_secs(3_600)), lost] {
         let (mut fake, client, _first) = busy().await;
         let calls = ["1", "2"].map(|name| tokio::spawn(begin(&client, "q", name)));

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use z4_proto::reason;
 use z4_proto::v1::{self, pull_reply};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_DEFAULT};
-use z4_types::{Kind, Token};
+use z4_types::{ErrorKind, LeaseToken};
 use z4_worker::{Care, Delivery, LaneId, Lease, Stop};
 
 use super::leases::Leases;
@@ -130,7 +130,7 @@ impl Lane {
         self.outbox.push(Settlement::new(id, token, Verdict::Alone { lease: self.leases.duration, alone }));
     }
 
-    pub(super) fn report(&mut self, token: Token, progress: String) {
+    pub(super) fn report(&mut self, token: LeaseToken, progress: String) {
         self.leases.report(token, progress, &mut self.outbox);
     }
 
@@ -344,7 +344,7 @@ impl Lane {
         books.pool.delivered(self.id, deliveries, books.millis(now));
     }
 
-    fn revoked(&mut self, token: Token, stop: Stop, books: &mut Books) {
+    fn revoked(&mut self, token: LeaseToken, stop: Stop, books: &mut Books) {
         // If we do not hold the task any more, its settlement is on its way, and will get an answer of its own.
         if let Some(id) = self.leases.remove(token) {
             books.counts.lost += 1;
@@ -418,7 +418,7 @@ impl Lane {
         }
 
         match error.kind() {
-            Kind::OutcomeUnknown => self.outbox.lost(seq),
+            ErrorKind::OutcomeUnknown => self.outbox.lost(seq),
             _ => self.outbox.unsent(seq),
         }
 
@@ -439,12 +439,12 @@ impl Lane {
         let (endpoints, about, now) = (self.client.endpoints(), RouteKey::Queue(&self.queue), Instant::now());
         let error = error.map(|error| self.round.failed(endpoints, &link.address, error));
         if let Some(error) = &error
-            && (error.is_refusal() || matches!(error.kind(), Kind::Invalid | Kind::Unsupported))
+            && (error.is_refusal() || matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Unsupported))
         {
             if self.leaving {
                 // Even if the server refuses this consumer for good, the running handlers can finish.
                 self.paused_until = now + AWAY_MAX;
-            } else if self.found && error.kind() == Kind::Denied {
+            } else if self.found && error.kind() == ErrorKind::Denied {
                 tracing::warn!(queue = &*self.queue, %error, "a queue that matches the pattern is left out");
                 (self.paused_until, self.connection) = (now + DENIED_PAUSE, Connection::Open);
             } else {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use z4_types::{TaskId, Token};
+use z4_types::{LeaseToken, TaskId};
 
 use super::outbox::Outbox;
 use crate::{Settlement, Task, Verdict};
@@ -25,11 +25,11 @@ struct Held {
 pub(super) struct Leases {
     /// How long a lease lasts. The server tells it when the stream is opened.
     pub(super) duration: Duration,
-    held: BTreeMap<Token, Held>,
+    held: BTreeMap<LeaseToken, Held>,
     /// How many payload bytes the tasks in `held` have.
     bytes: i64,
     /// When to extend each lease. Invariant: the set has each task in `held` once, and no others.
-    extensions: BTreeSet<(Instant, Token)>,
+    extensions: BTreeSet<(Instant, LeaseToken)>,
 }
 
 impl Leases {
@@ -45,7 +45,7 @@ impl Leases {
         self.bytes
     }
 
-    pub(super) fn tokens(&self) -> impl Iterator<Item = Token> {
+    pub(super) fn tokens(&self) -> impl Iterator<Item = LeaseToken> {
         self.held.keys().copied()
     }
 
@@ -66,7 +66,7 @@ impl Leases {
     }
 
     /// Forgets a lease, and returns its task if we have held it.
-    pub(super) fn remove(&mut self, token: Token) -> Option<TaskId> {
+    pub(super) fn remove(&mut self, token: LeaseToken) -> Option<TaskId> {
         let held = self.held.remove(&token)?;
         self.bytes -= held.bytes;
         self.extensions.remove(&(held.extend_at, token));
@@ -94,7 +94,7 @@ impl Leases {
     }
 
     /// Sends progress now, or when the extension that is on its way is answered.
-    pub(super) fn report(&mut self, token: Token, progress: String, outbox: &mut Outbox) {
+    pub(super) fn report(&mut self, token: LeaseToken, progress: String, outbox: &mut Outbox) {
         if let Some(held) = self.held.get_mut(&token) {
             held.progress = Some(progress);
             held.extend(token, self.duration, outbox);
@@ -102,7 +102,7 @@ impl Leases {
     }
 
     /// Notes that an extension was answered, or need not be waited for, and sends the progress that has come since.
-    pub(super) fn extended(&mut self, token: Token, outbox: &mut Outbox) {
+    pub(super) fn extended(&mut self, token: LeaseToken, outbox: &mut Outbox) {
         let Some(held) = self.held.get_mut(&token) else { return };
         held.extending = false;
         if held.progress.is_some() {
@@ -113,7 +113,7 @@ impl Leases {
 
 impl Held {
     /// If the server does not answer, only one extension waits for each lease.
-    fn extend(&mut self, token: Token, lease: Duration, outbox: &mut Outbox) {
+    fn extend(&mut self, token: LeaseToken, lease: Duration, outbox: &mut Outbox) {
         if !std::mem::replace(&mut self.extending, true) {
             let verdict = match self.progress.take() {
                 Some(progress) => Verdict::ExtendWith { lease, progress },
@@ -141,15 +141,15 @@ mod tests {
             leases.add(&Task::from_pb(task, &"q".into()).expect("a task"), 0, now);
         }
         for token in 1..100 {
-            leases.remove(Token(token));
+            leases.remove(LeaseToken(token));
         }
         // The server never answers.
         for round in 1..10 {
             leases.extend_due(now + leases.duration * round, &mut outbox);
-            leases.report(Token(0), round.to_string(), &mut outbox);
+            leases.report(LeaseToken(0), round.to_string(), &mut outbox);
         }
         assert_eq!((leases.extensions.len(), outbox.waiting()), (1, 1));
-        leases.extended(Token(0), &mut outbox);
+        leases.extended(LeaseToken(0), &mut outbox);
         let (_, words) = outbox.next(1, 1, now).expect("a frame");
         assert!(
             matches!(&words[1].verdict, Some(v1::settlement::Verdict::Extend(last)) if last.progress == "9")

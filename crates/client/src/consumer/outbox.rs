@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use z4_proto::v1;
 use z4_types::limits::SETTLE_BATCH_MAX;
-use z4_types::{Kind, Token, reason};
+use z4_types::{ErrorKind, LeaseToken, reason};
 
 use crate::consumer::Counts;
 use crate::consumer::outcome::follow_ups_refused;
@@ -48,7 +48,7 @@ impl Word {
                 // After an ack, the task is gone. If it still exists, the ack was not done, because the lease had
                 // ended before.
                 Verdict::Ack | Verdict::AckWith { .. } | Verdict::AckThen { .. } => {
-                    error.kind() == Kind::NotFound
+                    error.kind() == ErrorKind::NotFound
                 }
                 // These settlements end the lease and keep the task. Another consumer may have finished it since.
                 Verdict::Nack { .. }
@@ -62,7 +62,7 @@ impl Word {
 
 /// Returns whether the error means that the lease has ended, or even that the task is gone.
 fn is_over(error: &Error) -> bool {
-    matches!(error.kind(), Kind::Conflict | Kind::NotFound)
+    matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound)
 }
 
 /// The server's final answer to a settlement.
@@ -121,7 +121,7 @@ impl Outbox {
     }
 
     /// Returns the leases that end with settlements which were not answered. They may still be valid.
-    pub(super) fn ending_tokens(&self) -> impl Iterator<Item = Token> {
+    pub(super) fn ending_tokens(&self) -> impl Iterator<Item = LeaseToken> {
         let in_flight = self.in_flight.values().flat_map(|frame| &frame.words);
         let ending = self.waiting.iter().chain(in_flight).filter(|word| word.ends() > 0);
         ending.map(|word| word.settlement.token)
@@ -217,7 +217,7 @@ impl Outbox {
             if let Some(error) = &failure {
                 let Settlement { id, token, verdict, .. } = &mut word.settlement;
                 if error.is_retryable() {
-                    word.in_doubt |= error.kind() == Kind::OutcomeUnknown;
+                    word.in_doubt |= error.kind() == ErrorKind::OutcomeUnknown;
                     again.push(word);
                     continue;
                 }
@@ -226,8 +226,11 @@ impl Outbox {
                     self.follow_up_refusal = Some(error.to_string());
                 }
                 if is_over(error) {
-                    over =
-                        Some(if error.kind() == Kind::NotFound { Stop::Cancelled } else { Stop::LeaseLost });
+                    over = Some(if error.kind() == ErrorKind::NotFound {
+                        Stop::Cancelled
+                    } else {
+                        Stop::LeaseLost
+                    });
                 } else if let Some(simpler) = fallback(verdict, error) {
                     if let (Verdict::AckThen { .. }, Verdict::Nack { reason, .. }) = (&*verdict, &simpler) {
                         self.follow_up_refusal = Some(reason.clone());
@@ -276,9 +279,9 @@ mod tests {
 
     /// Sends `verdict` twice, as after a lost answer, and lets the server refuse the second one with an error of
     /// this kind. Returns the consumer's counts.
-    fn counted(verdict: Verdict, first: First, kind: Kind) -> Counts {
+    fn counted(verdict: Verdict, first: First, kind: ErrorKind) -> Counts {
         let mut outbox = Outbox::default();
-        outbox.push(Settlement::new(TaskId(1), Token(1), verdict));
+        outbox.push(Settlement::new(TaskId(1), LeaseToken(1), verdict));
         let now = Instant::now();
         outbox.next(1, 1, now).expect("the first time");
         outbox.all_back(first == First::Lost);
@@ -299,13 +302,13 @@ mod tests {
         let failed = Counts { failed: 1, ..Counts::default() };
         let released = Counts { released: 1, ..Counts::default() };
 
-        assert_eq!(counted(Verdict::Ack, First::Lost, Kind::NotFound), acked);
+        assert_eq!(counted(Verdict::Ack, First::Lost, ErrorKind::NotFound), acked);
         assert_eq!(
-            counted(Verdict::Ack, First::Lost, Kind::Conflict),
+            counted(Verdict::Ack, First::Lost, ErrorKind::Conflict),
             lost,
             "the task still exists, so it was not acked"
         );
-        for kind in [Kind::NotFound, Kind::Conflict] {
+        for kind in [ErrorKind::NotFound, ErrorKind::Conflict] {
             assert_eq!(counted(nack(), First::Lost, kind), failed);
             assert_eq!(counted(release(), First::Lost, kind), released);
             for verdict in [Verdict::Ack, nack(), release()] {
@@ -319,7 +322,7 @@ mod tests {
         let mut outbox = Outbox::default();
         let verdict = Verdict::AckWith { result: vec![0; 64 << 10].into() };
         for number in 0..1_000 {
-            outbox.push(Settlement::new(TaskId(1), Token(number), verdict.clone()));
+            outbox.push(Settlement::new(TaskId(1), LeaseToken(number), verdict.clone()));
         }
         assert_eq!(outbox.next(1, 1, Instant::now()).expect("a frame").1.len(), 16);
     }
@@ -330,7 +333,7 @@ mod tests {
         let follow_ups = vec![crate::FollowUp::new("next", crate::NewTask::new(vec![0; 64 << 10])); 4];
         let verdict = Verdict::AckThen { result: "".into(), follow_ups };
         for number in 0..100 {
-            outbox.push(Settlement::new(TaskId(1), Token(number), verdict.clone()));
+            outbox.push(Settlement::new(TaskId(1), LeaseToken(number), verdict.clone()));
         }
         let (_, frame) = outbox.next(1, 1, Instant::now()).expect("a frame");
         assert_eq!(frame.len(), 4);
@@ -340,7 +343,8 @@ mod tests {
     #[test]
     fn stack_traces_and_logs_count_towards_the_size_of_a_frame() {
         let mut outbox = Outbox::default();
-        let mut failure = Settlement::new(TaskId(1), Token(1), Verdict::NackDead { reason: String::new() });
+        let mut failure =
+            Settlement::new(TaskId(1), LeaseToken(1), Verdict::NackDead { reason: String::new() });
         failure.details.stack_trace = "x".repeat(8 << 10);
         failure.details.log = "x".repeat(4 << 10);
         for _ in 0..1_000 {
@@ -353,8 +357,8 @@ mod tests {
     fn a_verdict_that_is_refused_for_its_values_is_sent_again_without_them() {
         let (mut outbox, mut counts) = (Outbox::default(), Counts::default());
         let verdict = Verdict::Nack { delay: Some(Duration::MAX), slow_group: None, reason: "no".into() };
-        outbox.push(Settlement::new(TaskId(1), Token(1), verdict));
-        let invalid = |_| Some(Error::new(Kind::Invalid, reason::FIELD_INVALID, "x"));
+        outbox.push(Settlement::new(TaskId(1), LeaseToken(1), verdict));
+        let invalid = |_| Some(Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, "x"));
         let (seq, _) = outbox.next(1, 1, Instant::now()).expect("the first time");
         assert_eq!(outbox.answered(seq, invalid, &mut counts), []);
         let (seq, _) = outbox.next(1, 1, Instant::now()).expect("the second time");

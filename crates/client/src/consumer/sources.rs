@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_proto::{convert, reason};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_worker::Share;
 
@@ -43,8 +43,9 @@ impl Sources {
 
     pub(super) fn check(&self) -> Result<(), Error> {
         for (index, (source, _)) in self.0.iter().enumerate() {
-            let invalid =
-                |what| Error::new(Kind::Invalid, reason::FIELD_INVALID, format!("queue: `{source}` {what}"));
+            let invalid = |what| {
+                Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, format!("queue: `{source}` {what}"))
+            };
             let name = source.strip_suffix("/*").unwrap_or(source);
             if source != "*" && name.contains('*') {
                 return Err(invalid(

@@ -126,7 +126,7 @@ async fn a_broken_stream_is_opened_again_and_unanswered_acks_are_sent_again() {
             pull_request::Message::Settle(settle) => {
                 seen = acks(&settle.settlements);
                 // The first attempt was successful, so the lease is over now. This does not count as a loss.
-                let failure = z4_types::Failure::new(Kind::NotFound, reason::TASK_NOT_FOUND, "gone");
+                let failure = z4_types::Failure::new(ErrorKind::NotFound, reason::TASK_NOT_FOUND, "gone");
                 let errors = vec![failure.to_item(0)];
                 let settled = pull_reply::Settled { seq: settle.seq, errors, failure: None };
                 send(&session, pull_reply::Message::Settled(settled)).await;
@@ -156,7 +156,7 @@ async fn next_settlements(session: &mut Pull) -> (u64, Vec<v1::Settlement>) {
 }
 
 /// Refuses the settlement at `index`, and confirms the others.
-async fn refuse(session: &Pull, seq: u64, index: usize, kind: Kind, reason: &'static str) {
+async fn refuse(session: &Pull, seq: u64, index: usize, kind: ErrorKind, reason: &'static str) {
     let errors = vec![z4_types::Failure::new(kind, reason, "refused").to_item(index)];
     send(session, pull_reply::Message::Settled(pull_reply::Settled { seq, errors, failure: None })).await;
 }
@@ -182,7 +182,7 @@ async fn an_unanswered_ack_counts_as_lost_if_the_task_still_exists() {
     let (seq, words) = next_settlements(&mut session).await;
     assert_eq!(acks(&words), [1]);
     // The task still exists under another lease. So the first ack was not done, or the task would be gone.
-    refuse(&session, seq, 0, Kind::Conflict, reason::LEASE_LOST).await;
+    refuse(&session, seq, 0, ErrorKind::Conflict, reason::LEASE_LOST).await;
     let counts = drained(consumer, session).await;
     assert_eq!((counts.acked, counts.lost), (0, 1));
 }
@@ -214,7 +214,7 @@ async fn an_ack_that_could_not_be_sent_was_certainly_not_done() {
     let mut session = second.pull().await;
     let (seq, words) = next_settlements(&mut session).await;
     assert_eq!(acks(&words), [1]);
-    refuse(&session, seq, 0, Kind::NotFound, reason::TASK_NOT_FOUND).await;
+    refuse(&session, seq, 0, ErrorKind::NotFound, reason::TASK_NOT_FOUND).await;
     let counts = drained(consumer, session).await;
     assert_eq!((counts.acked, counts.lost), (0, 1));
 }
@@ -289,7 +289,7 @@ async fn p10_without_a_stream_only_one_extension_of_each_lease_is_queued() {
     deliver(&session, 1..=3).await;
     // Settlements that are on their way and those that wait both come back to the outbox.
     next_settlements(&mut session).await;
-    let failure = z4_types::Failure::new(Kind::Overloaded, reason::OVERLOADED, "full");
+    let failure = z4_types::Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "full");
     session.fail(failure.with_retry_after(lease * 5).to_status()).await;
 
     let mut session = fake.pull().await;
@@ -436,7 +436,7 @@ async fn a_refused_consumer_ends_with_the_reason() {
     let refusal = z4_types::Failure::invalid("open.lease_duration", reason::FIELD_INVALID, "too long");
     fake.pull().await.fail(refusal.to_status()).await;
     let error = consumer.wait().await.expect_err("refused");
-    assert_eq!((error.kind(), error.field()), (Kind::Invalid, Some("open.lease_duration")));
+    assert_eq!((error.kind(), error.field()), (ErrorKind::Invalid, Some("open.lease_duration")));
 }
 
 #[tokio::test]
@@ -497,7 +497,7 @@ async fn a_consumer_leaves_a_forwarded_stream_for_the_leader_before_it_asks_for_
     confirm(&session, seq).await;
     // The shard moves back. The stream ends with an error that names the new leader, and the consumer goes there
     // at once.
-    let refusal = z4_types::Failure::new(Kind::Unavailable, reason::NOT_LEADER, "moved")
+    let refusal = z4_types::Failure::new(ErrorKind::Unavailable, reason::NOT_LEADER, "moved")
         .with_leader("a", follower.address.as_str())
         .with_retry_after(Duration::from_secs(3_600));
     session.fail(refusal.to_status()).await;

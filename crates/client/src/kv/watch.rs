@@ -14,7 +14,7 @@ use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::etcd::watch_request::RequestUnion;
 use z4_proto::etcd::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
 use z4_proto::reason;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::translated;
 use crate::backoff::Backoff;
@@ -119,14 +119,14 @@ fn take(next: &mut i64, response: WatchResponse) -> Result<Vec<Event>, Error> {
     if response.compact_revision > 0 {
         let oldest = response.compact_revision;
         let what = format!("revision {next} is not kept any more; watch from revision {oldest} or later");
-        return Err(Error::new(Kind::Conflict, reason::REVISION_COMPACTED, what));
+        return Err(Error::new(ErrorKind::Conflict, reason::REVISION_COMPACTED, what));
     }
     if response.canceled && response.cancel_reason.contains("permission denied") {
         let what = "you have no role that allows `read` on all these keys; an admin can grant one with `z4t user grant`";
-        return Err(Error::new(Kind::Denied, reason::PERMISSION_DENIED, what));
+        return Err(Error::new(ErrorKind::Denied, reason::PERMISSION_DENIED, what));
     }
     if response.canceled {
-        return Err(Error::new(Kind::Invalid, reason::FIELD_INVALID, response.cancel_reason));
+        return Err(Error::new(ErrorKind::Invalid, reason::FIELD_INVALID, response.cancel_reason));
     }
     // The header has the store's newest revision. While old changes are still to come, we must not skip to it.
     match response.events.last().and_then(|event| event.kv.as_ref()) {

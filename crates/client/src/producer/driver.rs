@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep_until};
 use z4_proto::{reason, v1};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::frame::{Frame, Job, Waiters};
 use super::weight::weight;
@@ -101,7 +101,7 @@ impl Driver {
                 reply = receive(&mut self.link), if self.link.is_some() => match reply {
                     Ok(Some(reply)) => self.replied(reply),
                     Ok(None) => self.link_failed(Error::new(
-                        Kind::OutcomeUnknown,
+                        ErrorKind::OutcomeUnknown,
                         reason::OUTCOME_UNKNOWN,
                         "the server ended the stream before it answered",
                     )),
@@ -164,14 +164,14 @@ impl Driver {
         let why = last.or(self.trouble.as_ref()).map(|e| format!("; last failure: {e}")).unwrap_or_default();
         if in_doubt {
             let what = format!("no answer within {time:?}; the push may have been done{why}");
-            return Error::new(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what);
+            return Error::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what);
         }
         let kind = match last.or(self.trouble.as_ref()) {
             Some(error) if error.is_refusal() || error.reason() == reason::QUOTA_EXCEEDED => {
                 return error.clone();
             }
-            Some(error) if error.kind() == Kind::Overloaded => Kind::Overloaded,
-            _ => Kind::Unavailable,
+            Some(error) if error.kind() == ErrorKind::Overloaded => ErrorKind::Overloaded,
+            _ => ErrorKind::Unavailable,
         };
         Error::new(kind, reason::DEADLINE_EXCEEDED, format!("not accepted within {time:?}{why}"))
     }
@@ -297,7 +297,7 @@ impl Driver {
             return frame.fail(&error);
         }
         tracing::debug!(%error, seq = frame.seq, "push will be retried");
-        frame.in_doubt |= error.kind() == Kind::OutcomeUnknown;
+        frame.in_doubt |= error.kind() == ErrorKind::OutcomeUnknown;
         frame.last = Some(error.clone());
         self.again.push_back(frame);
         self.trouble = Some(error.clone());
@@ -321,7 +321,7 @@ impl Driver {
         }
 
         self.pause(&error);
-        if error.blames_host() && error.kind() == Kind::Unavailable {
+        if error.blames_host() && error.kind() == ErrorKind::Unavailable {
             self.link_failed(error);
         }
     }

@@ -45,7 +45,7 @@ async fn p6_a_push_without_an_answer_is_sent_again_under_the_same_request_id() {
     let mut session = fake.push().await;
     let second = next(&mut session).await;
     assert_eq!(second.request_id, first.request_id, "over a reconnect");
-    session.reply(failed(&second, Failure::new(Kind::Unavailable, reason::NO_LEADER, "election"))).await;
+    session.reply(failed(&second, Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, "election"))).await;
 
     let third = next(&mut session).await;
     assert_eq!(third.request_id, first.request_id, "over a refusal");
@@ -63,7 +63,7 @@ async fn p10_an_overloaded_server_gets_no_requests_for_as_long_as_it_asks() {
     let first = next(&mut session).await;
     let asked = Duration::from_millis(150);
     let refused_at = Instant::now();
-    let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, "full").with_retry_after(asked);
+    let failure = Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "full").with_retry_after(asked);
     session.reply(failed(&first, failure)).await;
 
     let second = next(&mut session).await;
@@ -118,7 +118,7 @@ async fn an_invalid_task_does_not_affect_the_others() {
     let error = answers[1].as_ref().expect_err("too large");
     assert_eq!(
         (error.kind(), error.reason(), error.field()),
-        (Kind::Invalid, "PAYLOAD_TOO_LARGE", Some("tasks[1].payload"))
+        (ErrorKind::Invalid, "PAYLOAD_TOO_LARGE", Some("tasks[1].payload"))
     );
 }
 
@@ -130,7 +130,7 @@ async fn p9_a_push_to_a_dead_port_fails_within_its_deadline() {
     let producer = client.producer("q").timeout(Duration::from_secs(4)).build().expect("producer");
     let start = Instant::now();
     let error = producer.push(NewTask::new("x")).await.expect_err("nobody is there");
-    assert_eq!(error.kind(), Kind::Unavailable, "never sent: {error}");
+    assert_eq!(error.kind(), ErrorKind::Unavailable, "never sent: {error}");
     assert!(error.message().contains(&address), "{error}");
     z4_testkit::assert_latency("the push", start.elapsed(), Duration::from_secs(8));
 }
@@ -143,7 +143,7 @@ async fn a_push_without_an_answer_in_time_is_an_unknown_outcome() {
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
     let mut session = fake.push().await;
     next(&mut session).await;
-    assert_eq!(push.await.expect("no panic").expect_err("no answer").kind(), Kind::OutcomeUnknown);
+    assert_eq!(push.await.expect("no panic").expect_err("no answer").kind(), ErrorKind::OutcomeUnknown);
 }
 
 #[tokio::test]
@@ -164,7 +164,7 @@ async fn p10_a_task_that_is_larger_than_a_batch_is_refused_without_sending_it() 
     let producer = producer(&[&fake.address]);
     let large = || NewTask::new(vec![0; 17 << 20]);
     let error = producer.push(large()).await.expect_err("too large");
-    assert_eq!((error.kind(), error.field()), (Kind::Invalid, Some("payload")), "{error}");
+    assert_eq!((error.kind(), error.field()), (ErrorKind::Invalid, Some("payload")), "{error}");
 
     let batch = vec![NewTask::new("0"), large(), NewTask::new("2"), large()];
     let handle = producer.clone();
@@ -180,7 +180,7 @@ async fn p10_a_task_that_is_larger_than_a_batch_is_refused_without_sending_it() 
     }
     let answers = push.await.expect("no panic");
     let kinds: Vec<_> = answers.iter().map(|answer| answer.as_ref().err().map(Error::kind)).collect();
-    assert_eq!(kinds, [None, Some(Kind::Invalid), None, Some(Kind::Invalid)]);
+    assert_eq!(kinds, [None, Some(ErrorKind::Invalid), None, Some(ErrorKind::Invalid)]);
 
     let push = tokio::spawn(async move { producer.push(NewTask::new("x")).await });
     let request = next(&mut session).await;
@@ -199,14 +199,15 @@ async fn every_deadline_can_be_the_longest_possible_duration() {
         tokio::spawn(async move { producer.push(NewTask::new("x").delay(longest).ttl(longest)).await });
     let mut session = fake.push().await;
     let request = next(&mut session).await;
-    let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, "full").with_retry_after(Duration::ZERO);
+    let failure =
+        Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "full").with_retry_after(Duration::ZERO);
     session.reply(failed(&request, failure)).await;
     let request = next(&mut session).await;
     session.reply(done(&request)).await;
     assert_eq!(push.await.expect("no panic"), Ok(TaskId(1)));
 
     let lease = crate::Lease { wait: longest, ..crate::Lease::one("q") };
-    assert_eq!(client.lease(lease).await.expect_err("not faked").kind(), Kind::Unsupported);
+    assert_eq!(client.lease(lease).await.expect_err("not faked").kind(), ErrorKind::Unsupported);
 
     let consumer = client.consumer("q").drain_timeout(longest).run(|_| async { Ok(()) }).expect("consumer");
     let drained = tokio::spawn(consumer.drain());
@@ -216,7 +217,8 @@ async fn every_deadline_can_be_the_longest_possible_duration() {
 
 #[tokio::test]
 async fn no_server_can_make_a_client_wait_longer_than_a_day() {
-    let failure = Failure::new(Kind::Overloaded, reason::OVERLOADED, "full").with_retry_after(Duration::MAX);
+    let failure =
+        Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "full").with_retry_after(Duration::MAX);
     assert_eq!(Error::from(failure).retry_after(), Some(Duration::from_secs(24 * 3_600)));
 }
 
@@ -233,7 +235,7 @@ async fn p6_a_push_is_repeated_at_the_leader_at_once_with_its_request_id() {
     let one = next(&mut session).await;
     // The other push may have been sent in the same frame.
     let two = if one.tasks.len() == 1 { Some(next(&mut session).await) } else { None };
-    let refusal = Failure::new(Kind::Unavailable, reason::NOT_LEADER, "not me")
+    let refusal = Failure::new(ErrorKind::Unavailable, reason::NOT_LEADER, "not me")
         .with_leader("b", leader.address.as_str())
         // Without the name of the leader, the client would wait for an hour.
         .with_retry_after(Duration::from_secs(3_600));
@@ -311,7 +313,7 @@ async fn a_leader_that_the_client_cannot_reach_is_asked_through_another_host() {
 #[tokio::test]
 async fn p17_a_producer_leaves_a_host_that_has_lost_its_leader_without_waiting() {
     for (kind, reason) in
-        [(Kind::Unavailable, reason::NO_LEADER), (Kind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)]
+        [(ErrorKind::Unavailable, reason::NO_LEADER), (ErrorKind::OutcomeUnknown, reason::OUTCOME_UNKNOWN)]
     {
         let (mut cut_off, mut other) = (Fake::start().await, Fake::start().await);
         let producer = producer(&[&cut_off.address, &other.address]);

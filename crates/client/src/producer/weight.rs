@@ -43,14 +43,14 @@ pub(super) fn refusal(task: &v1::NewTask) -> Option<Error> {
 mod tests {
     use super::*;
     use crate::NewTask;
-    use z4_types::Kind;
+    use z4_types::ErrorKind;
 
     #[test]
     fn the_error_for_a_task_that_fits_in_no_frame_names_its_largest_field() {
         let check = |task: NewTask, field: Option<&str>| {
             let refused = refusal(&task.0);
             assert_eq!(refused.as_ref().and_then(Error::field), field, "{refused:?}");
-            assert!(refused.is_none_or(|error| error.kind() == Kind::Invalid));
+            assert!(refused.is_none_or(|error| error.kind() == ErrorKind::Invalid));
         };
         let empty = weight(&NewTask::new("").0);
         check(NewTask::new(vec![0; BATCH_BYTES_MAX - empty]), None);

@@ -50,19 +50,20 @@ fn settled(reports: impl Iterator<Item = (u64, LogReport)>) -> LogReports {
 fn check(voters: &[u64], script: &[&str], expected: &str) {
     let (id, own) = parse(voters, script[0]);
     let others = settled(script[1..].iter().map(|line| parse(voters, line)));
-    let evidence = Evidence::new(id, &own, &others);
+    let evidence = RecoveryEvidence::new(id, &own, &others);
 
-    let show = |at: Position| format!("{}:{}", at.term, at.index);
-    let found = evidence.rejoin().map_or("keep asking".into(), |Rejoin { abstain_through, least_log }| {
-        let verdict = match evidence.verdict(own.end < least_log) {
-            Verdict::Wait => "wait".into(),
-            Verdict::Recovered => "recovered".into(),
-            Verdict::RecoveredUpTo(best) => format!("recovered up to {}", show(best)),
-            Verdict::SettleFor(best) => format!("settle for {}", show(best)),
-            Verdict::LostAfter(best) => format!("lost after {}", show(best)),
-        };
-        format!("term {abstain_through}, require {}, {verdict}", show(least_log))
-    });
+    let show = |at: LogPosition| format!("{}:{}", at.term, at.index);
+    let found =
+        evidence.rejoin().map_or("keep asking".into(), |RejoinConditions { abstain_through, least_log }| {
+            let verdict = match evidence.verdict(own.end < least_log) {
+                RecoveryVerdict::Wait => "wait".into(),
+                RecoveryVerdict::Recovered => "recovered".into(),
+                RecoveryVerdict::RecoveredUpTo(best) => format!("recovered up to {}", show(best)),
+                RecoveryVerdict::SettleFor(best) => format!("settle for {}", show(best)),
+                RecoveryVerdict::LostAfter(best) => format!("lost after {}", show(best)),
+            };
+            format!("term {abstain_through}, require {}, {verdict}", show(least_log))
+        });
     assert_eq!(found, expected);
 }
 
@@ -180,7 +181,7 @@ fn nothing_is_given_up_until_no_log_has_grown_for_many_answers() {
                 others.add(from, report, std::mem::take(&mut has_own_grown));
             }
             assert_eq!(others.count(), 2);
-            Evidence::new(id, &own, &others).verdict(true) != Verdict::Wait
+            RecoveryEvidence::new(id, &own, &others).verdict(true) != RecoveryVerdict::Wait
         })
     };
 

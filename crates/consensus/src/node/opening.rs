@@ -2,10 +2,10 @@
 
 use z4_types::{PlantedBug, ShardId};
 
-use crate::{Error, Recovered};
+use crate::{Error, RecoveredState};
 
 /// Checks that what was found on disk fits together. Returns the hard state to start with.
-pub(super) fn check(id: ShardId, recovered: &Recovered) -> Result<raft::prelude::HardState, Error> {
+pub(super) fn check(id: ShardId, recovered: &RecoveredState) -> Result<raft::prelude::HardState, Error> {
     let (applied, applied_term) = recovered.applied;
     let (mut last, mut last_term) = recovered.applied;
     for entry in &recovered.entries {

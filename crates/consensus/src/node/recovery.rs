@@ -6,11 +6,11 @@
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{GetEntriesContext, ProgressState};
-use z4_types::{Entry, EntryKind, HardState, Index, Term};
+use z4_types::{EntryKind, HardState, Index, LogEntry, Term};
 
 use super::Node;
 use crate::log::{from_raft, to_raft};
-use crate::{Position, Takeover};
+use crate::{ForcedMembership, LogPosition};
 
 /// A takeover skips this many terms, so that its entries come after all that the lost replicas may have.
 const TAKEOVER_TERMS: u64 = 1_000;
@@ -18,13 +18,13 @@ const TAKEOVER_TERMS: u64 = 1_000;
 impl Node {
     /// Returns the last entry of the log.
     #[must_use]
-    pub fn end(&self) -> Position {
-        Position { term: Term(self.engine.raft.raft_log.last_term()), index: self.last() }
+    pub fn end(&self) -> LogPosition {
+        LogPosition { term: Term(self.engine.raft.raft_log.last_term()), index: self.last() }
     }
 
     /// Returns the entries after `at`, up to about `bytes_max`. None unless the log has `at`, and they can be read.
     #[must_use]
-    pub fn entries_after(&self, at: Position, bytes_max: u64) -> Option<Vec<Entry>> {
+    pub fn entries_after(&self, at: LogPosition, bytes_max: u64) -> Option<Vec<LogEntry>> {
         let log = &self.engine.raft.raft_log;
         if !self.has(at) {
             return None;
@@ -42,33 +42,35 @@ impl Node {
 
     /// Returns the last entry that is known to be committed.
     #[must_use]
-    pub fn committed(&self) -> Position {
+    pub fn committed(&self) -> LogPosition {
         let index = self.commit();
-        Position { term: Term(self.engine.raft.raft_log.term(index.0).unwrap_or(0)), index }
+        LogPosition { term: Term(self.engine.raft.raft_log.term(index.0).unwrap_or(0)), index }
     }
 
-    fn has(&self, Position { term, index }: Position) -> bool {
+    fn has(&self, LogPosition { term, index }: LogPosition) -> bool {
         // The engine says that an entry which it does not have is of term 0.
         term > Term(0) && self.engine.raft.raft_log.match_term(index.0, term.0)
     }
 
     /// Adds entries that no leader has sent, if they continue the log and make it more up to date. They must be from
     /// the log of some leader, in which they follow an entry of `term_before`. Returns whether the log has changed.
-    pub fn adopt(&mut self, term_before: Term, entries: &[Entry]) -> bool {
+    pub fn adopt(&mut self, term_before: Term, entries: &[LogEntry]) -> bool {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return false };
 
         // A leader never changes its log, and a snapshot is about to replace ours. A log that became less up to date
         // could lose entries that we have confirmed.
         let is_busy = self.is_leader() || self.is_installing();
-        if is_busy || Position::of(last) <= self.end() {
+        if is_busy || LogPosition::of(last) <= self.end() {
             return false;
         }
 
         // Two logs that share an entry are equal up to it (Raft's log matching). So we go on from the last shared one,
         // unless that would replace committed entries.
-        let (shared, new) = match entries.iter().rposition(|entry| self.has(Position::of(entry))) {
-            Some(known) => (Position::of(&entries[known]), &entries[known + 1..]),
-            None => (Position { term: term_before, index: Index(first.index.0.saturating_sub(1)) }, entries),
+        let (shared, new) = match entries.iter().rposition(|entry| self.has(LogPosition::of(entry))) {
+            Some(known) => (LogPosition::of(&entries[known]), &entries[known + 1..]),
+            None => {
+                (LogPosition { term: term_before, index: Index(first.index.0.saturating_sub(1)) }, entries)
+            }
         };
         if shared.index < self.commit() || !self.has(shared) {
             return false;
@@ -98,21 +100,21 @@ impl Node {
 
     /// Refuses votes to candidates whose log is behind `least`, and starts no election until our own log has reached
     /// it.
-    pub fn set_least_log(&mut self, least: Position) {
+    pub fn set_least_log(&mut self, least: LogPosition) {
         self.least_log = least;
     }
 
     /// Returns whether the log has not reached [`Node::set_least_log`] yet.
     #[must_use]
     pub fn lacks_log(&self) -> bool {
-        self.least_log != Position::default() && self.end() < self.least_log
+        self.least_log != LogPosition::default() && self.end() < self.least_log
     }
 
     /// Returns whether a replica that lacks a part of its log may see `message`.
     pub(super) fn screen(&self, message: &mut Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
-                return Position { term: Term(message.log_term), index: Index(message.index) }
+                return LogPosition { term: Term(message.log_term), index: Index(message.index) }
                     >= self.least_log;
             }
             // The leader may count on entries that are lost.
@@ -151,7 +153,7 @@ impl Node {
 
     /// Ends [`Node::set_least_log`]. The log must have all committed entries now, and those up to `commit` are.
     pub fn trust_log(&mut self, commit: Index) {
-        self.least_log = Position::default();
+        self.least_log = LogPosition::default();
         let commit = commit.min(self.last());
         self.engine.raft.raft_log.commit_to(commit.0);
     }
@@ -188,7 +190,7 @@ impl Node {
     /// replicas that it leaves out must never be heard again. Returns false while a snapshot is being installed.
     ///
     /// `last_proposal` is added to the log before that entry.
-    pub fn take_over(&mut self, last_proposal: Option<bytes::Bytes>, takeover: &Takeover) -> bool {
+    pub fn take_over(&mut self, last_proposal: Option<bytes::Bytes>, takeover: &ForcedMembership) -> bool {
         if self.is_installing() {
             return false;
         }
@@ -196,7 +198,7 @@ impl Node {
         // Nobody is left who could send a snapshot or missing entries, so we stop waiting for them.
         self.abstain(Term(self.term().0 + TAKEOVER_TERMS));
         self.withdraw_snapshot_request();
-        self.least_log = Position::default();
+        self.least_log = LogPosition::default();
 
         // The change is an ordinary entry, so the other survivors learn it from the log.
         let proposal = last_proposal.map(|data| (EntryKind::Normal, data));
@@ -204,7 +206,7 @@ impl Node {
             let index = self.last().next();
             let term = self.term();
             let log = &mut self.engine.raft.raft_log;
-            log.append(&[to_raft(Entry { index, term, kind, data })]);
+            log.append(&[to_raft(LogEntry { index, term, kind, data })]);
             log.commit_to(index.0);
         }
         true

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use raft::eraftpb::MessageType;
-use z4_types::{Entry, Index};
+use z4_types::{Index, LogEntry};
 
 use super::world::{Disk, Replica};
 use crate::log::from_raft;
@@ -26,12 +26,12 @@ pub(super) struct Checks {
     /// The leader of each term, by its replica id.
     leaders: BTreeMap<u64, u64>,
     /// Committed entries, by index.
-    committed: BTreeMap<u64, Entry>,
+    committed: BTreeMap<u64, LogEntry>,
     /// For each index, the term of the leader that first knew it was committed.
     committed_in: BTreeMap<u64, u64>,
     /// All entries that were seen, by index and term. Entries with the same index and term must be equal, even if
     /// they are not committed.
-    entries: BTreeMap<(u64, u64), Entry>,
+    entries: BTreeMap<(u64, u64), LogEntry>,
     /// Digest of the state at each index.
     digests: BTreeMap<u64, u64>,
     /// Whom each replica voted for, by replica and term.
@@ -91,12 +91,12 @@ impl Checks {
 
     /// Records an entry that is on a disk or was sent. From now on nobody may see another one with the same index and
     /// term.
-    pub(super) fn known(&mut self, entry: &Entry) {
+    pub(super) fn known(&mut self, entry: &LogEntry) {
         let before = self.entries.entry((entry.index.0, entry.term.0)).or_insert_with(|| entry.clone());
         assert_eq!(before, entry, "log matching: two entries with one place and term");
     }
 
-    pub(super) fn committed(&mut self, entry: &Entry) {
+    pub(super) fn committed(&mut self, entry: &LogEntry) {
         let before = self.committed.entry(entry.index.0).or_insert_with(|| entry.clone());
         assert_eq!(before, entry, "C2, C3: two committed entries with one index");
     }

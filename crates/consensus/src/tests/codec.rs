@@ -5,7 +5,7 @@ use raft::eraftpb::{Entry, EntryType, Message as RaftMessage, MessageType};
 use z4_types::{Index, Term};
 
 use super::rng::Rng;
-use crate::{Membership, Message, SnapshotMark};
+use crate::{Membership, Message, SnapshotMeta};
 
 const KINDS: [MessageType; 10] = [
     MessageType::MsgAppend,
@@ -60,7 +60,7 @@ fn any(kind: MessageType, rng: &mut Rng) -> Message {
             auto_leave: true,
         };
         let membership = if rng.chance(50) { joint } else { Membership::single(rng.below(9) + 1) };
-        let mark = SnapshotMark { index: Index(1 + rng.below(99)), term: Term(1 + rng.below(9)), membership };
+        let mark = SnapshotMeta { index: Index(1 + rng.below(99)), term: Term(1 + rng.below(9)), membership };
         m.set_snapshot(mark.to_raft());
     }
     Message(m)

@@ -5,20 +5,20 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raft::ProgressState;
 use raft::eraftpb::{Message as RaftMessage, MessageType};
-use z4_types::{Entry, EntryKind, HardState, Index, Renewal, Term};
+use z4_types::{CounterFloor, EntryKind, HardState, Index, LogEntry, Term};
 
 use super::at;
 use super::single::Nothing;
 use super::world::SHARD;
 use crate::votes::ELECTION_TICKS;
 use crate::{
-    Config, Evidence, LogReport, LogReports, Membership, Message, Node, Position, Recovered, SnapshotMark,
-    Takeover,
+    Config, ForcedMembership, LogPosition, LogReport, LogReports, Membership, Message, Node, RecoveredState,
+    RecoveryEvidence, SnapshotMeta,
 };
 
 /// Returns entries with these terms, from the index `first` on.
-fn entries(first: u64, terms: &[u64]) -> Vec<Entry> {
-    let entry = |(index, term): (u64, &u64)| Entry {
+fn entries(first: u64, terms: &[u64]) -> Vec<LogEntry> {
+    let entry = |(index, term): (u64, &u64)| LogEntry {
         index: Index(index),
         term: Term(*term),
         kind: EntryKind::Normal,
@@ -29,7 +29,7 @@ fn entries(first: u64, terms: &[u64]) -> Vec<Entry> {
 
 /// Opens one of so many `voters`. Entry 1 is applied, and the later ones have these `terms`.
 fn open(replica: u64, voters: u64, terms: &[u64]) -> Node {
-    let recovered = Recovered {
+    let recovered = RecoveredState {
         hard_state: HardState::default(),
         membership: Membership::of((1..=voters).collect()),
         applied: (Index(1), Term(1)),
@@ -124,7 +124,7 @@ impl Shard {
             others.add(*other, self.report(*other), false);
         }
 
-        let rejoin = Evidence::new(id, &own, &others).rejoin().expect("enough have answered");
+        let rejoin = RecoveryEvidence::new(id, &own, &others).rejoin().expect("enough have answered");
         self.node(id).abstain(rejoin.abstain_through);
         self.node(id).set_least_log(rejoin.least_log);
     }
@@ -272,7 +272,7 @@ fn a_heartbeat_commits_entries_only_in_a_log_that_lacks_nothing() {
 #[test]
 fn a_fragment_is_adopted_only_if_it_continues_the_log_and_makes_it_more_up_to_date() {
     // The log has 2:2, which is committed, and 2:3.
-    let adopt = |before: Position, terms: &[u64]| {
+    let adopt = |before: LogPosition, terms: &[u64]| {
         let mut node = open(1, 3, &[2, 2]);
         node.trust_log(Index(2));
         let has_changed = node.adopt(before.term, &entries(before.index.next().0, terms));
@@ -358,14 +358,14 @@ fn a_requested_snapshot_ends_with_an_answer_that_confirms_nothing_new() {
     assert!(!has_ended(0, 2), "other snapshots are left to the engine");
 }
 
-fn takeover() -> Takeover {
-    Takeover { voter: 1, learners: Vec::new(), renewal: Renewal { floor: 1, is_restore: false } }
+fn takeover() -> ForcedMembership {
+    ForcedMembership { voter: 1, learners: Vec::new(), renewal: CounterFloor { floor: 1, is_restore: false } }
 }
 
 #[test]
 fn a_takeover_commits_the_whole_log_in_a_much_later_term() {
     let mut node = open(1, 3, &[2, 2]);
-    node.set_least_log(Position::start_of(Term(u64::MAX)));
+    node.set_least_log(LogPosition::start_of(Term(u64::MAX)));
     assert!(node.take_over(None, &takeover()));
     assert_eq!(node.committed(), at(1_002, 4));
     assert!(!node.lacks_log());
@@ -375,7 +375,7 @@ fn a_takeover_commits_the_whole_log_in_a_much_later_term() {
 fn the_log_is_left_alone_until_a_snapshot_is_installed() {
     let mut node = open(1, 3, &[]);
     let membership = Membership { learners: vec![1], ..Membership::single(2) };
-    let mark = SnapshotMark { index: Index(5), term: Term(1), membership };
+    let mark = SnapshotMeta { index: Index(5), term: Term(1), membership };
     node.step(Message::of_snapshot(1, &mark)).expect("it is newer");
     assert!(!node.take_over(None, &takeover()));
 

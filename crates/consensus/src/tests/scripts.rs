@@ -7,7 +7,7 @@ use z4_types::PlantedBug;
 use z4_types::{Index, Term};
 
 use super::world::{SHARD, World};
-use crate::{Change, Error, Membership, Message, Node, Replication};
+use crate::{Error, Membership, MembershipChange, Message, Node, ReplicationMode};
 
 /// Runs only the replicas in `ids` for `count` rounds. The others do nothing.
 fn rounds(world: &mut World, count: usize, ids: &[u64]) {
@@ -40,7 +40,7 @@ fn an_empty_learner_gets_a_snapshot_and_learns_the_membership_from_it() {
     assert!(!world.node(2).is_member() && world.node(2).voters().is_empty());
     (0..5).for_each(|_| world.propose(1));
     rounds(&mut world, 3, &[1, 2]);
-    let change = Change { add_learners: vec![2], ..Change::default() };
+    let change = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     world.call(1, |node| node.propose_membership(&change)).expect("up").expect("leads");
     rounds(&mut world, 20, &[1, 2]);
     assert_eq!(world.snapshots, 1);
@@ -53,7 +53,7 @@ fn an_empty_learner_gets_a_snapshot_and_learns_the_membership_from_it() {
     let progress = world.node(1).progress();
     assert_eq!(
         progress.iter().map(|p| (p.replica, p.learner, p.state)).collect::<Vec<_>>(),
-        [(1, false, Replication::Replicate), (2, true, Replication::Replicate)]
+        [(1, false, ReplicationMode::Replicate), (2, true, ReplicationMode::Replicate)]
     );
 }
 
@@ -77,7 +77,10 @@ fn a_follower_behind_the_log_gets_a_snapshot_whose_mark_may_be_raised() {
     rounds(&mut world, 20, &[1, 2, 3]);
     assert!(world.snapshots > snapshots);
     let progress = world.node(leader).progress();
-    assert!(progress.iter().all(|p| p.state == Replication::Replicate && p.recent_active), "{progress:?}");
+    assert!(
+        progress.iter().all(|p| p.state == ReplicationMode::Replicate && p.recent_active),
+        "{progress:?}"
+    );
     assert_eq!(world.replicas[&behind].rows(), world.replicas[&leader].rows());
 }
 
@@ -128,7 +131,7 @@ fn leadership_is_handed_over_and_proposals_wait_meanwhile() {
     let data = Bytes::from_static(b"kept");
     let refused = world.call(leader, |node| node.propose(data.clone())).expect("up");
     assert!(matches!(refused, Err(Error::Transferring(SHARD))));
-    let change = Change { add_learners: vec![9], ..Change::default() };
+    let change = MembershipChange { add_learners: vec![9], ..MembershipChange::default() };
     let refused = world.call(leader, |node| node.propose_membership(&change)).expect("up");
     assert!(matches!(refused, Err(Error::Transferring(_))));
     world.cut.clear();
@@ -152,12 +155,13 @@ fn a_hand_over_is_refused_where_it_cannot_end() {
 fn one_change_at_a_time_and_never_the_last_voter() {
     let mut world = World::new(6, 2, &[1]);
     rounds(&mut world, 3, &[1]);
-    let mut propose = |change: &Change| world.call(1, |node| node.propose_membership(change)).expect("up");
-    let last = Change { remove: vec![1], ..Change::default() };
+    let mut propose =
+        |change: &MembershipChange| world.call(1, |node| node.propose_membership(change)).expect("up");
+    let last = MembershipChange { remove: vec![1], ..MembershipChange::default() };
     assert!(matches!(propose(&last), Err(Error::Refused(..))));
-    let add = Change { add_learners: vec![2], ..Change::default() };
+    let add = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     assert!(propose(&add).is_ok());
-    let again = Change { add_learners: vec![3], ..Change::default() };
+    let again = MembershipChange { add_learners: vec![3], ..MembershipChange::default() };
     assert!(matches!(propose(&again), Err(Error::Busy(_))));
 }
 
@@ -167,11 +171,11 @@ fn a_joint_change_ends_under_whichever_leader() {
         let mut world = World::new(7, 5, &[1, 2, 3]);
         world.settle(&[1, 2, 3]);
         let leader = world.leader().expect("settled");
-        let add = Change { add_learners: vec![4, 5], ..Change::default() };
+        let add = MembershipChange { add_learners: vec![4, 5], ..MembershipChange::default() };
         world.call(leader, |node| node.propose_membership(&add)).expect("up").expect("leads");
         rounds(&mut world, 30, &[1, 2, 3, 4, 5]);
         let follower = others(leader)[0];
-        let mut swap = Change { promote: vec![4, 5], ..Change::default() };
+        let mut swap = MembershipChange { promote: vec![4, 5], ..MembershipChange::default() };
         if demoted { &mut swap.demote } else { &mut swap.remove }.push(follower);
         world.call(leader, |node| node.propose_membership(&swap)).expect("up").expect("one at a time");
         // Run until the leader has applied the joint membership. It must stop before it can send the end of the change.
@@ -201,7 +205,7 @@ fn a_joint_change_ends_under_whichever_leader() {
 #[test]
 fn a_lone_voter_tells_its_learner_nothing_before_its_term_is_durable() {
     let mut world = World::new(8, 2, &[1]);
-    let add = Change { add_learners: vec![2], ..Change::default() };
+    let add = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     rounds(&mut world, 3, &[1, 2]);
     world.call(1, |node| node.propose_membership(&add)).expect("up").expect("leads");
     rounds(&mut world, 20, &[1, 2]);
@@ -230,7 +234,7 @@ fn a_lone_voter_tells_its_learner_nothing_before_its_term_is_durable() {
 fn a_leader_that_is_removed_steps_down_and_the_rest_goes_on() {
     let (mut world, leader) = three(9);
     let next = others(leader)[0];
-    let remove_itself = Change { remove: vec![leader], ..Change::default() };
+    let remove_itself = MembershipChange { remove: vec![leader], ..MembershipChange::default() };
     let refused = world.call(leader, |node| node.propose_membership(&remove_itself)).expect("up");
     assert!(matches!(refused, Err(Error::Refused(..))));
     // Another leader proposes the change, hands leadership to the removed replica, and that one commits it.

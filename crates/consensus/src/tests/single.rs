@@ -1,14 +1,14 @@
 //! Tests with a single voter: no entry is handed out as committed before it is durable.
 
 use bytes::Bytes;
-use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
+use z4_types::{EntryKind, HardState, Index, LogEntry, ShardId, Term};
 
-use crate::{Config, Membership, Node, ReadBack, Recovered};
+use crate::{Config, LogReader, Membership, Node, RecoveredState};
 
 pub(super) struct Nothing;
 
-impl ReadBack for Nothing {
-    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<Entry>> {
+impl LogReader for Nothing {
+    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<LogEntry>> {
         None
     }
     fn term(&self, _: ShardId, _: Index) -> Option<Term> {
@@ -16,11 +16,14 @@ impl ReadBack for Nothing {
     }
 }
 
-fn open(hard_state: HardState, applied: (Index, Term), entries: Vec<Entry>) -> Node {
+fn open(hard_state: HardState, applied: (Index, Term), entries: Vec<LogEntry>) -> Node {
     let config = Config { shard: ShardId(1), replica: 1, election_seed: 0 };
     let membership = Membership::single(1);
-    Node::open(&config, Recovered { hard_state, membership, applied, entries, read_back: Box::new(Nothing) })
-        .expect("a consistent disk opens")
+    Node::open(
+        &config,
+        RecoveredState { hard_state, membership, applied, entries, read_back: Box::new(Nothing) },
+    )
+    .expect("a consistent disk opens")
 }
 
 fn fresh() -> Node {
@@ -76,7 +79,7 @@ fn nothing_commits_before_it_is_durable_and_persisting_overlaps_proposing() {
 
 #[test]
 fn a_restart_replays_what_the_base_does_not_hold() {
-    let entry = |index, data: &'static [u8]| Entry {
+    let entry = |index, data: &'static [u8]| LogEntry {
         index: Index(index),
         term: Term(1),
         kind: EntryKind::Normal,
@@ -93,8 +96,8 @@ fn a_restart_replays_what_the_base_does_not_hold() {
 fn a_hole_after_the_applied_index_is_refused() {
     let config = Config { shard: ShardId(1), replica: 1, election_seed: 0 };
     let hole =
-        Entry { index: Index(9), term: Term(1), kind: EntryKind::Normal, data: Bytes::from_static(b"x") };
-    let recovered = Recovered {
+        LogEntry { index: Index(9), term: Term(1), kind: EntryKind::Normal, data: Bytes::from_static(b"x") };
+    let recovered = RecoveredState {
         hard_state: HardState::default(),
         membership: Membership::single(1),
         applied: (Index(4), Term(1)),

@@ -8,18 +8,20 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use z4_types::{Entry, EntryKind, HardState, Index, ShardId, Term};
+use z4_types::{EntryKind, HardState, Index, LogEntry, ShardId, Term};
 
 use super::checks::Checks;
 use super::rng::Rng;
-use crate::{Config, Error, Fit, Membership, Message, Node, ReadBack, Ready, Recovered, SnapshotMark};
+use crate::{
+    Config, Error, LogReader, Membership, Message, Node, Ready, RecoveredState, SnapshotMeta, UsableLogSuffix,
+};
 
 pub(super) const SHARD: ShardId = ShardId(1);
 
 /// The state of a state machine, as a digest of all entries up to an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rows {
-    pub(super) mark: SnapshotMark,
+    pub(super) mark: SnapshotMeta,
     pub(super) digest: u64,
 }
 
@@ -28,7 +30,7 @@ struct Write {
     number: u64,
     snapshot: Option<Rows>,
     hard_state: Option<HardState>,
-    entries: Vec<Entry>,
+    entries: Vec<LogEntry>,
     after_persist: Vec<Message>,
 }
 
@@ -37,17 +39,17 @@ struct Write {
 pub(super) struct Disk {
     base: Rows,
     hard_state: HardState,
-    log: Arc<Mutex<Vec<Entry>>>,
+    log: Arc<Mutex<Vec<LogEntry>>>,
     /// If set, the next write to the log first removes all entries from this index on.
     forget_from: Option<Index>,
 }
 
-struct Log(Arc<Mutex<Vec<Entry>>>);
+struct Log(Arc<Mutex<Vec<LogEntry>>>);
 
-impl ReadBack for Log {
-    fn entries(&self, _: ShardId, from: Index, to: Index, _: usize) -> Option<Vec<Entry>> {
+impl LogReader for Log {
+    fn entries(&self, _: ShardId, from: Index, to: Index, _: usize) -> Option<Vec<LogEntry>> {
         let log = self.0.lock();
-        let found: Vec<Entry> =
+        let found: Vec<LogEntry> =
             log.iter().filter(|e| e.index >= from && e.index < to).take(2).cloned().collect();
         found.first().is_some_and(|e| e.index == from).then_some(found)
     }
@@ -61,7 +63,7 @@ impl Disk {
     fn empty(membership: Membership) -> Self {
         // A shard starts at index 1 of term 1. A replica with less needs a snapshot.
         let formed = u64::from(membership != Membership::default());
-        let mark = SnapshotMark { index: Index(formed), term: Term(formed), membership };
+        let mark = SnapshotMeta { index: Index(formed), term: Term(formed), membership };
         let hard_state = HardState { term: Term(formed), vote: 0, commit: Index(formed) };
         Self { base: Rows { mark, digest: 0 }, hard_state, log: Arc::default(), forget_from: None }
     }
@@ -101,7 +103,7 @@ struct Live {
     node: Node,
     rows: Rows,
     writes: VecDeque<Write>,
-    committed: VecDeque<Entry>,
+    committed: VecDeque<LogEntry>,
     /// Data of received snapshots, by the snapshot's index.
     staged: BTreeMap<Index, Rows>,
     /// For each read that waits for an answer, by its context: the highest index that was committed on any replica
@@ -189,10 +191,10 @@ impl World {
         let disk = self.disks.get_mut(&id).expect("known");
         let mark = disk.base.mark.clone();
         let found = disk.log.lock().clone();
-        let fit = Fit::new((mark.index, mark.term), found);
+        let fit = UsableLogSuffix::new((mark.index, mark.term), found);
         disk.forget_from = fit.forget_from.or(disk.forget_from);
         let config = Config { shard: SHARD, replica: id, election_seed: self.seed };
-        let recovered = Recovered {
+        let recovered = RecoveredState {
             hard_state: disk.hard_state,
             membership: mark.membership.clone(),
             applied: (mark.index, mark.term),
@@ -439,7 +441,7 @@ impl World {
         let members = node.membership();
         let near = node.commit().0.saturating_sub(5);
         let ready = |id: &u64| node.progress().iter().any(|p| p.replica == *id && p.matched.0 >= near);
-        let mut change = crate::Change::default();
+        let mut change = crate::MembershipChange::default();
         let unwanted: Vec<u64> = members.voters.iter().filter(|v| !wanted.contains(v)).copied().collect();
         change.add_learners = wanted.iter().filter(|w| !members.is_member(**w)).copied().collect();
         change.promote =
@@ -454,7 +456,7 @@ impl World {
         if unwanted.contains(&id) && !hand_over.is_empty() {
             let to = self.rng.pick(&hand_over);
             self.call(id, |node| node.transfer_leader(to));
-        } else if change != crate::Change::default() {
+        } else if change != crate::MembershipChange::default() {
             let result = self.call(id, |node| node.propose_membership(&change)).expect("runs");
             assert!(!matches!(result, Err(Error::Refused(..))), "{change:?}: {result:?}");
         }

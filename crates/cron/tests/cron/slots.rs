@@ -1,7 +1,7 @@
 //! Slots without clock changes: their dates, their number, and expressions without any.
 
-use z4_cron::{Between, Error, Expression, Schedule, Zone};
-use z4_types::{Duration, Millis};
+use z4_cron::{Error, Expression, Schedule, SlotsInRange, Zone};
+use z4_types::{DurationMs, Millis};
 
 const DAY: u64 = 86_400_000;
 /// 2026-01-01T00:00:00Z, a Thursday.
@@ -90,7 +90,7 @@ fn every_counts_from_the_start_and_knows_no_zone() {
     let zone = Zone::named("Europe/Berlin").expect("a bundled zone");
     let every = Schedule::new(Expression::parse("@every 1h30m").expect("it can be read"), zone, start);
     let period = every.expression().period().expect("it has one");
-    assert_eq!(period, Duration::from_secs(5_400));
+    assert_eq!(period, DurationMs::from_secs(5_400));
     assert_eq!(every.next_after(Millis(0)), Some(start + period));
     assert_eq!(every.next_after(start), Some(start + period));
     assert_eq!(every.next_after(start + period), Some(Millis(start.0 + 2 * period.0)));
@@ -117,12 +117,15 @@ fn a_window_gives_its_earliest_slots_and_says_if_there_are_more() {
     let daily = schedule("@daily");
     let day = |n: u64| Millis(NEW_YEAR.0 + n * DAY);
     let all = daily.slots_between(day(0), day(3), 10);
-    assert_eq!(all, Between { slots: vec![day(1), day(2), day(3)], more: false });
+    assert_eq!(all, SlotsInRange { slots: vec![day(1), day(2), day(3)], more: false });
     assert_eq!(daily.slots_between(day(0), day(3), 3), all);
-    assert_eq!(daily.slots_between(day(1), day(3), 1), Between { slots: vec![day(2)], more: true });
-    assert_eq!(daily.slots_between(day(0), day(3), 0), Between { slots: vec![], more: true });
-    assert_eq!(daily.slots_between(day(3), day(0), 5), Between { slots: vec![], more: false });
-    assert_eq!(daily.slots_between(day(3), Millis(day(4).0 - 1), 5), Between { slots: vec![], more: false });
+    assert_eq!(daily.slots_between(day(1), day(3), 1), SlotsInRange { slots: vec![day(2)], more: true });
+    assert_eq!(daily.slots_between(day(0), day(3), 0), SlotsInRange { slots: vec![], more: true });
+    assert_eq!(daily.slots_between(day(3), day(0), 5), SlotsInRange { slots: vec![], more: false });
+    assert_eq!(
+        daily.slots_between(day(3), Millis(day(4).0 - 1), 5),
+        SlotsInRange { slots: vec![], more: false }
+    );
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Expressions that are refused: where the error is, what is wrong, and what to write instead.
 
 use z4_cron::{EXPRESSION_BYTES_MAX, Error, Expression, Field};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 /// Checks that `text` is refused at byte `at`, and that the message contains `problem` and `instead`.
 fn refused(text: &str, at: usize, field: Option<Field>, problem: &str, instead: &str) {
     let error = Expression::parse(text).expect_err(text);
-    assert_eq!(error.kind(), Kind::Invalid);
+    assert_eq!(error.kind(), ErrorKind::Invalid);
     let place = error.place().unwrap_or_else(|| panic!("{text}: {error} has no place"));
     assert_eq!((place.at, place.field), (at, field), "{text}: {error}");
     assert!(place.problem.contains(problem), "{text}: {error}");

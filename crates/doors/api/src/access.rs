@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use z4_access::{BUILT_IN_ROLES, Command, Quota, Role, Scope, Target, Token, User, Verb, Verbs};
+use z4_access::{
+    AccessCommand, BUILT_IN_ROLES, GrantTarget, Quota, Role, RoleScope, StoredToken, User, Verb, VerbSet,
+};
 use z4_port::Door;
 use z4_proto::v1::access_server::Access;
 use z4_proto::v1::target::Kind as TargetKind;
@@ -69,11 +71,14 @@ async fn create_user(call: Call<'_>, request: v1::CreateUserRequest) -> Result<A
     let roles = request.roles.into_iter().map(user_role).collect::<Result<_, _>>()?;
     let user =
         User { roles, tokens: stored.into_iter().collect(), password: None, quota: quota(request.quota) };
-    let changed = change(call, || Ok(Command::CreateUser { name: request.name, user })).await?;
+    let changed = change(call, || Ok(AccessCommand::CreateUser { name: request.name, user })).await?;
     Ok(AccessChanged { token: token.unwrap_or_default(), token_expires_at, ..changed })
 }
 
-async fn new_token(call: Call<'_>, lifetime: Option<z4_proto::Duration>) -> Result<(String, Token), Failure> {
+async fn new_token(
+    call: Call<'_>,
+    lifetime: Option<z4_proto::Duration>,
+) -> Result<(String, StoredToken), Failure> {
     match lifetime {
         Some(lifetime) => {
             call.users().new_expiring_token(z4_proto::convert::duration(lifetime, "expires_in")?)
@@ -90,7 +95,7 @@ async fn list_users(call: Call<'_>, _: v1::ListUsersRequest) -> Result<v1::ListU
 }
 
 async fn remove_user(call: Call<'_>, request: v1::RemoveUserRequest) -> Result<AccessChanged, Failure> {
-    change(call, || Ok(Command::RemoveUser { name: request.name })).await
+    change(call, || Ok(AccessCommand::RemoveUser { name: request.name })).await
 }
 
 async fn grant_role(
@@ -98,13 +103,17 @@ async fn grant_role(
     v1::GrantRoleRequest { user, role }: v1::GrantRoleRequest,
 ) -> Result<AccessChanged, Failure> {
     change(call, || {
-        user_role(role.unwrap_or_default()).map(|(role, scope)| Command::GrantRole { user, role, scope })
+        user_role(role.unwrap_or_default()).map(|(role, scope)| AccessCommand::GrantRole {
+            user,
+            role,
+            scope,
+        })
     })
     .await
 }
 
 async fn revoke_role(call: Call<'_>, request: v1::RevokeRoleRequest) -> Result<AccessChanged, Failure> {
-    change(call, || Ok(Command::RevokeRole { user: request.user, role: request.role })).await
+    change(call, || Ok(AccessCommand::RevokeRole { user: request.user, role: request.role })).await
 }
 
 async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result<AccessChanged, Failure> {
@@ -116,16 +125,16 @@ async fn create_token(call: Call<'_>, request: v1::CreateTokenRequest) -> Result
         access_key_id: access_key_id(&stored),
         token,
         token_expires_at: stored.expires_at.map(timestamp),
-        ..change(call, || Ok(Command::AddToken { user: request.user, token: stored })).await?
+        ..change(call, || Ok(AccessCommand::AddToken { user: request.user, token: stored })).await?
     })
 }
 
 async fn revoke_token(call: Call<'_>, request: v1::RevokeTokenRequest) -> Result<AccessChanged, Failure> {
-    change(call, || Ok(Command::RevokeToken { user: request.user, id: request.token_id })).await
+    change(call, || Ok(AccessCommand::RevokeToken { user: request.user, id: request.token_id })).await
 }
 
 async fn set_quota(call: Call<'_>, request: v1::SetQuotaRequest) -> Result<AccessChanged, Failure> {
-    change(call, || Ok(Command::SetQuota { user: request.user, quota: quota(request.quota) })).await
+    change(call, || Ok(AccessCommand::SetQuota { user: request.user, quota: quota(request.quota) })).await
 }
 
 async fn create_role(call: Call<'_>, request: v1::CreateRoleRequest) -> Result<AccessChanged, Failure> {
@@ -136,7 +145,7 @@ async fn create_role(call: Call<'_>, request: v1::CreateRoleRequest) -> Result<A
             let (target, verbs) = grant(each)?;
             role.grants.entry(target).or_default().0 |= verbs.0;
         }
-        Ok(Command::CreateRole { name, role })
+        Ok(AccessCommand::CreateRole { name, role })
     })
     .await
 }
@@ -149,7 +158,7 @@ async fn list_roles(call: Call<'_>, _: v1::ListRolesRequest) -> Result<v1::ListR
 }
 
 async fn remove_role(call: Call<'_>, request: v1::RemoveRoleRequest) -> Result<AccessChanged, Failure> {
-    change(call, || Ok(Command::RemoveRole { name: request.name })).await
+    change(call, || Ok(AccessCommand::RemoveRole { name: request.name })).await
 }
 
 async fn set_grant(
@@ -157,14 +166,18 @@ async fn set_grant(
     v1::SetGrantRequest { role, grant: given }: v1::SetGrantRequest,
 ) -> Result<AccessChanged, Failure> {
     change(call, || {
-        grant(given.unwrap_or_default()).map(|(target, verbs)| Command::SetGrant { role, target, verbs })
+        grant(given.unwrap_or_default()).map(|(target, verbs)| AccessCommand::SetGrant {
+            role,
+            target,
+            verbs,
+        })
     })
     .await
 }
 
 async fn change(
     call: Call<'_>,
-    command: impl FnOnce() -> Result<Command, Failure>,
+    command: impl FnOnce() -> Result<AccessCommand, Failure>,
 ) -> Result<AccessChanged, Failure> {
     call.session.authorize(Verb::ManageUsers, Resource::Cluster)?;
     let unconfirmed = call.users().change(command()?).await?;
@@ -174,19 +187,19 @@ async fn change(
     })
 }
 
-fn user_role(given: v1::UserRole) -> Result<(String, Scope), Failure> {
-    Ok((given.role, Scope { targets: given.scope.into_iter().map(target).collect::<Result<_, _>>()? }))
+fn user_role(given: v1::UserRole) -> Result<(String, RoleScope), Failure> {
+    Ok((given.role, RoleScope { targets: given.scope.into_iter().map(target).collect::<Result<_, _>>()? }))
 }
 
-fn grant(given: v1::Grant) -> Result<(Target, Verbs), Failure> {
+fn grant(given: v1::Grant) -> Result<(GrantTarget, VerbSet), Failure> {
     let verb = |name: &String| {
-        let what = || format!("there is no verb {name:.64}; choose from {}", Verbs::from_iter(Verb::ALL));
+        let what = || format!("there is no verb {name:.64}; choose from {}", VerbSet::from_iter(Verb::ALL));
         Verb::named(name).ok_or_else(|| Failure::invalid("verbs", reason::FIELD_INVALID, what()))
     };
     Ok((target(given.target.unwrap_or_default())?, given.verbs.iter().map(verb).collect::<Result<_, _>>()?))
 }
 
-fn target(given: v1::Target) -> Result<Target, Failure> {
+fn target(given: v1::Target) -> Result<GrantTarget, Failure> {
     let missing = || {
         Failure::invalid(
             "target",
@@ -195,11 +208,11 @@ fn target(given: v1::Target) -> Result<Target, Failure> {
         )
     };
     Ok(match given.kind.ok_or_else(missing)? {
-        TargetKind::Queues(pattern) => Target::Queues(pattern),
-        TargetKind::KeyPrefix(prefix) => Target::key_prefix(&prefix),
-        TargetKind::KeyRange(range) => Target::Keys { key: range.key.into(), end: range.end.into() },
-        TargetKind::Shards(pattern) => Target::Shards(pattern),
-        TargetKind::Cluster(_) => Target::Cluster,
+        TargetKind::Queues(pattern) => GrantTarget::Queues(pattern),
+        TargetKind::KeyPrefix(prefix) => GrantTarget::key_prefix(&prefix),
+        TargetKind::KeyRange(range) => GrantTarget::Keys { key: range.key.into(), end: range.end.into() },
+        TargetKind::Shards(pattern) => GrantTarget::Shards(pattern),
+        TargetKind::Cluster(_) => GrantTarget::Cluster,
     })
 }
 
@@ -208,17 +221,17 @@ fn quota(given: Option<v1::Quota>) -> Quota {
     Quota { pushes_per_second, tasks, bytes, connections }
 }
 
-fn access_key_id(token: &Token) -> String {
+fn access_key_id(token: &StoredToken) -> String {
     if token.sealed.is_some() { token.access_key_id() } else { String::new() }
 }
 
 fn pb_user(name: &str, user: &User, last_used: &BTreeMap<u64, Millis>) -> v1::User {
     let Quota { pushes_per_second, tasks, bytes, connections } = user.quota;
-    let role = |(role, scope): (&String, &Scope)| v1::UserRole {
+    let role = |(role, scope): (&String, &RoleScope)| v1::UserRole {
         role: role.clone(),
         scope: scope.targets.iter().map(pb_target).collect(),
     };
-    let token = |token: &Token| v1::TokenInfo {
+    let token = |token: &StoredToken| v1::TokenInfo {
         id: token.id(),
         access_key_id: access_key_id(token),
         created_at: Some(timestamp(token.created_at)),
@@ -235,7 +248,7 @@ fn pb_user(name: &str, user: &User, last_used: &BTreeMap<u64, Millis>) -> v1::Us
 }
 
 fn pb_role(name: &str, role: &Role) -> v1::Role {
-    let grant = |(target, verbs): (&Target, &Verbs)| v1::Grant {
+    let grant = |(target, verbs): (&GrantTarget, &VerbSet)| v1::Grant {
         target: Some(pb_target(target)),
         verbs: verbs.iter().map(|verb| verb.name().into()).collect(),
     };
@@ -246,16 +259,20 @@ fn pb_role(name: &str, role: &Role) -> v1::Role {
     }
 }
 
-fn pb_target(target: &Target) -> v1::Target {
+fn pb_target(target: &GrantTarget) -> v1::Target {
     let kind = match target.clone() {
-        Target::Queues(pattern) => TargetKind::Queues(pattern),
-        Target::Keys { .. } if *target == Target::key_prefix(&[]) => {
+        GrantTarget::Queues(pattern) => TargetKind::Queues(pattern),
+        GrantTarget::Keys { .. } if *target == GrantTarget::key_prefix(&[]) => {
             TargetKind::KeyPrefix(Default::default())
         }
-        Target::Keys { key, .. } if *target == Target::key_prefix(&key) => TargetKind::KeyPrefix(key.into()),
-        Target::Keys { key, end } => TargetKind::KeyRange(v1::KeyRange { key: key.into(), end: end.into() }),
-        Target::Shards(pattern) => TargetKind::Shards(pattern),
-        Target::Cluster => TargetKind::Cluster(true),
+        GrantTarget::Keys { key, .. } if *target == GrantTarget::key_prefix(&key) => {
+            TargetKind::KeyPrefix(key.into())
+        }
+        GrantTarget::Keys { key, end } => {
+            TargetKind::KeyRange(v1::KeyRange { key: key.into(), end: end.into() })
+        }
+        GrantTarget::Shards(pattern) => TargetKind::Shards(pattern),
+        GrantTarget::Cluster => TargetKind::Cluster(true),
     };
     v1::Target { kind: Some(kind), text: target.to_string() }
 }

@@ -11,7 +11,7 @@ use z4_port::Door;
 use z4_proto::v1;
 use z4_proto::v1::admin_server::Admin;
 use z4_proto::v1::shard_verdict::Result as Verdict;
-use z4_service::{Agreement, Call, Realm, ReplicaDigest, Resource, ShardVerdict, Verb};
+use z4_service::{Agreement, Call, ReplicaDigest, Resource, ShardVerdict, TargetKind, Verb};
 use z4_types::{Failure, HostId, ShardId, reason};
 
 use crate::cluster::pb_shard;
@@ -59,7 +59,7 @@ async fn advance_clock(
 
 async fn list_shards(call: Call<'_>, _: v1::ListShardsRequest) -> Result<v1::ListShardsResponse, Failure> {
     let (names, overview) =
-        (call.session.allowed_names(Verb::Monitor, Realm::Shards)?, call.service().handle().overview());
+        (call.session.allowed_names(Verb::Monitor, TargetKind::Shards)?, call.service().handle().overview());
     let shown = overview.registry.shards.iter().filter(|shard| names.contains(shard.name.as_bytes()));
     Ok(v1::ListShardsResponse { shards: shown.map(|shard| pb_shard(&overview, shard)).collect() })
 }

@@ -37,7 +37,7 @@ use z4_types::limits::{
 };
 
 use z4_proto::{Duration as PbDuration, reason, v1};
-use z4_types::{Duration, Failure, Priority, QueueName, RequestId, TaskId, Token, cut_middle};
+use z4_types::{DurationMs, Failure, LeaseToken, Priority, QueueName, RequestId, TaskId, cut_middle};
 
 /// A longer run time than a year is a mistake of the consumer, and could not be shown.
 const RUN_MICROS_MAX: u64 = 365 * 24 * 3_600 * 1_000_000;
@@ -332,7 +332,7 @@ pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Resul
             ));
         }
         Some(Pb::Release(release)) => Verdict::Release {
-            delay: release.delay.map_or(Ok(Duration(0)), |span| duration(span, "release.delay"))?,
+            delay: release.delay.map_or(Ok(DurationMs(0)), |span| duration(span, "release.delay"))?,
         },
         Some(Pb::Extend(extend)) => {
             let ttl = lease_wish(extend.lease_duration, "extend.lease_duration")?;
@@ -352,7 +352,7 @@ pub(crate) fn settlement_of(id: z4_types::TaskId, word: v1::Settlement) -> Resul
             }
         }
     };
-    let settlement = Settlement { id, token: Token(word.token), verdict, report };
+    let settlement = Settlement { id, token: LeaseToken(word.token), verdict, report };
     settlement.check().map_err(out_of_limits)?;
     Ok(settlement)
 }
@@ -410,7 +410,7 @@ pub(crate) fn page_size(asked: u32) -> u32 {
 
 /// Converts how long a call wants to wait. If the field is not set, it does not wait.
 pub(crate) fn wait(span: Option<PbDuration>) -> Result<std::time::Duration, Failure> {
-    Ok(std::time::Duration::from_millis(span.map_or(Ok(Duration(0)), |span| duration(span, "wait"))?.0))
+    Ok(std::time::Duration::from_millis(span.map_or(Ok(DurationMs(0)), |span| duration(span, "wait"))?.0))
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use z4_proto::v1::events_server::Events as EventsApi;
 use z4_service::{Call, EVENTS_WAIT_MAX};
 use z4_task_shard::EventsRequest;
 use z4_tasks::{EventPage, Events, Position, ResumeToken, Start};
-use z4_types::shell::Command;
-use z4_types::{Failure, Kind, QueueName, reason};
+use z4_types::shell::ShellCommand;
+use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::convert::{event_filter, events_start, page_size, pb_event, queue_name, resume_token, wait};
 
@@ -76,15 +76,15 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
             let what =
                 format!("queue {queue} does not exist: no task was ever created in it, or it was deleted");
             Failure::new(
-                Kind::NotFound,
+                ErrorKind::NotFound,
                 reason::QUEUE_NOT_FOUND,
                 z4_service::pattern_advice(queue).unwrap_or(what),
             )
         }
         Events::Off => {
-            let set = Command::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
+            let set = ShellCommand::z4t("queue set").value(queue.as_str()).option("events-kept", "N").text();
             let what = format!("queue {queue} does not keep events; turn them on with `{set}`");
-            Failure::new(Kind::Conflict, reason::EVENTS_OFF, what)
+            Failure::new(ErrorKind::Conflict, reason::EVENTS_OFF, what)
         }
         Events::Compacted { oldest } => {
             let what = format!(
@@ -93,7 +93,7 @@ fn page(queue: &QueueName, found: Events) -> Result<EventPage, Failure> {
                 oldest.sequence(),
                 token(queue, oldest)
             );
-            Failure::new(Kind::Conflict, reason::EVENTS_COMPACTED, what)
+            Failure::new(ErrorKind::Conflict, reason::EVENTS_COMPACTED, what)
         }
         Events::Ahead => {
             let what = "is newer than the last event, so it belongs to another queue or to deleted data; start without it";

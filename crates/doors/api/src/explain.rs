@@ -345,7 +345,7 @@ mod tests {
     use super::*;
     use z4_tasks::TaskInfo;
     use z4_tasks::command::{OnFailure, Retry};
-    use z4_types::{Duration, Priority, QueueName, TaskId, TaskState};
+    use z4_types::{DurationMs, Priority, QueueName, TaskId, TaskState};
 
     fn info(failures: u32) -> TaskInfo {
         TaskInfo {
@@ -428,7 +428,7 @@ mod tests {
             "all 3 consumers of queue mail are busy; 2 tasks and 0 other groups come first"
         );
         assert_eq!(said(Why::Next, 0).obstacle(), Obstacle::NoConsumer);
-        let retried = said(Why::NotDue { until: Millis(0) + Duration(90) }, 0);
+        let retried = said(Why::NotDue { until: Millis(0) + DurationMs(90) }, 0);
         assert!(retried.because.contains("after 2 failures"), "{}", retried.because);
     }
 

@@ -14,7 +14,7 @@ use z4_proto::keda::external_scaler_server::ExternalScaler;
 use z4_proto::keda::{self, IsActiveResponse, ScaledObjectRef};
 use z4_proto::status::FailureExt as _;
 use z4_service::{Call, Horizon};
-use z4_types::{Duration, Failure, Kind, QueueName, reason};
+use z4_types::{DurationMs, ErrorKind, Failure, QueueName, reason};
 
 /// How often a stream says whether there is work.
 const STREAM_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
@@ -129,7 +129,7 @@ impl Trigger {
     async fn tasks(&self, call: Call<'_>) -> Result<u64, Failure> {
         let counts = match call.queues().counts(&self.queue).await {
             // Workers are often deployed before the first task.
-            Err(failure) if failure.kind == Kind::NotFound => return Ok(0),
+            Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(0),
             counts => counts?,
         };
         if call.queues().setup(&self.queue).await?.config.paused.is_some() {
@@ -141,7 +141,7 @@ impl Trigger {
             .queues()
             .forecast(
                 self.queue.clone(),
-                Horizon { from: None, period: Duration(u64::from(seconds) * 1_000), periods: 1 },
+                Horizon { from: None, period: DurationMs(u64::from(seconds) * 1_000), periods: 1 },
             )
             .await?;
         Ok(counts.stats.leased

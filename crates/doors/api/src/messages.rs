@@ -57,7 +57,7 @@ pub(crate) fn recall(recall: Recall) -> v1::pull_reply::Message {
     use v1::pull_reply::{Message, Paused, Revoked};
 
     let Recall::Revoked(leases) = recall else { return Message::Paused(Paused {}) };
-    let revocation = |(token, why): (z4_types::Token, _)| {
+    let revocation = |(token, why): (z4_types::LeaseToken, _)| {
         let reason = match why {
             Revocation::Cancelled => v1::RevocationReason::Cancelled,
             Revocation::Expired => v1::RevocationReason::Expired,

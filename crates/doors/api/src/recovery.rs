@@ -105,7 +105,7 @@ async fn salvage(call: Call<'_>, request: v1::SalvageRequest) -> Result<v1::Salv
         return Ok(v1::SalvageResponse { busy: true, ..Default::default() });
     };
 
-    let pb_loss = |z4_types::Loss { kind, queue, name, text }| v1::Loss { kind, queue, name, text };
+    let pb_loss = |z4_types::SalvageLoss { kind, queue, name, text }| v1::Loss { kind, queue, name, text };
     Ok(v1::SalvageResponse {
         busy: false,
         fingerprint: report.fingerprint,

@@ -13,13 +13,13 @@ mod task;
 mod ticked;
 mod users;
 
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::frame::{Answer, Page};
 use crate::link::Link;
 use crate::parts::{Card, Facts, Field, Form, Html, Line, Span, command, paragraph, stack};
 use crate::visit::Visit;
-use crate::words::Command;
+use crate::words::ShellCommand;
 use bulk::Bulk;
 use pattern::ByPattern;
 pub(crate) use schedule::next_times;
@@ -102,7 +102,7 @@ impl Action {
         let mut failure = None;
         if is_post && !self.must_ask_again(visit) {
             match Box::pin(self.run(visit)).await {
-                Err(refused) if refused.kind != Kind::Denied => failure = Some(refused),
+                Err(refused) if refused.kind != ErrorKind::Denied => failure = Some(refused),
                 done => return done,
             }
         }
@@ -189,7 +189,7 @@ fn cluster(visit: &Visit) -> Facts {
 }
 
 /// Returns the form of an action. `about` is shown below its fields, and then the command.
-fn form(link: Link, button: &str, fields: Vec<Field>, about: Option<Html>, same: &Command) -> Form {
+fn form(link: Link, button: &str, fields: Vec<Field>, about: Option<Html>, same: &ShellCommand) -> Form {
     let form = fields.into_iter().fold(Form::post(link, button), Form::field).previewed();
     form.add(about).add(stack([paragraph(Span::from("The same in a shell").faint()), command(same)]))
 }

@@ -4,8 +4,8 @@ use jiff::Zoned;
 use jiff::civil::DateTime;
 use z4_cron::Zone;
 use z4_proto::Timestamp;
-use z4_types::values::Moment;
-use z4_types::{Duration, Millis, SubMillis};
+use z4_types::values::TimeSpec;
+use z4_types::{DurationMs, Millis, SubMillisPolicy};
 
 use crate::parts::{Line, Span};
 use crate::words::roughly;
@@ -49,8 +49,8 @@ impl Clock {
     /// Returns `in 4 min` or `4 min ago`.
     pub(crate) fn distance(&self, time: Millis) -> String {
         match (time.since(self.now), self.now.since(time)) {
-            (ahead @ Duration(500..), _) => format!("in {}", roughly(ahead)),
-            (_, past @ Duration(500..)) => format!("{} ago", roughly(past)),
+            (ahead @ DurationMs(500..), _) => format!("in {}", roughly(ahead)),
+            (_, past @ DurationMs(500..)) => format!("{} ago", roughly(past)),
             _ => "now".to_owned(),
         }
     }
@@ -66,8 +66,8 @@ impl Clock {
     }
 
     /// Returns how long ago a time was, or zero.
-    pub(crate) fn age(&self, time: Option<Timestamp>) -> Duration {
-        millis(time).map_or(Duration(0), |time| self.now.since(time))
+    pub(crate) fn age(&self, time: Option<Timestamp>) -> DurationMs {
+        millis(time).map_or(DurationMs(0), |time| self.now.since(time))
     }
 
     /// Returns when the day began that is `days` after today.
@@ -79,10 +79,10 @@ impl Clock {
     /// Reads a time that somebody has typed: what `z4t` takes, a duration from now, or a local time.
     pub(crate) fn read(&self, text: &str) -> Option<Millis> {
         let text = text.trim();
-        if let Ok(delay) = text.trim_start_matches('+').parse::<Duration>() {
+        if let Ok(delay) = text.trim_start_matches('+').parse::<DurationMs>() {
             return Some(self.now + delay);
         }
-        if let Ok(moment) = Moment::parse(text, SubMillis::RoundUp) {
+        if let Ok(moment) = TimeSpec::parse(text, SubMillisPolicy::RoundUp) {
             return Some(moment.resolve(self.now));
         }
         self.instant(text.parse().ok().or_else(|| self.read_date(text))?)
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn days_and_typed_times_are_those_of_the_zone_also_when_clocks_change() {
-        let at = |text| Millis::from_rfc3339(text, SubMillis::RoundUp).expect("a time");
+        let at = |text| Millis::from_rfc3339(text, SubMillisPolicy::RoundUp).expect("a time");
         let clock = Clock { now: at("2026-03-28T23:30:00Z"), zone: Zone::utc() }.in_zone("Europe/Berlin");
         assert_eq!(
             [0, 1].map(|days| clock.midnight(days)),
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn every_time_that_is_shown_can_be_typed() {
         let clock = Clock { now: Millis(1_780_400_000_000), zone: Zone::utc() }.in_zone("Europe/Berlin");
-        for distance in [0, 240, 1_200 * 86_400].map(Duration::from_secs) {
+        for distance in [0, 240, 1_200 * 86_400].map(DurationMs::from_secs) {
             for time in [clock.now + distance, clock.now - distance] {
                 for text in [clock.date(time), clock.distance(time)] {
                     assert_eq!(clock.read(&text), Some(time), "{text}");

@@ -11,10 +11,10 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 use z4_cron::Zone;
-use z4_net::Remote;
+use z4_net::RemotePeer;
 use z4_port::Local;
 use z4_service::{PoolKind, Service, Session};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::clock::Clock;
 use crate::frame::{Answer, Page};
@@ -72,7 +72,7 @@ impl Dashboard {
     /// `logged_in` is told who the visitor is, before the page is made.
     pub fn answer<'a>(
         &'a self,
-        remote: &'a Remote,
+        remote: &'a RemotePeer,
         request: Request<Body>,
         logged_in: &'a (dyn Fn(&Session) + Sync),
     ) -> BoxFuture<'a, Response> {
@@ -97,7 +97,7 @@ impl Dashboard {
 
     async fn page(
         &self,
-        remote: &Remote,
+        remote: &RemotePeer,
         head: &Parts,
         link: Link,
         body: Body,
@@ -110,7 +110,7 @@ impl Dashboard {
         let Ok(Ok(form)) = timeout(WAIT_MAX, to_bytes(body, FORM_BYTES_MAX)).await else {
             let what =
                 format!("the form has more than {FORM_BYTES_MAX} bytes, or has not arrived in time; use z4t");
-            return respond(Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what)), None);
+            return respond(Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what)), None);
         };
         let mut link = link.and_form(&form);
         // A preview is a POST only to keep payloads out of URLs, and so out of the logs of proxies. It has a name of
@@ -135,7 +135,7 @@ impl Dashboard {
             let _place = timeout(WAIT_MAX, turn).await.map_err(|_| {
                 let what =
                     "this host is busy with other pages; try again, or use the dashboard of another host";
-                Failure::new(Kind::Overloaded, reason::OVERLOADED, what)
+                Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, what)
             })?;
             match actions::find(&visit.link.page) {
                 Some(action) => Box::pin(action.answer(&visit, is_post)).await,

@@ -2,8 +2,8 @@
 
 use askama::Template;
 use axum::http::{HeaderName, StatusCode};
-use z4_service::{Realm, Resource, Verb};
-use z4_types::{Failure, Kind};
+use z4_service::{Resource, TargetKind, Verb};
+use z4_types::{ErrorKind, Failure};
 
 use crate::link::Link;
 use crate::parts::{Html, Line, Notice, Span, html};
@@ -19,8 +19,8 @@ struct Section {
     needs: Option<(Verb, Resource<'static>)>,
 }
 
-const QUEUES: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(Realm::Queues)));
-const KEYS: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(Realm::Keys)));
+const QUEUES: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(TargetKind::Queues)));
+const KEYS: Option<(Verb, Resource<'_>)> = Some((Verb::Read, Resource::Any(TargetKind::Keys)));
 const CLUSTER: Option<(Verb, Resource<'_>)> = Some((Verb::Monitor, Resource::Cluster));
 const USERS: Option<(Verb, Resource<'_>)> = Some((Verb::ManageUsers, Resource::Cluster));
 
@@ -111,9 +111,11 @@ impl Page {
     /// Returns a page that shows only a failure. It is live if the failure may pass.
     pub(crate) fn of_failure(failure: &Failure) -> Self {
         let title = match failure.kind {
-            Kind::NotFound => "Not found",
-            Kind::Denied | Kind::Unauthenticated => "Not allowed",
-            Kind::Invalid | Kind::Unsupported | Kind::AlreadyExists | Kind::Conflict => "That does not work",
+            ErrorKind::NotFound => "Not found",
+            ErrorKind::Denied | ErrorKind::Unauthenticated => "Not allowed",
+            ErrorKind::Invalid | ErrorKind::Unsupported | ErrorKind::AlreadyExists | ErrorKind::Conflict => {
+                "That does not work"
+            }
             _ => "No answer",
         };
         let back = Span::button("Go to the overview", &Link::to(""));
@@ -123,13 +125,13 @@ impl Page {
     /// Shows a failure, and sets the status for it.
     pub(crate) fn failed(self, failure: &Failure) -> Self {
         let status = match failure.kind {
-            Kind::Invalid | Kind::Unsupported => StatusCode::BAD_REQUEST,
-            Kind::Unauthenticated => StatusCode::UNAUTHORIZED,
-            Kind::Denied => StatusCode::FORBIDDEN,
-            Kind::NotFound => StatusCode::NOT_FOUND,
-            Kind::AlreadyExists | Kind::Conflict => StatusCode::CONFLICT,
-            Kind::Overloaded => StatusCode::TOO_MANY_REQUESTS,
-            Kind::Unavailable | Kind::OutcomeUnknown => StatusCode::SERVICE_UNAVAILABLE,
+            ErrorKind::Invalid | ErrorKind::Unsupported => StatusCode::BAD_REQUEST,
+            ErrorKind::Unauthenticated => StatusCode::UNAUTHORIZED,
+            ErrorKind::Denied => StatusCode::FORBIDDEN,
+            ErrorKind::NotFound => StatusCode::NOT_FOUND,
+            ErrorKind::AlreadyExists | ErrorKind::Conflict => StatusCode::CONFLICT,
+            ErrorKind::Overloaded => StatusCode::TOO_MANY_REQUESTS,
+            ErrorKind::Unavailable | ErrorKind::OutcomeUnknown => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         self.status(status).add(Notice::of_failure(failure))

@@ -7,14 +7,14 @@
 use axum::http::header::{self, HeaderValue, SET_COOKIE};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
-use z4_net::{Proof, Remote};
+use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{Service, Session, SingleSignOn};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::frame::{Answer, Page};
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Notice, Span, Tone, command, paragraph};
-use crate::words::{Command, sentence};
+use crate::words::{ShellCommand, sentence};
 
 const SESSION: &str = "z4_session";
 /// While the visitor is at the issuer, these have the secret of the sign-in, and the page that was wanted.
@@ -30,7 +30,7 @@ const CALLBACK: &str = "callback";
 /// A request whose visitor is not known yet.
 pub(crate) struct Login<'a> {
     pub(crate) service: &'a Service,
-    pub(crate) remote: &'a Remote,
+    pub(crate) remote: &'a RemotePeer,
     pub(crate) head: &'a Parts,
     pub(crate) link: &'a Link,
 }
@@ -97,7 +97,7 @@ impl Login<'_> {
             // We do not repeat the issuer's words, because anybody can put others into a link.
             "" => {
                 let what = "the issuer has not signed you in; its reason is in the address bar";
-                Err(Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what))
+                Err(Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what))
             }
             code => self.service.login_by_code(self.remote, &secret, self.link.get("state"), code).await,
         };
@@ -128,12 +128,12 @@ impl Login<'_> {
     /// Returns the page for a visitor whose login has failed. After a login it leads to `next`.
     fn refused(&self, failure: &Failure, next: &Link) -> Answer {
         // While the issuer is down, a token still works.
-        if failure.kind != Kind::Unauthenticated && failure.reason != reason::ISSUER_UNAVAILABLE {
+        if failure.kind != ErrorKind::Unauthenticated && failure.reason != reason::ISSUER_UNAVAILABLE {
             return Page::of_failure(failure).into();
         }
 
         let mut page = Page::new("Log in").narrow().status(StatusCode::UNAUTHORIZED);
-        if self.remote.proof == Proof::Plaintext {
+        if self.remote.proof == TlsIdentity::Plaintext {
             let notice = Notice::new(Tone::Info, "This cluster is secured. Open the same address with https://").line(
                 "If your browser does not trust the certificate, ask an admin to set one that it does (Z4_TLS_CERT). \
                  Do not add the cluster's CA to your browser: it could sign for any site.",
@@ -154,7 +154,7 @@ impl Login<'_> {
             Form::post(Link::to("login").with("next", next), "Log in").field(Field::secret("token", "Token"));
         let help =
             paragraph(Span::from("An admin can make you a user. The command prints its token.").faint());
-        let example = command(&Command::z4t("user create ann --role viewer"));
+        let example = command(&ShellCommand::z4t("user create ann --role viewer"));
         page.add(Card::plain().add(form).add(help).add(example)).into()
     }
 }

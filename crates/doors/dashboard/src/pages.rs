@@ -25,7 +25,7 @@ mod timeline;
 mod types;
 mod users;
 
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::frame::Answer;
 use crate::visit::Visit;
@@ -62,7 +62,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Answer, Failure> {
         _ => {
             let what =
                 "there is no such page; besides the dashboard, this port has /metrics, /healthz and /readyz";
-            Err(Failure::new(Kind::NotFound, reason::UNSUPPORTED, what))
+            Err(Failure::new(ErrorKind::NotFound, reason::UNSUPPORTED, what))
         }
     };
     page.map(Answer::from)

@@ -11,10 +11,10 @@ mod text;
 use std::fmt;
 
 use askama::Template;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::link::Link;
-use crate::words::{Command, sentence};
+use crate::words::{ShellCommand, sentence};
 pub(crate) use chart::{Chart, Colour, Column, Scale};
 pub(crate) use form::{Field, Form};
 pub(crate) use table::{Direction, Table, Ticks, more, row};
@@ -95,7 +95,7 @@ pub(crate) fn remark(text: impl Into<Span>) -> Html {
 }
 
 /// Returns a command with a button that copies it.
-pub(crate) fn command(command: &Command) -> Html {
+pub(crate) fn command(command: &ShellCommand) -> Html {
     html(&Small::Command { text: &command.text() })
 }
 
@@ -193,8 +193,11 @@ impl Notice {
     }
 
     pub(crate) fn of_failure(failure: &Failure) -> Self {
-        let tone =
-            if matches!(failure.kind, Kind::NotFound | Kind::Denied) { Tone::Quiet } else { Tone::Bad };
+        let tone = if matches!(failure.kind, ErrorKind::NotFound | ErrorKind::Denied) {
+            Tone::Quiet
+        } else {
+            Tone::Bad
+        };
         let message = without_field(failure);
         let (what, advice) = message.split_once("; ").unwrap_or((message, ""));
         let notice = Self::new(tone, sentence(what));
@@ -228,7 +231,7 @@ impl Empty {
         Self { title, text, command: Html::default() }
     }
 
-    pub(crate) fn command(self, line: &Command) -> Self {
+    pub(crate) fn command(self, line: &ShellCommand) -> Self {
         Self { command: command(line), ..self }
     }
 }

@@ -17,8 +17,8 @@ use z4_proto::v1::schedules_client::SchedulesClient;
 use z4_proto::v1::sql_client::SqlClient;
 use z4_proto::v1::steps_client::StepsClient;
 use z4_proto::v1::tasks_client::TasksClient;
-use z4_service::{Realm, Resource, Session, Verb};
-use z4_types::{Failure, Kind, reason};
+use z4_service::{Resource, Session, TargetKind, Verb};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::clock::Clock;
 use crate::link::Link;
@@ -77,7 +77,7 @@ impl Visit {
     pub(crate) async fn user(&self) -> Result<v1::User, Failure> {
         let users = self.access().list_users(v1::ListUsersRequest {}).await.answer()?.users;
         let found = users.into_iter().find(|user| user.name == self.get("user"));
-        found.ok_or_else(|| Failure::new(Kind::NotFound, reason::FIELD_INVALID, "there is no such user"))
+        found.ok_or_else(|| Failure::new(ErrorKind::NotFound, reason::FIELD_INVALID, "there is no such user"))
     }
 
     /// Returns the names of up to `limit` queues from `token` on, and the token for more. The `pattern` is a name, or
@@ -128,13 +128,13 @@ impl Visit {
         }
         let what = "without a login, the dashboard makes changes only for a browser on the host's own machine; \
                     use z4t, or give the cluster a secret (Z4_CLUSTER_SECRET) and log in";
-        Err(Failure::new(Kind::Denied, reason::PERMISSION_DENIED, what))
+        Err(Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, what))
     }
 }
 
 /// Returns a queue as a resource. An empty name stands for any queue.
 pub(crate) fn queue_or_any(queue: &str) -> Resource<'_> {
-    if queue.is_empty() { Resource::Any(Realm::Queues) } else { Resource::Queue(queue) }
+    if queue.is_empty() { Resource::Any(TargetKind::Queues) } else { Resource::Queue(queue) }
 }
 
 /// The result of a call of the API.

@@ -1,7 +1,7 @@
 //! Numbers, durations and commands as people read them.
 
-use z4_types::Duration;
-pub(crate) use z4_types::shell::Command;
+use z4_types::DurationMs;
+pub(crate) use z4_types::shell::ShellCommand;
 pub(crate) use z4_types::values::{count, rough_size as bytes, things};
 
 /// Returns a measured value with two or three digits: `0.25`, `12`, `1.2k`.
@@ -17,7 +17,7 @@ pub(crate) fn about(value: f64) -> String {
 }
 
 /// Returns a duration, rounded to the largest unit of which it has two: `90 s`, `4 min`.
-pub(crate) fn roughly(duration: Duration) -> String {
+pub(crate) fn roughly(duration: DurationMs) -> String {
     duration.rounded().spaced()
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn measured(seconds: f64) -> String {
     match seconds {
         ..0.9995 => format!("{} ms", about(seconds * 1e3)),
         ..120.0 => format!("{} s", about(seconds)),
-        _ => roughly(Duration((seconds * 1e3) as u64)),
+        _ => roughly(DurationMs((seconds * 1e3) as u64)),
     }
 }
 
@@ -35,13 +35,13 @@ pub(crate) fn seconds(span: z4_proto::Duration) -> f64 {
 }
 
 /// Returns a duration in the largest unit that divides it: `90 min`.
-pub(crate) fn exactly(duration: Duration) -> String {
+pub(crate) fn exactly(duration: DurationMs) -> String {
     duration.in_one_unit().spaced()
 }
 
 /// Returns a duration of the API. One that is not set is zero.
-pub(crate) fn span(span: Option<z4_proto::Duration>) -> Duration {
-    span.and_then(|span| z4_proto::convert::duration(span, "").ok()).unwrap_or(Duration(0))
+pub(crate) fn span(span: Option<z4_proto::Duration>) -> DurationMs {
+    span.and_then(|span| z4_proto::convert::duration(span, "").ok()).unwrap_or(DurationMs(0))
 }
 
 /// Returns `text` with a capital letter and a full stop.

@@ -17,11 +17,11 @@ mod roles;
 mod users;
 
 use tonic::{Request, Response, Status, async_trait};
-use z4_access::{Command, Resource, Verb};
+use z4_access::{AccessCommand, Resource, Verb};
 use z4_kv::Question;
-use z4_net::Remote;
+use z4_net::RemotePeer;
 use z4_proto::reason;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::pb::auth_server::Auth;
 use crate::store::Store;
@@ -45,7 +45,7 @@ macro_rules! methods {
                 &self,
                 request: Request<pb::AuthenticateRequest>,
             ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-                let remote = request.extensions().get::<Remote>().cloned();
+                let remote = request.extensions().get::<RemotePeer>().cloned();
                 self.0.unary(request, |store, request| authenticate(store, remote, request)).await
             }
 
@@ -78,7 +78,7 @@ methods! {
 /// Returns a token for a name and a password. There is no `remote` if the port has let the client in without a login.
 async fn authenticate(
     store: Store,
-    remote: Option<Remote>,
+    remote: Option<RemotePeer>,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Failure> {
     // Clients go on without a token when they see this text.
@@ -87,7 +87,7 @@ async fn authenticate(
         // Without a revision, because a login must not wait for a leader.
         Ok(token) => Ok(pb::AuthenticateResponse { header: store.headers().without_revision(), token }),
         Err(failure) if failure.reason == reason::LOGIN_FAILED => {
-            Err(failures::failure(Kind::Invalid, "authentication failed, invalid user ID or password"))
+            Err(failures::failure(ErrorKind::Invalid, "authentication failed, invalid user ID or password"))
         }
         Err(failure) => Err(failure),
     }
@@ -137,7 +137,7 @@ async fn header(store: &Store) -> Result<Header, Failure> {
 }
 
 /// Changes the users or roles, and returns the header for the answer.
-async fn change(store: &Store, command: Command) -> Result<Header, Failure> {
+async fn change(store: &Store, command: AccessCommand) -> Result<Header, Failure> {
     let hosts = store.call().users().change(command).await.map_err(refused)?;
     if !hosts.is_empty() {
         // etcd's answers have no field for this.

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status, async_trait};
 use z4_host::HostStatus;
 use z4_proto::reason;
 use z4_service::Pauses;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::members::KnownMember;
 use crate::pb::cluster_server::Cluster;
@@ -63,7 +63,7 @@ impl Cluster for ClusterService {
 /// Returns the member with this number, or the failure that etcd has for an unknown one.
 fn find(store: &Store, member: u64) -> Result<KnownMember, Failure> {
     let found = members::find(store.operate()?, member);
-    found.ok_or_else(|| failures::failure(Kind::NotFound, "member not found"))
+    found.ok_or_else(|| failures::failure(ErrorKind::NotFound, "member not found"))
 }
 
 /// Returns the address in a list of URLs. etcd allows several. We need one, because a host of z4 has one address for
@@ -79,7 +79,9 @@ fn address_of<'a>(store: &Store, urls: &'a [String]) -> Result<&'a str, Failure>
     let is_valid = |address: &&str| {
         address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
     };
-    address.filter(is_valid).ok_or_else(|| failures::failure(Kind::Invalid, "given member URLs are invalid"))
+    address
+        .filter(is_valid)
+        .ok_or_else(|| failures::failure(ErrorKind::Invalid, "given member URLs are invalid"))
 }
 
 /// Converts the failure of a membership change into the error that etcd would return.
@@ -145,7 +147,7 @@ async fn remove(store: Store, request: pb::MemberRemoveRequest) -> Result<pb::Me
                      running until `member remove` succeeds or `z4t shard list` no longer shows it",
                     host.id
                 );
-                store.call().pause(&mut pauses, failures::failure(Kind::Unavailable, &what)).await?;
+                store.call().pause(&mut pauses, failures::failure(ErrorKind::Unavailable, &what)).await?;
                 left = handle.shards_left_on(&host.id).await.unwrap_or(left);
             }
         }

@@ -8,9 +8,9 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use z4_kv::Error;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, FailureDetail, Kind};
+use z4_types::{ErrorKind, Failure, FailureDetail};
 
-/// Reasons that mark failures with a gRPC code that no [`Kind`] stands for.
+/// Reasons that mark failures with a gRPC code that no [`ErrorKind`] stands for.
 const OUT_OF_RANGE: &str = "OUT_OF_RANGE";
 const FAILED_PRECONDITION: &str = "FAILED_PRECONDITION";
 const UNKNOWN: &str = "UNKNOWN";
@@ -32,28 +32,28 @@ pub(crate) fn refused(error: Error) -> Failure {
 
 /// Returns a failure with the code `FAILED_PRECONDITION` and this text of etcd.
 pub(crate) fn precondition(text: &str) -> Failure {
-    Failure::new(Kind::Conflict, FAILED_PRECONDITION, format!("etcdserver: {text}"))
+    Failure::new(ErrorKind::Conflict, FAILED_PRECONDITION, format!("etcdserver: {text}"))
 }
 
 /// Returns a failure of this kind with this text of etcd.
-pub(crate) fn failure(kind: Kind, text: &str) -> Failure {
+pub(crate) fn failure(kind: ErrorKind, text: &str) -> Failure {
     Failure::new(kind, AS_IS, format!("etcdserver: {text}"))
 }
 
 /// Returns a failure with the gRPC code `UNKNOWN`. etcd has such errors in its services for locks and elections.
 pub(crate) fn unknown(text: &str) -> Failure {
-    Failure::new(Kind::Conflict, UNKNOWN, text)
+    Failure::new(ErrorKind::Conflict, UNKNOWN, text)
 }
 
 /// Returns the failure for a request that needs the leader of the store, while there is none.
 pub(crate) fn no_leader() -> Failure {
-    failure(Kind::Unavailable, "no leader")
+    failure(ErrorKind::Unavailable, "no leader")
 }
 
 /// Returns what a client of etcd gets for a failure.
 pub(crate) fn status(failure: Failure) -> Status {
     // Without our reason, our clients would take the code for a proxy's, and repeat a request that has hit a bug.
-    if failure.kind == Kind::Internal && failure.reason == reason::INTERNAL {
+    if failure.kind == ErrorKind::Internal && failure.reason == reason::INTERNAL {
         return failure.to_status();
     }
     if let Some((code, text)) = of_access(&failure) {
@@ -66,7 +66,7 @@ pub(crate) fn status(failure: Failure) -> Status {
     }
     let details = match failure.kind {
         // Nor do they say which limit was reached.
-        Kind::Overloaded => ErrorDetails::with_localized_message("en", &failure.message),
+        ErrorKind::Overloaded => ErrorDetails::with_localized_message("en", &failure.message),
         _ => ErrorDetails::new(),
     };
     let (code, text) = match &*failure.reason {

@@ -12,7 +12,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
-use z4_host::{HostStatus, Impairment};
+use z4_host::{HostImpairment, HostStatus};
 use z4_kv::Question;
 use z4_port::{Needs, Port};
 
@@ -110,7 +110,7 @@ async fn check(store: &Store, name: &str, is_liveness: bool) -> Result<(), Strin
     checked.map_err(|failure| failure.message)
 }
 
-pub(crate) fn describe(impairment: Impairment) -> String {
+pub(crate) fn describe(impairment: HostImpairment) -> String {
     format!("this host is impaired: {impairment}")
 }
 

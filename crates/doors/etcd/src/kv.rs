@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status, async_trait};
 use z4_kv::{Command, KvAnswer, Question, Range};
 use z4_proto::{KV_REQUEST_ID, reason};
 use z4_service::Pauses;
-use z4_types::{Failure, Kind, RequestId};
+use z4_types::{ErrorKind, Failure, RequestId};
 
 use crate::long_range::LongRange;
 use crate::pb::kv_server::Kv;
@@ -161,7 +161,10 @@ pub(crate) async fn compact(
     let answer = store.run(&Command::Compact { revision: request.revision }).await?;
     let mut pauses = Pauses::default();
     while request.physical && store.own().status().await?.sweeping {
-        store.call().pause(&mut pauses, failures::failure(Kind::Unavailable, "request timed out")).await?;
+        store
+            .call()
+            .pause(&mut pauses, failures::failure(ErrorKind::Unavailable, "request timed out"))
+            .await?;
     }
     Ok(pb::CompactionResponse { header: store.headers().at(answer.revision) })
 }

@@ -13,7 +13,7 @@ use futures_util::stream::{self, Stream, TryStreamExt as _};
 use prost::Message as _;
 use z4_kv::{Body, Pair, Question, Range, Target};
 use z4_port::LongAnswer;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::store::{Store, unexpected};
 use crate::{answers, failures, pb};
@@ -55,7 +55,7 @@ impl LongRange {
         let add = async |length: usize, part: pb::RangeResponse| {
             let text = "etcdserver: the answer would be larger than 2 GiB; read in pages, with a limit or a smaller one";
             let length = Some(length + part.encoded_len()).filter(|length| *length <= MESSAGE_BYTES_MAX);
-            length.ok_or_else(|| Failure::new(Kind::Invalid, failures::TOO_LARGE, text))
+            length.ok_or_else(|| Failure::new(ErrorKind::Invalid, failures::TOO_LARGE, text))
         };
         let length = self.clone().parts().try_fold(head.encoded_len(), add).await?;
         let all = futures_util::StreamExt::chain(stream::iter([Ok(head.clone())]), self.parts());

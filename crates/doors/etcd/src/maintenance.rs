@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
-use z4_host::{Fullness, Handle};
+use z4_host::{DiskFullness, Handle};
 use z4_kv::{Body, Question};
-use z4_types::{Failure, HostId, Kind};
+use z4_types::{ErrorKind, Failure, HostId};
 
 use crate::members::KnownMember;
 use crate::pb::maintenance_server::Maintenance;
@@ -117,7 +117,7 @@ pub(crate) async fn alarm(store: Store, request: pb::AlarmRequest) -> Result<pb:
     let is_asked = request.action == pb::alarm_request::AlarmAction::Get as i32;
     let handle = if is_asked { store.inspect() } else { store.operate() }?;
     if request.action == pb::alarm_request::AlarmAction::Activate as i32 {
-        return Err(failures::failure(Kind::Unsupported, "z4 cannot raise an alarm on request"));
+        return Err(failures::failure(ErrorKind::Unsupported, "z4 cannot raise an alarm on request"));
     }
     let revision = store.status().await?.revision;
     let alarm = |member_id| pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() };
@@ -127,7 +127,7 @@ pub(crate) async fn alarm(store: Store, request: pb::AlarmRequest) -> Result<pb:
 
 /// Returns the members whose disks are full.
 fn full_members(handle: &Handle) -> impl Iterator<Item = u64> {
-    let full = handle.disks().into_iter().filter(|(_, disk)| disk.fullness >= Fullness::Full);
+    let full = handle.disks().into_iter().filter(|(_, disk)| disk.fullness >= DiskFullness::Full);
     full.map(|(host, _)| members::member_id(&host))
 }
 
@@ -176,6 +176,6 @@ async fn downgrade(store: Store, request: pb::DowngradeRequest) -> Result<pb::Do
     store.operate()?;
     match request.action {
         2 => Err(failures::precondition("no inflight downgrade job")),
-        _ => Err(failures::failure(Kind::Invalid, "invalid downgrade target version")),
+        _ => Err(failures::failure(ErrorKind::Invalid, "invalid downgrade target version")),
     }
 }

@@ -5,7 +5,7 @@
 
 use z4_proto::reason;
 use z4_sql::{Error, STATEMENT_BYTES_MAX};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 const TOO_MANY: u16 = 1040;
 const LIMIT: u16 = 1041;
@@ -18,14 +18,14 @@ const TRY_AGAIN: u16 = 1205;
 /// Converts the failure of a read.
 pub(crate) fn of_failure(failure: Failure) -> Error {
     let (code, state) = match failure.kind {
-        Kind::Invalid => (1210, "HY000"),
-        Kind::Unsupported => (1235, "42000"),
-        Kind::Unauthenticated => (NO_LOGIN, "28000"),
-        Kind::Denied => (DENIED, "42000"),
-        Kind::Conflict => (1213, "40001"),
+        ErrorKind::Invalid => (1210, "HY000"),
+        ErrorKind::Unsupported => (1235, "42000"),
+        ErrorKind::Unauthenticated => (NO_LOGIN, "28000"),
+        ErrorKind::Denied => (DENIED, "42000"),
+        ErrorKind::Conflict => (1213, "40001"),
         // A read whose answer was lost can simply be repeated.
-        Kind::Unavailable | Kind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
-        Kind::Overloaded => return busy(&failure.message),
+        ErrorKind::Unavailable | ErrorKind::OutcomeUnknown => (TRY_AGAIN, "HY000"),
+        ErrorKind::Overloaded => return busy(&failure.message),
         // What does not exist gives no rows, so a read has no reason for the first two.
         _ => (INTERNAL, "HY000"),
     };
@@ -36,22 +36,22 @@ pub(crate) fn of_failure(failure: Failure) -> Error {
 /// it.
 pub(crate) fn to_failure(error: Error) -> Failure {
     let kind = match error.code {
-        TRY_AGAIN | SHUTDOWN => Kind::Unavailable,
-        TOO_MANY => Kind::Overloaded,
-        LIMIT if error.is_overloaded => Kind::Overloaded,
-        NO_LOGIN => Kind::Unauthenticated,
-        DENIED => Kind::Denied,
-        INTERNAL => Kind::Internal,
-        _ => Kind::Invalid,
+        TRY_AGAIN | SHUTDOWN => ErrorKind::Unavailable,
+        TOO_MANY => ErrorKind::Overloaded,
+        LIMIT if error.is_overloaded => ErrorKind::Overloaded,
+        NO_LOGIN => ErrorKind::Unauthenticated,
+        DENIED => ErrorKind::Denied,
+        INTERNAL => ErrorKind::Internal,
+        _ => ErrorKind::Invalid,
     };
-    let reason = if kind == Kind::Denied { reason::PERMISSION_DENIED } else { reason::SQL_ERROR };
+    let reason = if kind == ErrorKind::Denied { reason::PERMISSION_DENIED } else { reason::SQL_ERROR };
     Failure::new(kind, reason, format!("{} (MySQL error {})", error.message, error.code))
 }
 
 /// Converts the failure with which a login ends while its connection is open.
 pub(crate) fn revoked(failure: Failure) -> Error {
     match failure.kind {
-        Kind::Unauthenticated => of_failure(failure),
+        ErrorKind::Unauthenticated => of_failure(failure),
         _ => killed(
             "Connection was killed, because the rights of its user have changed or its token has expired; connect again",
         ),
@@ -61,7 +61,7 @@ pub(crate) fn revoked(failure: Failure) -> Error {
 /// Converts the failure of a login whose user has too many connections.
 pub(crate) fn over_quota(failure: Failure) -> Error {
     match failure.kind {
-        Kind::Overloaded => Error::new(1226, "42000", failure.message),
+        ErrorKind::Overloaded => Error::new(1226, "42000", failure.message),
         _ => of_failure(failure),
     }
 }
@@ -115,9 +115,10 @@ mod tests {
 
     #[test]
     fn a_busy_host_is_not_the_mistake_of_a_statement() {
-        let overloaded = of_failure(Failure::new(Kind::Overloaded, reason::OVERLOADED, "too many requests"));
+        let overloaded =
+            of_failure(Failure::new(ErrorKind::Overloaded, reason::OVERLOADED, "too many requests"));
         let kinds =
             [overloaded, too_many("close some"), limit("too many rows")].map(|error| to_failure(error).kind);
-        assert_eq!(kinds, [Kind::Overloaded, Kind::Overloaded, Kind::Invalid]);
+        assert_eq!(kinds, [ErrorKind::Overloaded, ErrorKind::Overloaded, ErrorKind::Invalid]);
     }
 }

@@ -14,10 +14,10 @@
 //! # Invariants
 //! - No error repeats the name that the client has sent, because people also put their token there.
 
-use z4_net::{Proof, Remote, Tls};
+use z4_net::{HostTls, RemotePeer, TlsIdentity};
 use z4_service::{Service, Session};
 use z4_sql::{Error, Result};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::errno;
 use crate::memory::FREE_BYTES;
@@ -34,7 +34,7 @@ const JWT_USER: &str = "oidc";
 pub(crate) async fn greet(
     socket: &mut Socket,
     connection: u32,
-    tls: Option<&Tls>,
+    tls: Option<&HostTls>,
 ) -> Result<([u8; 20], Vec<u8>)> {
     let challenge = new_challenge()?;
     socket.say(|out| out.greeting(connection, &challenge, Method::Native.name(), tls.is_some()));
@@ -55,12 +55,13 @@ pub(crate) async fn check(
     challenge: Option<[u8; 20]>,
 ) -> Result<Session> {
     let remote = socket.remote()?.clone();
-    if remote.proof == Proof::Plaintext && service.login(&remote, None).await.is_err() {
+    if remote.proof == TlsIdentity::Plaintext && service.login(&remote, None).await.is_err() {
         let what = "Connections using insecure transport are prohibited: this cluster is secured, so turn on TLS in your client \
                     and give it the CA that `z4t ca` prints (--ssl-ca)";
         return Err(Error::new(3159, "HY000", what));
     }
-    if login.user == JWT_USER && remote.proof != Proof::Plaintext && service.single_sign_on().is_some() {
+    if login.user == JWT_USER && remote.proof != TlsIdentity::Plaintext && service.single_sign_on().is_some()
+    {
         let unused_challenge = new_challenge()?;
         socket.say(|out| out.switch(&unused_challenge, "mysql_clear_password"));
         let password = socket.receive(FREE_BYTES).await?.0;
@@ -100,17 +101,19 @@ pub(crate) async fn check(
 }
 
 /// Returns whether the TLS handshake says all that is needed about a client that calls itself `user`.
-fn needs_no_password(service: &Service, remote: &Remote, user: &str) -> bool {
+fn needs_no_password(service: &Service, remote: &RemotePeer, user: &str) -> bool {
     match &remote.proof {
-        Proof::User(name) => user.is_empty() || **name == *user,
-        Proof::Host(_) => true,
-        Proof::Plaintext | Proof::Nothing => service.handle().tls().is_none_or(Tls::allows_anonymous),
+        TlsIdentity::User(name) => user.is_empty() || **name == *user,
+        TlsIdentity::Host(_) => true,
+        TlsIdentity::Plaintext | TlsIdentity::Nothing => {
+            service.handle().tls().is_none_or(HostTls::allows_anonymous)
+        }
     }
 }
 
 /// People and some drivers look for MySQL's words.
 fn denied(mut failure: Failure) -> Error {
-    if failure.kind == Kind::Unauthenticated {
+    if failure.kind == ErrorKind::Unauthenticated {
         failure.message.insert_str(0, "Access denied: ");
     }
     errno::of_failure(failure)

@@ -12,8 +12,8 @@ mod view;
 
 use z4_proto::reason;
 use z4_sql::{METADATA_PAIRS_MAX, Table};
-use z4_tasks::Fault;
-use z4_types::{Failure, Kind, QueueName};
+use z4_tasks::ReplicaFault;
+use z4_types::{ErrorKind, Failure, QueueName};
 
 use crate::pb::read_request::Rows;
 use crate::pb::{Page, ReadRequest};
@@ -26,7 +26,7 @@ pub(crate) fn read(view: &ShardView, request: &ReadRequest) -> Result<Page, Fail
 }
 
 /// The request can come from a host with another version, so nothing in it is taken for granted.
-fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, Fault> {
+fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, ReplicaFault> {
     let table = Table::ALL.into_iter().find(|table| table.name() == request.table).ok_or_else(unknown)?;
     let places: Vec<_> = request.columns.iter().map(|name| table.column(name)).collect();
     if places.contains(&None)
@@ -36,7 +36,7 @@ fn page(view: &ShardView, request: &ReadRequest) -> Result<Page, Fault> {
         return Err(unknown());
     }
     let queue = request.queue.as_deref().map(QueueName::new).transpose();
-    let queue = queue.map_err(|error| Fault { kind: Kind::Invalid, what: error.to_string() })?;
+    let queue = queue.map_err(|error| ReplicaFault { kind: ErrorKind::Invalid, what: error.to_string() })?;
     match (table, &request.rows, queue) {
         (_, _, Some(queue)) if !request.shows(&queue) => Ok(Page::default()),
         (Table::Tasks, Some(Rows::Times(times)), Some(queue)) => tasks::between(view, request, &queue, times),

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use z4_net::Share;
+use z4_net::ConnectionClass;
 use z4_service::{Held, PoolKind, Resource, Verb};
 use z4_sql::{Error, Result, Session};
 
@@ -74,7 +74,9 @@ impl Processes {
     /// Adds a new connection, and ends that of another stranger if there are too many.
     pub(crate) fn add_stranger(&self, peer: SocketAddr, anonymous: z4_service::Session) -> Process {
         let mut list = self.0.lock();
-        if Share::SqlLogins.must_shed(list.strangers.values().map(BTreeSet::len).sum(), STRANGERS_MAX) {
+        if ConnectionClass::SqlLogins
+            .must_shed(list.strangers.values().map(BTreeSet::len).sum(), STRANGERS_MAX)
+        {
             let most = list.strangers.values().max_by_key(|ids| (ids.len(), Reverse(ids.first())));
             let oldest = *most.and_then(BTreeSet::first).expect("there are strangers");
             list.entries[&oldest]

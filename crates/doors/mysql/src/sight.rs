@@ -14,7 +14,7 @@
 //! # Not here
 //! - The list of connections: `processes.rs`.
 
-use z4_service::{Names, Realm, Resource, Session, Verb};
+use z4_service::{NameSet, Resource, Session, TargetKind, Verb};
 use z4_sql::{Bounds, Scan, Table};
 use z4_types::{Failure, QueueName};
 
@@ -27,7 +27,7 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
         Table::Hosts | Table::Shards | Table::Replicas => {
             return caller.authorize(Verb::Monitor, Resource::Cluster).map(|()| None);
         }
-        Table::Kv => Realm::Keys,
+        Table::Kv => TargetKind::Keys,
         Table::Tasks
         | Table::AllTasks
         | Table::Queues
@@ -35,7 +35,7 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
         | Table::Schedules
         | Table::Slots
         | Table::Events
-        | Table::Consumers => Realm::Queues,
+        | Table::Consumers => TargetKind::Queues,
     };
     // For a name that is not valid, nothing is read.
     if let Bounds::Queue(queue) | Bounds::Times { queue, .. } | Bounds::TaskKey { queue, .. } = &scan.bounds
@@ -45,10 +45,10 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
     }
     let rows = caller.allowed_names(Verb::Read, realm)?;
     // To ask for the names at once would count as a refusal if there are none.
-    let payloads = if caller.allows(Verb::ReadPayloads, Resource::Any(Realm::Queues)) {
-        caller.allowed_names(Verb::ReadPayloads, Realm::Queues)?
+    let payloads = if caller.allows(Verb::ReadPayloads, Resource::Any(TargetKind::Queues)) {
+        caller.allowed_names(Verb::ReadPayloads, TargetKind::Queues)?
     } else {
-        Names::default()
+        NameSet::default()
     };
     let hides = !rows.is_all() || !payloads.is_all();
     Ok(hides.then(|| Sight { rows: ranges(&rows), payloads: ranges(&payloads) }))
@@ -56,8 +56,8 @@ pub(crate) fn of(caller: &Session, scan: &Scan) -> Result<Option<Sight>, Failure
 
 impl ReadRequest {
     /// Returns the queues or the keys whose rows the page may have.
-    pub(crate) fn shown(&self) -> Names {
-        self.sight.as_ref().map_or_else(Names::all, |sight| names(&sight.rows))
+    pub(crate) fn shown(&self) -> NameSet {
+        self.sight.as_ref().map_or_else(NameSet::all, |sight| names(&sight.rows))
     }
 
     /// Returns whether the page may have rows of `queue`.
@@ -71,13 +71,13 @@ impl ReadRequest {
     }
 }
 
-pub(crate) fn names(ranges: &[Keys]) -> Names {
+pub(crate) fn names(ranges: &[Keys]) -> NameSet {
     ranges
         .iter()
         .map(|Keys { from, to }| (from.clone(), Some(to.clone()).filter(|to| !to.is_empty())))
         .collect()
 }
 
-fn ranges(names: &Names) -> Vec<Keys> {
+fn ranges(names: &NameSet) -> Vec<Keys> {
     names.ranges().iter().cloned().map(|(from, to)| Keys { from, to: to.unwrap_or_default() }).collect()
 }

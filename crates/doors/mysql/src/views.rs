@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use z4_host::Error;
 use z4_service::{Claim, Held, PoolKind, Service};
-use z4_types::{Failure, Kind, ShardId, reason};
+use z4_types::{ErrorKind, Failure, ShardId, reason};
 
 use crate::pages::{self, ShardView};
 use crate::pb::{OpenRequest, Opened, Page, ReadRequest};
@@ -119,7 +119,7 @@ impl Views {
             Arc::clone(&loan.view)
         });
         let gone = "the view has expired, or the host was restarted";
-        let view = view.ok_or_else(|| Failure::new(Kind::Unavailable, reason::SQL_ERROR, gone))?;
+        let view = view.ok_or_else(|| Failure::new(ErrorKind::Unavailable, reason::SQL_ERROR, gone))?;
         self.threads
             .run(claim, move |()| pages::read(&view, &request))
             .await

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
-use z4_net::{Listener, Protocol, Remote, Share, Stream, Tls};
+use z4_net::{AlpnProtocol, ConnectionClass, HostTls, Listener, RemotePeer, Stream};
 use z4_service::{Held, PoolKind, Session};
 
 /// How many connections can be open at the same time: enough for a few scrapers, health checks and browsers.
@@ -38,7 +38,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Limited {
     inner: Listener,
-    tls: Option<Tls>,
+    tls: Option<HostTls>,
     places: Arc<OpenConnections>,
     connections: usize,
     timeout: Duration,
@@ -70,7 +70,7 @@ impl Drop for Registration {
 /// The client of a connection. It is known when the TLS handshake is over, and so before the first request.
 #[derive(Clone, Default)]
 pub(crate) struct Client {
-    remote: Arc<OnceLock<Remote>>,
+    remote: Arc<OnceLock<RemotePeer>>,
     /// Has a weak reference while an answer is being made.
     answering: Arc<()>,
     place: Arc<OnceLock<Held>>,
@@ -84,7 +84,7 @@ enum State {
 }
 
 impl Client {
-    pub(crate) fn remote(&self) -> &Remote {
+    pub(crate) fn remote(&self) -> &RemotePeer {
         self.remote.get().expect("requests come after the handshake")
     }
 
@@ -121,7 +121,7 @@ pub(crate) struct Connection {
 }
 
 impl Limited {
-    pub(crate) fn new(inner: Listener, tls: Option<Tls>, connections: usize, timeout: Duration) -> Self {
+    pub(crate) fn new(inner: Listener, tls: Option<HostTls>, connections: usize, timeout: Duration) -> Self {
         Self { inner, tls, places: Arc::default(), connections, timeout, accepted: 0, closed: 0 }
     }
 
@@ -130,7 +130,7 @@ impl Limited {
         let (number, (sender, taken)) = (self.accepted, oneshot::channel());
         self.accepted += 1;
         let mut open = self.places.0.lock();
-        if Share::Http.must_shed(open.len(), self.connections)
+        if ConnectionClass::Http.must_shed(open.len(), self.connections)
             && let Some((&oldest, _)) = open.iter().find(|(_, (client, _))| client.place.get().is_none())
         {
             open.remove(&oldest);
@@ -157,7 +157,7 @@ impl axum::serve::Listener for Limited {
             let tls = self.tls.clone();
             let state = State::Opening(Box::pin(async move {
                 if let Some(tls) = tls {
-                    tls.accept_client(stream, Protocol::Http1).await
+                    tls.accept_client(stream, AlpnProtocol::Http1).await
                 } else {
                     Ok(stream)
                 }

@@ -24,7 +24,7 @@ mod types;
 use std::time::Duration;
 
 use z4_service::{Reading, Resource, Session, Verb};
-use z4_types::{Failure, Kind, QueueName, reason};
+use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::text::Page;
 
@@ -45,7 +45,8 @@ pub(crate) async fn metrics(
         async { Ok::<_, Failure>((session.call().cluster().surveys().await?, handle.replicas().await?)) };
     // The page matters most when the host hangs, so it then has all that is known without the replicas.
     let read = handle.unless_driver_hangs(read);
-    let silent = |_| Failure::new(Kind::Unavailable, reason::DEADLINE_EXCEEDED, "the replicas do not answer");
+    let silent =
+        |_| Failure::new(ErrorKind::Unavailable, reason::DEADLINE_EXCEEDED, "the replicas do not answer");
     let (surveys, replicas) = tokio::time::timeout(timeout, read).await.map_err(silent)??;
     let more = handle.unless_driver_hangs(async { Ok::<_, Failure>(more.await) }).await?;
 

@@ -21,7 +21,7 @@ use z4_dashboard::Dashboard;
 use z4_net::Listener;
 use z4_port::HostNames;
 use z4_service::{Reading, Service, Session};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::listener::{CONNECTIONS_MAX, Client, Limited, TIMEOUT};
 use crate::metrics::metrics;
@@ -120,11 +120,11 @@ async fn page(session: Result<Session, Failure>, more: &MoreMetrics) -> Response
     match text.await {
         Ok(text) => ([(CONTENT_TYPE, TEXT)], text).into_response(),
         Err(failure) => match failure.kind {
-            Kind::Unauthenticated => {
+            ErrorKind::Unauthenticated => {
                 (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], failure.message + "\n")
                     .into_response()
             }
-            Kind::Denied => (StatusCode::FORBIDDEN, failure.message + "\n").into_response(),
+            ErrorKind::Denied => (StatusCode::FORBIDDEN, failure.message + "\n").into_response(),
             _ => (StatusCode::SERVICE_UNAVAILABLE, "the host does not respond; look at its log\n")
                 .into_response(),
         },

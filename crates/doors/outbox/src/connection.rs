@@ -14,7 +14,7 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::database::Login;
 
@@ -83,7 +83,7 @@ impl Drop for Connection {
 
 /// Returns a failure for operators. No client sees it, and the relay always tries again.
 pub(crate) fn unavailable(what: impl std::fmt::Display) -> Failure {
-    Failure::new(Kind::Unavailable, "OUTBOX", what.to_string())
+    Failure::new(ErrorKind::Unavailable, "OUTBOX", what.to_string())
 }
 
 pub(crate) fn failure(error: tokio_postgres::Error) -> Failure {

@@ -14,7 +14,7 @@ pub(crate) const BAD_ROWS_MAX: u64 = 10_000;
 /// A shorter failure is an election or a restart, and needs nobody.
 const FAILING_AFTER: Duration = Duration::from_secs(5);
 /// The alert `Z4OutboxStuck` has the same limit.
-const LATE_AFTER: z4_types::Duration = z4_types::Duration::from_secs(60);
+const LATE_AFTER: z4_types::DurationMs = z4_types::DurationMs::from_secs(60);
 /// After this, what we saw may no longer be true: another host may have done the work.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ struct State {
 /// What is in the table.
 pub(crate) struct Backlog {
     /// 0 if no row waits.
-    pub(crate) oldest_age: z4_types::Duration,
+    pub(crate) oldest_age: z4_types::DurationMs,
     pub(crate) oldest_queue: String,
     pub(crate) bad_rows: u64,
     pub(crate) newest_error: String,
@@ -115,7 +115,7 @@ impl State {
     fn late_warning(&self) -> Option<String> {
         let backlog = recent(&self.backlog).filter(|backlog| backlog.oldest_age > LATE_AFTER)?;
         // In whole minutes, so that `status` does not show two reports of it.
-        let age = z4_types::Duration(backlog.oldest_age.0 / 60_000 * 60_000).text();
+        let age = z4_types::DurationMs(backlog.oldest_age.0 / 60_000 * 60_000).text();
         let obstacle = recent(&self.obstacle).map(|why| format!("; the last obstacle was in {why}"));
         Some(format!(
             "the oldest row of the outbox has waited {age} for queue {}{}",

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use z4_service::{Caller, HandOver, NextRound, Service, Session};
 use z4_tasks::Cleanup;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::connection::unavailable;
 use crate::database::Database;
@@ -131,7 +131,7 @@ impl Relay {
         while Instant::now() < end {
             let next = hand_over.round(table).await?;
             if let Some((queue, failure)) = hand_over.obstacle.take() {
-                is_answered &= !matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown);
+                is_answered &= !matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown);
                 self.health.held_up(format!("queue {queue}: {}", failure.message));
             }
 

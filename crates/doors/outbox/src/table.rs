@@ -15,7 +15,7 @@ use tokio_postgres::types::{FromSql, Type};
 use z4_proto::convert::{queue_name, request_id};
 use z4_service::{Admitted, Session, SourceRows};
 use z4_tasks::{Cleanup, RowId, Source, SourceRow};
-use z4_types::{ClusterVersion, Duration, Failure, Kind, QueueName, cut, labels, reason};
+use z4_types::{ClusterVersion, DurationMs, ErrorKind, Failure, QueueName, cut, labels, reason};
 
 use crate::connection::{Connection, Parameter, failure, unavailable};
 use crate::health::{BAD_ROWS_MAX, Backlog};
@@ -288,7 +288,7 @@ impl SourceRows for Table {
             let id = RowId { number: seq.cast_unsigned(), tag: uuid_number(get(&row, "id")?)? };
             match self.convert(id, &row) {
                 Ok(row) => good.push(row),
-                Err(why) if matches!(why.kind, Kind::Invalid | Kind::Denied) => {
+                Err(why) if matches!(why.kind, ErrorKind::Invalid | ErrorKind::Denied) => {
                     refused.push((id, why.message))
                 }
                 Err(failure) => return Err(failure),
@@ -309,9 +309,9 @@ fn get<'a, T: FromSql<'a>>(row: &'a Row, column: &str) -> Result<T, Failure> {
     row.try_get(column).map_err(failure)
 }
 
-fn age(row: &Row) -> Result<Duration, Failure> {
+fn age(row: &Row) -> Result<DurationMs, Failure> {
     // The cast turns a negative age into 0.
-    Ok(Duration((get::<f64>(row, "age")? * 1_000.0) as u64))
+    Ok(DurationMs((get::<f64>(row, "age")? * 1_000.0) as u64))
 }
 
 fn uuid_number(text: &str) -> Result<u128, Failure> {

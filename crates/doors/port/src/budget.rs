@@ -17,7 +17,7 @@
 
 use z4_host::{Claim, Held, Pool};
 use z4_proto::reason;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 /// The largest request message that is accepted, in bytes. A full batch has up to 8 MiB, and its encoding adds to
 /// that.
@@ -48,7 +48,7 @@ impl Budget {
             let what = format!(
                 "the message has {length} bytes; the limit is {REQUEST_BYTES_MAX}: split it into smaller batches"
             );
-            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+            return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         Ok(Share { held: self.pool.nothing(self.claim), length })
     }
@@ -96,7 +96,7 @@ mod tests {
     fn a_message_over_the_limit_is_invalid() {
         let budget = Budget::new();
         let too_large = whole(&budget, REQUEST_BYTES_MAX + 1).expect_err("over the limit");
-        assert_eq!((too_large.kind, &*too_large.reason), (Kind::Invalid, reason::BATCH_TOO_LARGE));
+        assert_eq!((too_large.kind, &*too_large.reason), (ErrorKind::Invalid, reason::BATCH_TOO_LARGE));
         assert!(too_large.message.contains("16777216"), "{too_large}");
         assert_eq!(budget.pool.used(), 0);
     }

@@ -28,7 +28,7 @@ use z4_host::{Claim, Error, Handle, PoolKind, Purpose};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_service::{CALL_MAX, Session};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::answer::{AnswerBody, Places};
 use crate::budget::Budget;
@@ -154,7 +154,7 @@ impl Calls {
                     "this host has no method {}. It may run another version than the client; see `z4t info`",
                     request.uri().path()
                 );
-                let failure = Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what);
+                let failure = Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what);
                 refused(failure.to_status(), link, End::new(&self.handle, None))
             }
         };
@@ -281,5 +281,5 @@ fn misread(answer: &Response<Body>) -> Option<Failure> {
         Code::OutOfRange if !ours => reason::BATCH_TOO_LARGE,
         _ => return None,
     };
-    Some(Failure::new(Kind::Invalid, why, format!("cannot read the request: {}", status.message())))
+    Some(Failure::new(ErrorKind::Invalid, why, format!("cannot read the request: {}", status.message())))
 }

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 use z4_host::{Error, Handle};
 use z4_proto::{CLUSTER, SUCCESSOR_OF, reason};
-use z4_types::{Failure, Kind, Life};
+use z4_types::{ClusterIncarnation, ErrorKind, Failure};
 
 /// The name of the cluster that a host belongs to, as clients see it.
 #[derive(Default)]
@@ -35,8 +35,8 @@ impl Membership {
 
         let registry = handle.registry();
         let wanted = wanted.to_str().unwrap_or_default().trim_start_matches(SUCCESSOR_OF);
-        let is_predecessor =
-            Life::at_end_of(wanted).is_some_and(|life| registry.recovery.predecessors.contains(&life));
+        let is_predecessor = ClusterIncarnation::at_end_of(wanted)
+            .is_some_and(|life| registry.recovery.predecessors.contains(&life));
 
         // The caller has not logged in yet, so these texts name nothing.
         let (reason, what) = if !registry.is_known() {
@@ -58,7 +58,7 @@ impl Membership {
                  was done. Check the address, or restore the first cluster there; to use the other one, restart the client",
             )
         };
-        Err(Failure::new(Kind::Unavailable, reason, what).with_retry_after(z4_host::ELECTION_WAIT))
+        Err(Failure::new(ErrorKind::Unavailable, reason, what).with_retry_after(z4_host::ELECTION_WAIT))
     }
 
     /// Adds the name that [`Membership::admit`] has returned to the `headers` of the answer.

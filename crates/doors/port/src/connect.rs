@@ -35,7 +35,7 @@ use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderValue, Method, Request, Response};
 use tonic::{Code, Status};
 use z4_proto::reason;
-use z4_types::{Failure, Kind, cut};
+use z4_types::{ErrorKind, Failure, cut};
 
 use crate::answer::{AnswerBody, FREE_BYTES, Places};
 use crate::calls::{Calls, Served};
@@ -149,7 +149,7 @@ impl Connect {
         places: &mut Option<Places>,
     ) -> Result<(Codec, Bytes), Refusal> {
         let origin = calls.plain.host_names.admit(link.remote(), &request);
-        origin.map_err(|why| Failure::new(Kind::Denied, reason::PERMISSION_DENIED, why))?;
+        origin.map_err(|why| Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, why))?;
         calls.cluster.admit(&calls.handle, request.headers())?;
         let visitor = calls.logins.admit(link, &mut request).await?;
         let (served, method) = self.method(calls, served, request.uri().path())?;

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 use z4_host::{Claim, Held, Pool, PoolKind, Pools, Purpose};
-use z4_net::{Remote, Share};
+use z4_net::{ConnectionClass, RemotePeer};
 use z4_service::{CountedConnection, Session};
 use z4_types::Failure;
 
@@ -106,7 +106,7 @@ struct Linked {
     calls: Arc<Calls>,
     connections: Connections,
     /// Set when the TLS handshake is over.
-    remote: OnceLock<Remote>,
+    remote: OnceLock<RemotePeer>,
     /// Who has made the first call. Set when the connection gets its place.
     owner: OnceLock<Claim>,
     /// The users against whose quotas the connection counts.
@@ -141,7 +141,7 @@ impl Connections {
     pub(crate) fn enter(&self) -> (Link, oneshot::Receiver<()>) {
         let mut table = self.table.lock();
         let is_full = table.strangers.len() >= STRANGERS_MAX
-            || Share::Service.must_shed(table.open.len(), self.places.total() + STRANGERS_MIN);
+            || ConnectionClass::Service.must_shed(table.open.len(), self.places.total() + STRANGERS_MIN);
         if is_full && let Some(&oldest) = table.strangers.first() {
             table.close(oldest);
         }
@@ -253,11 +253,11 @@ impl Table {
 
 impl Link {
     /// Notes who the client is. This must be done before its first call.
-    pub(crate) fn meet(&self, remote: &Remote) {
+    pub(crate) fn meet(&self, remote: &RemotePeer) {
         self.0.remote.get_or_init(|| remote.clone());
     }
 
-    pub(crate) fn remote(&self) -> &Remote {
+    pub(crate) fn remote(&self) -> &RemotePeer {
         self.0.remote.get().expect("calls come after the handshake")
     }
 

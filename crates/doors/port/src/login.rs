@@ -17,10 +17,10 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_TYPE};
 use tonic::codegen::http::{HeaderMap, Request, Version};
-use z4_net::Proof;
+use z4_net::TlsIdentity;
 use z4_proto::reason;
 use z4_service::{Service, Session};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::answer::Places;
 use crate::connections::Link;
@@ -59,14 +59,14 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
-    /// Logs the caller in. On a secured host, puts its [`Session`] and its [`z4_net::Remote`] into the extensions of
-    /// the request.
+    /// Logs the caller in. On a secured host, puts its [`Session`] and its [`z4_net::RemotePeer`] into the extensions
+    /// of the request.
     pub(crate) async fn admit(&self, link: &Link, request: &mut Request<Body>) -> Result<Visitor, Failure> {
         if !self.service.is_secured() {
             return Ok(Visitor::Anybody);
         }
         let is_exempt = match self.exempt.get(request.uri().path()) {
-            Some(Needs::Tls) => link.remote().proof != Proof::Plaintext,
+            Some(Needs::Tls) => link.remote().proof != TlsIdentity::Plaintext,
             needs => needs.is_some(),
         };
         if is_exempt {
@@ -109,7 +109,11 @@ pub(crate) async fn while_allowed<T>(
         sleep(GRACE).await;
         // `Unavailable` would promise that nothing was done.
         Failure {
-            kind: if failure.kind == Kind::Unavailable { Kind::OutcomeUnknown } else { failure.kind },
+            kind: if failure.kind == ErrorKind::Unavailable {
+                ErrorKind::OutcomeUnknown
+            } else {
+                failure.kind
+            },
             ..failure
         }
     });
@@ -137,7 +141,7 @@ pub(crate) async fn read_short(mut body: Body) -> Result<BytesMut, Failure> {
             .unwrap_or_default();
         if all.len() + data.len() > STRANGER_BYTES_MAX {
             let what = format!("this request can have at most {STRANGER_BYTES_MAX} bytes");
-            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+            return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         all.extend_from_slice(&data);
     }

@@ -14,7 +14,7 @@ use prost::Message;
 
 use tonic::{Request, Streaming};
 use z4_proto::reason;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::budget::Share;
 
@@ -93,7 +93,7 @@ impl<T: Message + Default> Messages<T> {
             }
             if self.prefix.get_u8() != 0 {
                 let what = "the message is compressed, which z4 does not support; send it uncompressed";
-                return Err(Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what));
+                return Err(Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what));
             }
             self.message = Some((self.prefix.get_u32() as usize, BytesMut::new()));
         }
@@ -120,7 +120,7 @@ impl<T: Message + Default> Messages<T> {
 /// Returns the failure for a client that broke the protocol of a stream or sent an invalid message. `what` says how.
 #[must_use]
 pub fn protocol(what: &str) -> Failure {
-    Failure::new(Kind::Invalid, reason::STREAM_PROTOCOL, what)
+    Failure::new(ErrorKind::Invalid, reason::STREAM_PROTOCOL, what)
 }
 
 #[cfg(test)]
@@ -193,11 +193,11 @@ mod tests {
         let budget = Budget::new();
         let one = |bytes: Vec<u8>| vec![Ok(Bytes::from(bytes))];
         let malformed = refused(requests(&budget, one(framed(&[0xff; 9]))).next().await);
-        assert_eq!((malformed.kind, &*malformed.reason), (Kind::Invalid, reason::STREAM_PROTOCOL));
+        assert_eq!((malformed.kind, &*malformed.reason), (ErrorKind::Invalid, reason::STREAM_PROTOCOL));
         let half = refused(requests(&budget, one(framed(b"half")[..7].to_vec())).next().await);
         assert_eq!(half.reason, reason::STREAM_PROTOCOL);
         let compressed = refused(requests(&budget, one(vec![1, 0, 0, 0, 0])).next().await);
-        assert_eq!(compressed.kind, Kind::Unsupported);
+        assert_eq!(compressed.kind, ErrorKind::Unsupported);
         let gone = requests(&budget, vec![Err(Status::unknown("reset"))]).next().await;
         assert!(matches!(gone, Err(Broken::Gone(_))), "it was cancelled: {gone:?}");
         assert_eq!(budget.pool.used(), 0);
@@ -217,7 +217,7 @@ mod tests {
         let mut requests = requests(&budget, vec![Ok(Bytes::from([empty, large].concat()))]);
         assert!(requests.next().await.expect("needs no memory").is_some());
         let failure = refused(requests.next().await);
-        assert_eq!((failure.kind, &*failure.reason), (Kind::Overloaded, reason::OVERLOADED));
+        assert_eq!((failure.kind, &*failure.reason), (ErrorKind::Overloaded, reason::OVERLOADED));
         assert!(failure.retry_after.is_some());
         assert_eq!(budget.pool.used(), full);
         drop(held);

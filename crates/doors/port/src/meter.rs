@@ -34,7 +34,7 @@ use tonic::Status;
 use tonic::body::Body;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::budget::{Budget, Share};
 use crate::schema::{DECODED_BYTES_MAX, Method, Reader, Schema};
@@ -275,7 +275,7 @@ impl Arriving {
                 "the message has too many items: decoded, they would need more than {DECODED_BYTES_MAX} bytes. Split it into \
                  smaller batches"
             );
-            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+            return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         if self.left == 0 {
             self.share.grow((decoded / DECODED_PART).saturating_sub(self.length))?;
@@ -289,7 +289,7 @@ pub(crate) fn too_slow() -> Failure {
         "the request did not arrive in time, so nothing was done: it may take {MESSAGE_MAX:?}, with pauses of up to \
          {PIECE_MAX:?}"
     );
-    Failure::new(Kind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
+    Failure::new(ErrorKind::OutcomeUnknown, reason::DEADLINE_EXCEEDED, what)
 }
 
 impl http_body::Body for Meter {
@@ -415,7 +415,7 @@ mod tests {
         let mut meter = metered(&budget, all.chunks(1 << 16).map(Bytes::copy_from_slice));
         assert_eq!(next(&mut meter).await.expect("needs no room").len(), PREFIX_BYTES);
         let failure = next(&mut meter).await.expect_err("no room");
-        assert_eq!((failure.kind, &*failure.reason), (Kind::Overloaded, reason::OVERLOADED));
+        assert_eq!((failure.kind, &*failure.reason), (ErrorKind::Overloaded, reason::OVERLOADED));
         drop(held);
         assert_eq!(budget.pool.used(), 0);
     }

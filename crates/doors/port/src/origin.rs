@@ -23,7 +23,7 @@ use std::sync::Arc;
 use tonic::codegen::http::header::{HOST, ORIGIN};
 use tonic::codegen::http::uri::Authority;
 use tonic::codegen::http::{Method, Request};
-use z4_net::{Proof, Remote};
+use z4_net::{RemotePeer, TlsIdentity};
 
 /// A header that every webhook has. A webhook must not call z4, and behind a proxy its sender cannot know that it does.
 pub const WEBHOOK_HEADER: &str = "z4-lease-token";
@@ -47,7 +47,7 @@ impl HostNames {
     ///
     /// # Errors
     /// Why it is refused, for people.
-    pub fn admit<B>(&self, remote: &Remote, request: &Request<B>) -> Result<(), String> {
+    pub fn admit<B>(&self, remote: &RemotePeer, request: &Request<B>) -> Result<(), String> {
         let (uri, headers) = (request.uri(), request.headers());
         let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
         if headers.contains_key(WEBHOOK_HEADER) {
@@ -55,7 +55,7 @@ impl HostNames {
         }
         // Only HTTP/1.0 may name no host, and no browser speaks that.
         let host = uri.authority().map(Authority::as_str).or(text(HOST.as_str())).unwrap_or("localhost");
-        if remote.proof == Proof::Plaintext
+        if remote.proof == TlsIdentity::Plaintext
             && !host.parse::<Authority>().is_ok_and(|host| self.knows(host.host()))
         {
             return Err(format!(
@@ -129,7 +129,7 @@ mod tests {
         for (lines, expected) in cases {
             let pairs = lines.split(' ').filter_map(|line| line.split_once('='));
             let request = pairs.fold(Request::get("/"), |request, (name, value)| request.header(name, value));
-            let remote = Remote { address: ([127, 0, 0, 1], 1).into(), proof: Proof::Plaintext };
+            let remote = RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof: TlsIdentity::Plaintext };
             assert_eq!(names.admit(&remote, &request.body(()).expect("valid")).is_ok(), expected, "{lines}");
         }
         assert!(HostNames::new(["*"]).knows("any.example"));

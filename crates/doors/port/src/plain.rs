@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
 use z4_service::{CALL_MAX, Purpose};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::answer::{AnswerBody, FREE_BYTES, ToStatus};
 use crate::budget::{Budget, REQUEST_BYTES_MAX, Share};
@@ -69,7 +69,7 @@ impl Plain {
         let status =
             self.statuses.iter().find(|(start, _)| path.starts_with(start)).map(|(_, status)| status);
         let mut answer = answer.await.unwrap_or_else(|failure: Failure| match status {
-            Some(status) if failure.kind == Kind::Unauthenticated => http_error(&status(failure)),
+            Some(status) if failure.kind == ErrorKind::Unauthenticated => http_error(&status(failure)),
             _ => http_error(&failure.to_status()),
         });
         // Only a stream has no size. Nothing of the answer was sent yet, so it can still be refused.
@@ -133,7 +133,7 @@ pub(crate) async fn read(head: &Parts, mut body: Body, budget: &Budget) -> Resul
         let Ok(data) = frame.into_data() else { continue };
         if all.len() + data.len() > REQUEST_BYTES_MAX {
             let what = format!("the request has more than {REQUEST_BYTES_MAX} bytes, the limit");
-            return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+            return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
         }
         share.grow(data.len())?;
         all.extend_from_slice(&data);

@@ -131,7 +131,7 @@ impl Port {
     }
 
     /// Lets the gRPC methods or routes with these paths be called without a login. Their requests can have 4 KiB. On a
-    /// secured host, their session is that of nobody, and their extensions have the [`z4_net::Remote`].
+    /// secured host, their session is that of nobody, and their extensions have the [`z4_net::RemotePeer`].
     pub fn exempt(&mut self, needs: Needs, paths: impl IntoIterator<Item = impl Into<String>>) {
         self.exempt.extend(paths.into_iter().map(|path| (path.into(), needs)));
     }

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderMap, Method, Request, Response, Uri};
-use z4_net::{Proof, Remote};
+use z4_net::{RemotePeer, TlsIdentity};
 use z4_service::{Claim, Purpose, Session};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::answer::{AnswerBody, FREE_BYTES, Places};
 use crate::budget::Share;
@@ -63,14 +63,14 @@ pub struct Exchange<'a> {
 impl Exchange<'_> {
     /// Returns the other end of the connection.
     #[must_use]
-    pub fn remote(&self) -> &Remote {
+    pub fn remote(&self) -> &RemotePeer {
         self.link.remote()
     }
 
     /// Returns whether the connection has TLS.
     #[must_use]
     pub fn has_tls(&self) -> bool {
-        self.remote().proof != Proof::Plaintext
+        self.remote().proof != TlsIdentity::Plaintext
     }
 
     /// Reads the body. Its memory counts for `claim` until the request is answered.
@@ -78,7 +78,9 @@ impl Exchange<'_> {
     /// # Errors
     /// If it is from a web page, is too large, comes too slowly, or there is no memory for it.
     pub async fn read(&mut self, head: &Parts, claim: Claim) -> Result<Bytes, Failure> {
-        self.admitted.clone().map_err(|why| Failure::new(Kind::Denied, reason::PERMISSION_DENIED, why))?;
+        self.admitted
+            .clone()
+            .map_err(|why| Failure::new(ErrorKind::Denied, reason::PERMISSION_DENIED, why))?;
         let (body, memory) = read(head, std::mem::take(&mut self.body), &self.calls.budget(claim)).await?;
         self._memory = Some(memory);
         Ok(body)

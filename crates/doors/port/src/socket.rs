@@ -10,15 +10,15 @@ use std::task::{Context, Poll};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
-use z4_net::{Protocol, Stream, Tls};
-use z4_proto::gather::Gather;
+use z4_net::{AlpnProtocol, HostTls, Stream};
+use z4_proto::gather::CoalescingSocket;
 
 use crate::connections::Link;
 use crate::frames::{Frames, PREFACE};
 
 /// An accepted connection. When it is dropped, another one can take its place.
 pub(crate) struct Socket {
-    stream: Gather<Stream>,
+    stream: CoalescingSocket<Stream>,
     link: Link,
     /// The bytes that were read to find out the protocol. They are read again.
     first: BytesMut,
@@ -46,11 +46,11 @@ impl Socket {
     pub(crate) async fn open(
         stream: Stream,
         (link, mut end): (Link, oneshot::Receiver<()>),
-        tls: Option<&Tls>,
+        tls: Option<&HostTls>,
     ) -> io::Result<Self> {
         let secured = match tls {
             Some(tls) => tokio::select! {
-                secured = tls.accept_client(stream, Protocol::Http) => secured,
+                secured = tls.accept_client(stream, AlpnProtocol::Http) => secured,
                 _ = &mut end => Err(io::ErrorKind::ConnectionAborted.into()),
             },
             None => Ok(stream),
@@ -58,7 +58,7 @@ impl Socket {
         let stream = secured.inspect_err(|_| link.closed())?;
         link.meet(stream.remote());
         Ok(Self {
-            stream: Gather::new(stream),
+            stream: CoalescingSocket::new(stream),
             link,
             first: BytesMut::new(),
             frames: None,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use z4_tasks::{Fields, Patch, QueueConfig};
 use z4_types::limits::LEASE_MS_MIN;
-use z4_types::{Duration, QueueName};
+use z4_types::{DurationMs, QueueName};
 
 use crate::error::{Error, Shape, invalid};
 use crate::input::Parameter as _;
@@ -117,9 +117,9 @@ pub(crate) fn check(given: &mut Texts, is_fifo: bool) -> Result<(), Error> {
 pub(crate) fn store(given: &Texts, patch: &mut Patch) -> Result<(), Error> {
     let labels = patch.set.labels.get_or_insert_default();
     for (name, value) in given {
-        let span = || Duration::from_secs(value.parse().unwrap_or_default());
+        let span = || DurationMs::from_secs(value.parse().unwrap_or_default());
         match name.as_str() {
-            "VisibilityTimeout" => patch.set.lease_duration = Some(span().max(Duration(LEASE_MS_MIN))),
+            "VisibilityTimeout" => patch.set.lease_duration = Some(span().max(DurationMs(LEASE_MS_MIN))),
             "MessageRetentionPeriod" => {
                 patch.set.ttl = Some(span());
                 patch.set.retroactive = Some(true);

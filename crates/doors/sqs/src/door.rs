@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use z4_port::{Exchange, Lanes, Port, SignedApi};
 use z4_service::{Claim, Deadline, PoolKind, Service, Session};
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use crate::actions::Action;
 use crate::context::Context;
@@ -133,7 +133,7 @@ impl Door {
             let what = "The signature does not match. Check the secret access key, and that no proxy changes the Host header.";
             self.service.refuse_login(
                 remote.address,
-                Failure::new(Kind::Unauthenticated, reason::LOGIN_FAILED, what),
+                Failure::new(ErrorKind::Unauthenticated, reason::LOGIN_FAILED, what),
             );
             return Err(Shape::SignatureDoesNotMatch.because(what));
         }

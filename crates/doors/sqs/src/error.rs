@@ -6,7 +6,7 @@
 use std::fmt::Display;
 
 use axum::http::StatusCode;
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 /// An error as a client of SQS gets it.
 #[derive(Debug, Clone)]
@@ -127,18 +127,18 @@ impl From<Failure> for Error {
                     "The request is not signed. Get a key with `z4t user token USER --access-key`.",
                 );
             }
-            (Kind::Unauthenticated, _) => Shape::InvalidClientTokenId,
-            (Kind::Denied, _) => Shape::AccessDeniedException,
-            (Kind::Invalid | Kind::AlreadyExists, _) => Shape::InvalidParameterValueException,
-            (Kind::NotFound, _) => Shape::ResourceNotFoundException,
+            (ErrorKind::Unauthenticated, _) => Shape::InvalidClientTokenId,
+            (ErrorKind::Denied, _) => Shape::AccessDeniedException,
+            (ErrorKind::Invalid | ErrorKind::AlreadyExists, _) => Shape::InvalidParameterValueException,
+            (ErrorKind::NotFound, _) => Shape::ResourceNotFoundException,
 
             // SDKs repeat a call after these two.
-            (Kind::Overloaded, _) => Shape::RequestThrottled,
-            (Kind::Unavailable | Kind::OutcomeUnknown, _) | (_, reason::ETAG_MISMATCH) => {
+            (ErrorKind::Overloaded, _) => Shape::RequestThrottled,
+            (ErrorKind::Unavailable | ErrorKind::OutcomeUnknown, _) | (_, reason::ETAG_MISMATCH) => {
                 Shape::ServiceUnavailable
             }
 
-            (Kind::Unsupported | Kind::Conflict, _) => Shape::UnsupportedOperation,
+            (ErrorKind::Unsupported | ErrorKind::Conflict, _) => Shape::UnsupportedOperation,
             _ => Shape::InternalError,
         };
         shape.because(failure.message)

@@ -5,7 +5,7 @@
 
 use tokio::time::Instant;
 use z4_tasks::QueueConfig;
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 
 use crate::attributes::{DELAY_MAX, WAIT_MAX, stored};
 use crate::message::MESSAGE_BYTES_MAX;
@@ -17,7 +17,7 @@ pub(crate) const MODIFIED: &str = "ModifiedAt";
 pub(crate) const DELETING: &str = "DeletingSince";
 
 /// If the host that deletes a queue dies meanwhile, the queue takes messages again after this long.
-const DELETING_MAX: Duration = Duration::from_secs(60);
+const DELETING_MAX: DurationMs = DurationMs::from_secs(60);
 /// The cache then takes a few MiB.
 pub(crate) const CACHED_MAX: usize = 10_000;
 
@@ -36,7 +36,7 @@ pub(crate) struct Queue {
     pub(crate) message_bytes_max: usize,
     pub(crate) delay_seconds: u32,
     pub(crate) wait_seconds: u32,
-    pub(crate) visibility: Duration,
+    pub(crate) visibility: DurationMs,
     deleting_since: Option<Millis>,
 }
 

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use md5::{Digest as _, Md5};
-use z4_types::{QueueName, Reader, TaskId, Token};
+use z4_types::{ByteReader, LeaseToken, QueueName, TaskId};
 
 use crate::error::{Error, Shape};
 
@@ -12,7 +12,7 @@ use crate::error::{Error, Shape};
 pub(crate) struct Receipt {
     pub(crate) is_fifo: bool,
     pub(crate) task: TaskId,
-    pub(crate) token: Token,
+    pub(crate) token: LeaseToken,
 }
 
 impl Receipt {
@@ -35,11 +35,11 @@ impl Receipt {
 
     fn decode(handle: &str) -> Option<Self> {
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(handle).ok()?;
-        let mut reader = Reader::new(&bytes);
+        let mut reader = ByteReader::new(&bytes);
         Some(Self {
             is_fifo: reader.u8("flag").ok()? == 1,
             task: TaskId(reader.u128("task").ok()?),
-            token: Token(reader.u64("token").ok()?),
+            token: LeaseToken(reader.u64("token").ok()?),
         })
     }
 }
@@ -52,7 +52,7 @@ mod tests {
     fn a_handle_has_the_released_text() {
         let handle = "AQIAAAAAAAAAAAAAAAAAAAADAAAAAAAAAJjky674";
         let queue = &QueueName::new("mail").expect("is valid");
-        assert_eq!(Receipt { is_fifo: true, task: TaskId(2), token: Token(3) }.handle(queue), handle);
+        assert_eq!(Receipt { is_fifo: true, task: TaskId(2), token: LeaseToken(3) }.handle(queue), handle);
         assert!(Receipt::read(handle, queue).is_ok());
     }
 }

@@ -78,8 +78,9 @@ impl Dialer {
                 .map_err(|error| format!("no answer from {origin}: {}", explain(&error)))?;
             Ok::<_, String>((connection, answer))
         };
-        let too_late =
-            |_| format!("timeout: no answer from {origin} within {}", z4_types::Duration::from(limit).text());
+        let too_late = |_| {
+            format!("timeout: no answer from {origin} within {}", z4_types::DurationMs::from(limit).text())
+        };
         let (connection, answer) = timeout_at(deadline, sending).await.map_err(too_late)??;
 
         // The status has decided already. So a body that is slow, broken or endless only costs the connection.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::header::RETRY_AFTER;
 use hyper::{Response, StatusCode};
 use z4_tasks::command::Verdict;
-use z4_types::Duration;
+use z4_types::DurationMs;
 use z4_types::limits::SLOW_GROUP_MS_MAX;
 
 /// How much of an answer is in the log of its attempt, in bytes. None is in the task's error, which more people may
@@ -56,19 +56,19 @@ impl Outcome {
     }
 }
 
-fn retry_after(answer: &Response<Bytes>) -> Option<Duration> {
+fn retry_after(answer: &Response<Bytes>) -> Option<DurationMs> {
     let is_busy = matches!(answer.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
     let text = answer.headers().get(RETRY_AFTER).filter(|_| is_busy)?.to_str().ok()?;
     let ms = match text.parse::<u64>() {
         Ok(seconds) => seconds.saturating_mul(1_000),
         Err(_) => {
-            Duration::from(
+            DurationMs::from(
                 httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).unwrap_or_default(),
             )
             .0
         }
     };
-    Some(Duration(ms.clamp(DELAY_MS_MIN, SLOW_GROUP_MS_MAX)))
+    Some(DurationMs(ms.clamp(DELAY_MS_MIN, SLOW_GROUP_MS_MAX)))
 }
 
 /// A stranger has written the body, and it will be shown in terminals.

@@ -8,13 +8,13 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use z4_service::{Call, Service};
 use z4_types::queue_settings::SEALED_PREFIX;
-use z4_types::{Duration, Failure, Millis, QueueName};
+use z4_types::{DurationMs, Failure, Millis, QueueName};
 
 use crate::url::Origin;
 
 const SECRET_PREFIX: &str = "whsec_";
 /// How long receivers have to get a new secret.
-const OVERLAP: Duration = Duration::from_secs(24 * 3_600);
+const OVERLAP: DurationMs = DurationMs::from_secs(24 * 3_600);
 /// What the names of the headers begin with that belong to HTTP or to us.
 const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "transfer-encoding", "upgrade", "webhook-", "z4-"];

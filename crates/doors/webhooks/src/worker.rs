@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use z4_service::{Arrival, Arrivals, Consumer, Delivery, Recall, Session, Subscription};
 use z4_tasks::command::{Output, Settlement, Verdict};
-use z4_types::{Failure, QueueName, Token};
+use z4_types::{Failure, LeaseToken, QueueName};
 
 use crate::http::Dialer;
 use crate::lanes::{Lanes, Turn};
@@ -44,9 +44,9 @@ pub(crate) struct Worker {
     target: Option<Arc<Target>>,
     lanes: Lanes<crate::url::Origin, Attempt>,
     places: Places,
-    running: JoinSet<(Token, Place)>,
+    running: JoinSet<(LeaseToken, Place)>,
     /// Dropping one of these cancels the attempt with that lease.
-    leases: BTreeMap<Token, oneshot::Sender<()>>,
+    leases: BTreeMap<LeaseToken, oneshot::Sender<()>>,
 }
 
 impl Worker {

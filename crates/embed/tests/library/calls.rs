@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tokio::sync::RwLock;
 use tokio::time::timeout;
 use z4_embed::{
-    Apply, At, Batch, Bytes, Context, Error, Fault, Handle, HostId, Index, Json, Kind, Lead, Machines,
-    Millis, Outcome, Placement, Read, RequestId, Shard, ShardId, ShardWatch, Store, Table, Time, Typed,
+    ApplyOutcome, Batch, Bytes, Context, Error, ErrorKind, Handle, HostId, Index, Json, LeaderTime,
+    LogPosition, Machines, Millis, Placement, ReplicaFault, RequestId, RowMachine, RowReader, RowStore,
+    Shard, ShardId, ShardTime, ShardWatch, Table, Typed,
 };
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
@@ -19,15 +20,24 @@ struct Count {
     gate: Arc<RwLock<()>>,
 }
 
-impl Apply for Count {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Count {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         drop(self.gate.blocking_read());
         let count = Bytes::from((rows.get(b"count")?.map_or(0, |row| number(&row)) + 1).to_string());
         rows.put(b"count", &count);
-        Ok(Outcome::from(count.clone()).with_event(if command.len() > 100 { command.clone() } else { count }))
+        Ok(ApplyOutcome::from(count.clone()).with_event(if command.len() > 100 {
+            command.clone()
+        } else {
+            count
+        }))
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         let count = rows.get(b"count")?.unwrap_or_default().into_owned();
         Ok(if question == "where" { self.host.clone().into() } else { count.into() })
     }
@@ -43,7 +53,11 @@ impl Typed for Words {
     type Reply = Vec<String>;
     type Event = String;
 
-    fn apply(&self, context: &mut Context<'_, String>, (word, keep): (String, bool)) -> Result<(), Fault> {
+    fn apply(
+        &self,
+        context: &mut Context<'_, String>,
+        (word, keep): (String, bool),
+    ) -> Result<(), ReplicaFault> {
         if keep {
             return context.put(&word, &word);
         }
@@ -52,11 +66,15 @@ impl Typed for Words {
         Ok(())
     }
 
-    fn query(&self, table: &Table<'_>, limit: usize) -> Result<Vec<String>, Fault> {
+    fn query(&self, table: &Table<'_>, limit: usize) -> Result<Vec<String>, ReplicaFault> {
         Ok(table.range(b"", None, limit)?.into_iter().map(|(_, word)| word).collect())
     }
 
-    fn alarm(&self, table: &Table<'_>, lead: &Lead) -> Result<Option<(Millis, (String, bool))>, Fault> {
+    fn alarm(
+        &self,
+        table: &Table<'_>,
+        lead: &LeaderTime,
+    ) -> Result<Option<(Millis, (String, bool))>, ReplicaFault> {
         Ok(table.get("old")?.map(|word| (lead.since, (word, false))))
     }
 }
@@ -252,8 +270,8 @@ async fn a_typed_machine_works_and_bad_calls_harm_nothing() {
         Err(Error::BadCall(_))
     ));
     assert!(matches!(create("kv", "kv").await, Err(Error::BadCall(_))), "the kind is built in");
-    assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), Kind::Invalid);
-    assert_eq!(bytes.propose("no JSON").await.expect_err("is refused").kind(), Kind::Invalid);
+    assert_eq!(bytes.propose(vec![0; 5 << 20]).await.expect_err("too large").kind(), ErrorKind::Invalid);
+    assert_eq!(bytes.propose("no JSON").await.expect_err("is refused").kind(), ErrorKind::Invalid);
     let other = create("count", "count").await.expect("creates").typed::<Words>();
     assert!(matches!(other.query(&1).await, Err(Error::BadCall(_))), "it has other types");
 

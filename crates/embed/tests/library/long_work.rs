@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use tempfile::TempDir;
 use z4_embed::{
-    Apply, At, Bytes, Config, Fault, Host, LongQuery, Machines, Outcome, Placement, Read, Store, Time,
+    ApplyOutcome, Bytes, Config, Host, LogPosition, LongQuery, Machines, Placement, ReplicaFault, RowMachine,
+    RowReader, RowStore, ShardTime,
 };
 use z4_testkit::until;
 
@@ -17,7 +18,7 @@ struct Endless {
 }
 
 impl Endless {
-    fn work(&self, rows: &dyn Read) {
+    fn work(&self, rows: &dyn RowReader) {
         self.running.fetch_add(1, SeqCst);
         while !self.is_released.load(SeqCst) && rows.get(b"key").is_ok() {}
         self.running.fetch_sub(1, SeqCst);
@@ -40,19 +41,24 @@ impl Endless {
     }
 }
 
-impl Apply for Endless {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Endless {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         if !command.is_empty() {
             self.work(rows);
         }
-        Ok(Outcome::default())
+        Ok(ApplyOutcome::default())
     }
 
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         unreachable!("all queries are long")
     }
 
-    fn long_query(&self, _: Time, _: &Bytes) -> Option<LongQuery> {
+    fn long_query(&self, _: ShardTime, _: &Bytes) -> Option<LongQuery> {
         let this = self.clone();
         Some(Box::new(move |rows| {
             this.work(rows);

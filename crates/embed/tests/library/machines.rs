@@ -4,7 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::RwLock;
-use z4_embed::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placement, Read, Store, Time};
+use z4_embed::{
+    ApplyOutcome, Bytes, Config, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine, RowReader,
+    RowStore, ShardTime,
+};
 use z4_testkit::until;
 
 /// The places where a user's code runs. Each is also the kind of a machine that has trouble there.
@@ -13,24 +16,33 @@ const PLACES: [&str; 6] = ["new", "reload", "apply", "query", "alarm", "drop"];
 /// Stores the length of its last command. It calls its function with the name of each place that it gets to.
 struct Troubled(Arc<dyn Fn(&str) + Send + Sync>);
 
-impl Apply for Troubled {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Troubled {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         rows.put(b"length", command.len().to_string().as_bytes());
         (self.0)("apply");
-        Ok(Outcome::default())
+        Ok(ApplyOutcome::default())
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         (self.0)("query");
         Ok(rows.get(b"length")?.unwrap_or_default().into_owned().into())
     }
 
-    fn reload(&mut self, _: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, _: &dyn RowReader) -> Result<(), ReplicaFault> {
         (self.0)("reload");
         Ok(())
     }
 
-    fn alarm(&self, _: &dyn Read, _: &z4_embed::Lead) -> Result<Option<z4_embed::Alarm>, Fault> {
+    fn alarm(
+        &self,
+        _: &dyn RowReader,
+        _: &z4_embed::LeaderTime,
+    ) -> Result<Option<z4_embed::ScheduledCommand>, ReplicaFault> {
         (self.0)("alarm");
         Ok(None)
     }
@@ -146,11 +158,11 @@ impl<N: serde::Serialize + serde::de::DeserializeOwned + Into<u64> + 'static> z4
     type Reply = u64;
     type Event = ();
 
-    fn apply(&self, context: &mut z4_embed::Context<'_, ()>, number: N) -> Result<(), Fault> {
+    fn apply(&self, context: &mut z4_embed::Context<'_, ()>, number: N) -> Result<(), ReplicaFault> {
         context.put("sum", &(context.get("sum")?.unwrap_or(0) + number.into()))
     }
 
-    fn query(&self, table: &z4_embed::Table<'_>, (): ()) -> Result<u64, Fault> {
+    fn query(&self, table: &z4_embed::Table<'_>, (): ()) -> Result<u64, ReplicaFault> {
         Ok(table.get("sum")?.unwrap_or(0))
     }
 }
@@ -175,7 +187,7 @@ async fn a_command_that_is_refused_never_gets_into_the_log_and_an_id_is_for_one_
     let reused =
         [once.propose(&2).await.err(), once.commit(&2).await.err(), once.propose_batch(&[1]).await.err()];
     for error in refused.into_iter().chain(reused) {
-        assert_eq!(error.map(|error| error.kind()), Some(z4_embed::Kind::Invalid));
+        assert_eq!(error.map(|error| error.kind()), Some(z4_embed::ErrorKind::Invalid));
     }
     assert_eq!(once.propose(&1).await.expect("is a repeat").index, first);
     assert_eq!(new.query(&()).await.expect("answers").value, 1);

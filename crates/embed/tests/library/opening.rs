@@ -1,24 +1,32 @@
 //! New replicas that cannot be opened at first.
 
 use tokio::sync::watch;
-use z4_embed::{Apply, At, Bytes, Config, Fault, Host, Machines, Outcome, Placement, Read, Store, Time};
+use z4_embed::{
+    ApplyOutcome, Bytes, Config, Host, LogPosition, Machines, Placement, ReplicaFault, RowMachine, RowReader,
+    RowStore, ShardTime,
+};
 use z4_testkit::until;
 
 /// A machine that fails to open and counts the attempts, until the test sets the count to None.
 struct Unreadable(watch::Sender<Option<u32>>);
 
-impl Apply for Unreadable {
-    fn apply(&mut self, _: &mut dyn Store, _: &At, _: &Bytes) -> Result<Outcome, Fault> {
-        Ok(Outcome::default())
+impl RowMachine for Unreadable {
+    fn apply(
+        &mut self,
+        _: &mut dyn RowStore,
+        _: &LogPosition,
+        _: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        Ok(ApplyOutcome::default())
     }
 
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(Bytes::new())
     }
 
-    fn reload(&mut self, _: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, _: &dyn RowReader) -> Result<(), ReplicaFault> {
         let fails = self.0.send_if_modified(|failures| failures.as_mut().map(|count| *count += 1).is_some());
-        if fails { Err(Fault::corrupt("a planned failure")) } else { Ok(()) }
+        if fails { Err(ReplicaFault::corrupt("a planned failure")) } else { Ok(()) }
     }
 }
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use z4_embed::{
-    Apply, At, Bytes, Fault, Handle, Kind, Machines, Outcome, Placement, Read, Shard, Store, StreamQuery,
-    Time,
+    ApplyOutcome, Bytes, ErrorKind, Handle, LogPosition, Machines, Placement, ReplicaFault, RowMachine,
+    RowReader, RowStore, Shard, ShardTime, StreamQuery,
 };
 use z4_testkit::until;
 use z4_testkit_hosts::Hosts;
@@ -17,17 +17,22 @@ const ITEM_BYTES: usize = 64 << 10;
 /// Keeps its last command. A stream reads that anew for each item, and counts the items here.
 struct Echo(Arc<AtomicUsize>);
 
-impl Apply for Echo {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Echo {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         rows.put(b"last", command);
-        Ok(Outcome::default())
+        Ok(ApplyOutcome::default())
     }
 
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(Bytes::new())
     }
 
-    fn stream_query(&self, _: Time, question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, _: ShardTime, question: &Bytes) -> Option<StreamQuery> {
         if question == "unknown" {
             return None;
         }
@@ -86,7 +91,7 @@ async fn readers_that_do_not_read_stop_nothing_and_dropped_ones_make_room() {
     for _ in 0..32 {
         idle.push(shard.stream("").await.expect("opens"));
     }
-    assert_eq!(shard.stream("").await.err().map(|error| error.kind()), Some(Kind::Overloaded));
+    assert_eq!(shard.stream("").await.err().map(|error| error.kind()), Some(ErrorKind::Overloaded));
     shard.propose("new").await.expect("is applied");
     shard.query("").await.expect("is answered");
 
@@ -97,13 +102,13 @@ async fn readers_that_do_not_read_stop_nothing_and_dropped_ones_make_room() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_stream_ends_with_an_error() {
     let (mut hosts, shard) = start(1, &Arc::default()).await;
-    assert_eq!(shard.stream("unknown").await.err().map(|error| error.kind()), Some(Kind::Invalid));
+    assert_eq!(shard.stream("unknown").await.err().map(|error| error.kind()), Some(ErrorKind::Invalid));
     let mut stream = shard.stream("panic").await.expect("opens");
     stream.next().await.expect("the first item was sent");
-    assert_eq!(stream.next().await.expect_err("has panicked").kind(), Kind::Internal);
+    assert_eq!(stream.next().await.expect_err("has panicked").kind(), ErrorKind::Internal);
 
     let mut stream = shard.stream_stale("").await.expect("the replica goes on");
     hosts[0].stop();
     hosts[0].start();
-    assert_eq!(stream.next().await.expect_err("is lost").kind(), Kind::Unavailable);
+    assert_eq!(stream.next().await.expect_err("is lost").kind(), ErrorKind::Unavailable);
 }

@@ -1,6 +1,6 @@
 //! Two builds of a state machine in one cluster.
 
-use z4_embed::{Context, Fault, Handle, Json, Machines, Placement, Table, Typed};
+use z4_embed::{Context, Handle, Json, Machines, Placement, ReplicaFault, Table, Typed};
 use z4_testkit::until;
 use z4_testkit_hosts::Hosts;
 
@@ -22,13 +22,13 @@ impl<const VERSION: u32> Typed for Build<VERSION> {
         *command
     }
 
-    fn apply(&self, context: &mut Context<'_, ()>, command: u32) -> Result<u32, Fault> {
+    fn apply(&self, context: &mut Context<'_, ()>, command: u32) -> Result<u32, ReplicaFault> {
         let version = context.at.version;
         assert!(command <= version && version <= VERSION);
         context.put("row", &version).map(|()| version)
     }
 
-    fn query(&self, _: &Table<'_>, (): ()) -> Result<(), Fault> {
+    fn query(&self, _: &Table<'_>, (): ()) -> Result<(), ReplicaFault> {
         Ok(())
     }
 }

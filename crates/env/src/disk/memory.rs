@@ -40,7 +40,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{DirLock, Disk, File, OpenMode, Rng, Space};
+use crate::{DirLock, Disk, File, FilesystemSpace, OpenMode, Rng};
 
 mod faults;
 mod file;
@@ -50,9 +50,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use faults::{Counters, Faults, Injected, Op};
+pub use faults::{DiskCounters, DiskFaults, DiskOp, InjectedFault};
 use file::MemoryFile;
-use state::{Fate, Plan, State, down, eio, missing};
+use state::{DiskCallOutcome, PlannedFault, State, down, eio, missing};
 
 /// A handle to a simulated disk. Clones are handles to the same disk.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ pub struct MemoryDisk(Arc<Mutex<State>>);
 
 /// Where [`MemoryDisk::rot_random`] flipped a bit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rot {
+pub struct BitRot {
     /// The path of the file with the flipped bit.
     pub path: PathBuf,
     /// The position of the changed byte in the file.
@@ -112,7 +112,7 @@ impl MemoryDisk {
         let mut state = self.state();
         state.up = true;
         state.crash_at = None;
-        state.planned.take_if(|(_, plan)| matches!(plan, Plan::Crash));
+        state.planned.take_if(|(_, plan)| matches!(plan, PlannedFault::Crash));
     }
 
     /// Returns whether the disk works. It does not work after a crash or kill until it is restarted.
@@ -122,13 +122,13 @@ impl MemoryDisk {
     }
 
     /// Sets the chances of faults.
-    pub fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: DiskFaults) {
         self.state().faults = faults;
     }
 
     /// Returns the current chances of faults.
     #[must_use]
-    pub fn faults(&self) -> Faults {
+    pub fn faults(&self) -> DiskFaults {
         self.state().faults.clone()
     }
 
@@ -139,7 +139,7 @@ impl MemoryDisk {
     }
 
     /// Makes the `nth` call of kind `op` from now on fail with the error EIO. 1 is the next one.
-    pub fn fail_nth(&self, op: Op, nth: u64) {
+    pub fn fail_nth(&self, op: DiskOp, nth: u64) {
         let mut state = self.state();
         let at = state.counters.op(op) + nth;
         state.eio_at.insert((op, at));
@@ -153,13 +153,13 @@ impl MemoryDisk {
 
     /// Like [`Self::crash_after`], but does not count the calls that only read.
     pub fn crash_at_change(&self, nth: u64) {
-        self.state().planned = Some((nth, Plan::Crash));
+        self.state().planned = Some((nth, PlannedFault::Crash));
     }
 
     /// Saves a copy of the disk right before the `nth` call from now on that does not only read. So a test can let its
     /// code run to the end without an error, and then see what a crash at that point would have left.
     pub fn copy_at_change(&self, nth: u64) {
-        self.state().planned = Some((nth, Plan::Copy));
+        self.state().planned = Some((nth, PlannedFault::Copy));
     }
 
     /// Returns the copy that [`Self::copy_at_change`] has asked for. If there were too few calls, cancels it.
@@ -209,7 +209,7 @@ impl MemoryDisk {
         }
         let bit = u32::try_from(state.rot.below(8)).expect("below 8");
         state.inode_mut(id).rot(offset, bit);
-        state.counters.fired(Injected::Rot);
+        state.counters.fired(InjectedFault::Rot);
         Ok(())
     }
 
@@ -226,7 +226,7 @@ impl MemoryDisk {
 
     /// Flips a random bit in one of the files that `filter` accepts. Every byte is equally likely. Returns which
     /// byte it was, or `None` if these files are empty.
-    pub fn rot_random(&self, filter: impl Fn(&Path) -> bool) -> Option<Rot> {
+    pub fn rot_random(&self, filter: impl Fn(&Path) -> bool) -> Option<BitRot> {
         let files: Vec<_> = self.files().into_iter().filter(|(path, _)| filter(path)).collect();
         let total: u64 = files.iter().map(|(_, len)| len).sum();
         if total == 0 {
@@ -236,7 +236,7 @@ impl MemoryDisk {
         for (path, len) in files {
             if at < len {
                 self.rot(&path, at).expect("the file was there a moment ago");
-                return Some(Rot { path, offset: at });
+                return Some(BitRot { path, offset: at });
             }
             at -= len;
         }
@@ -287,7 +287,7 @@ impl MemoryDisk {
 
     /// Returns how often each call was made and each fault happened.
     #[must_use]
-    pub fn counters(&self) -> Counters {
+    pub fn counters(&self) -> DiskCounters {
         self.state().counters.clone()
     }
 }
@@ -307,8 +307,8 @@ impl fmt::Debug for MemoryDisk {
 impl Disk for MemoryDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut state = self.state();
-        let fate = state.begin(Op::Open)?;
-        if fate == Fate::Eio {
+        let fate = state.begin(DiskOp::Open)?;
+        if fate == DiskCallOutcome::Eio {
             return Err(eio());
         }
         let found = state.find(path);
@@ -317,13 +317,15 @@ impl Disk for MemoryDisk {
                 Err(io::Error::new(io::ErrorKind::AlreadyExists, path.display().to_string()))
             }
             (_, Some(id)) => Ok(id),
-            (OpenMode::CreateNew | OpenMode::CreateOrOpen, None) if fate == Fate::Crash && !state.coin() => {
+            (OpenMode::CreateNew | OpenMode::CreateOrOpen, None)
+                if fate == DiskCallOutcome::Crash && !state.coin() =>
+            {
                 Err(down())
             }
             (OpenMode::CreateNew | OpenMode::CreateOrOpen, None) => state.create(path),
             (OpenMode::Read | OpenMode::Write, None) => Err(missing(path)),
         };
-        if fate == Fate::Crash {
+        if fate == DiskCallOutcome::Crash {
             state.crash();
             return Err(down());
         }
@@ -336,10 +338,10 @@ impl Disk for MemoryDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        match state.begin(Op::SyncDir)? {
-            Fate::Go => state.make_dirs(path),
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
+        match state.begin(DiskOp::SyncDir)? {
+            DiskCallOutcome::Go => state.make_dirs(path),
+            DiskCallOutcome::Eio => Err(eio()),
+            DiskCallOutcome::Crash => {
                 if state.coin() {
                     // If a file is in the way, that error does not matter, because the call crashes anyway.
                     let _ = state.make_dirs(path);
@@ -352,18 +354,19 @@ impl Disk for MemoryDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state();
-        state.begin_whole(Op::Look)?;
+        state.begin_whole(DiskOp::Look)?;
         state.list(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let fate = state.begin(Op::Rename)?;
-        if fate == Fate::Eio {
+        let fate = state.begin(DiskOp::Rename)?;
+        if fate == DiskCallOutcome::Eio {
             return Err(eio());
         }
-        let done = if fate == Fate::Go || state.coin() { rename(&mut state, from, to) } else { Ok(()) };
-        if fate == Fate::Crash {
+        let done =
+            if fate == DiskCallOutcome::Go || state.coin() { rename(&mut state, from, to) } else { Ok(()) };
+        if fate == DiskCallOutcome::Crash {
             state.crash();
             return Err(down());
         }
@@ -372,12 +375,13 @@ impl Disk for MemoryDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let fate = state.begin(Op::Remove)?;
-        if fate == Fate::Eio {
+        let fate = state.begin(DiskOp::Remove)?;
+        if fate == DiskCallOutcome::Eio {
             return Err(eio());
         }
-        let done = if fate == Fate::Go || state.coin() { remove(&mut state, path) } else { Ok(()) };
-        if fate == Fate::Crash {
+        let done =
+            if fate == DiskCallOutcome::Go || state.coin() { remove(&mut state, path) } else { Ok(()) };
+        if fate == DiskCallOutcome::Crash {
             state.crash();
             return Err(down());
         }
@@ -386,26 +390,26 @@ impl Disk for MemoryDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        state.begin_whole(Op::SyncDir)?;
+        state.begin_whole(DiskOp::SyncDir)?;
         state.sync_dir(dir)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let mut state = self.state();
-        state.begin_whole(Op::Look)?;
+        state.begin_whole(DiskOp::Look)?;
         Ok(state.find(path).is_some() || state.is_dir(path))
     }
 
-    fn space(&self, _path: &Path) -> io::Result<Space> {
+    fn space(&self, _path: &Path) -> io::Result<FilesystemSpace> {
         let mut state = self.state();
-        state.begin_whole(Op::Look)?;
+        state.begin_whole(DiskOp::Look)?;
         let free = state.free_bytes();
-        Ok(Space { free, total: free + state.used_bytes(), filesystem: 0 })
+        Ok(FilesystemSpace { free, total: free + state.used_bytes(), filesystem: 0 })
     }
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
         let mut state = self.state();
-        state.begin_whole(Op::Open)?;
+        state.begin_whole(DiskOp::Open)?;
         state.directory(dir)?;
         let path = dir.join("LOCK");
         if !state.locks.insert(dir.to_owned()) {

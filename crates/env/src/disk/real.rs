@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{DirLock, Disk, DiskTurn, DiskWaits, File, OpenMode, Space};
+use super::{DirLock, Disk, DiskWaitTime, File, FilesystemSpace, IoPriorityHandle, OpenMode};
 use crate::platform;
 
 /// Longest pause in [`File::give_way`]. If the disk is slow for other reasons, waiting longer does not help.
@@ -53,7 +53,7 @@ impl File for RealFile {
         let began = Instant::now();
         self.0.read_exact_at(buffer, offset)?;
         let waited = began.elapsed().saturating_sub(CACHED_READ_MAX);
-        DiskWaits::add(waited);
+        DiskWaitTime::add(waited);
         Ok(!waited.is_zero())
     }
 
@@ -71,7 +71,7 @@ impl File for RealFile {
     )]
     fn give_way(&self) -> io::Result<()> {
         // In a hurry, we compute the next piece while the disk writes this one. It still has only one at a time.
-        let has_time = DiskTurn::of_this_thread().is_last();
+        let has_time = IoPriorityHandle::of_this_thread().is_last();
         let began = Instant::now();
         platform::write_back(&self.0, has_time)?;
         if has_time {
@@ -84,7 +84,7 @@ impl File for RealFile {
     fn free_slowly(&self) {
         // If somebody has made a hard link, the file is still theirs.
         let mut left = self.0.metadata().ok().filter(|file| file.nlink() == 0).map_or(0, |file| file.len());
-        while left > 0 && DiskTurn::of_this_thread().is_last() {
+        while left > 0 && IoPriorityHandle::of_this_thread().is_last() {
             let began = Instant::now();
             left = left.saturating_sub(FREED_BYTES);
             if self.0.set_len(left).is_err() {
@@ -173,7 +173,7 @@ impl Disk for RealDisk {
         fs::exists(path)
     }
 
-    fn space(&self, path: &Path) -> io::Result<Space> {
+    fn space(&self, path: &Path) -> io::Result<FilesystemSpace> {
         let filesystem = fs::metadata(path)?.dev();
         let path = CString::new(path.as_os_str().as_bytes())?;
         platform::disk_space(&path, filesystem)
@@ -203,13 +203,13 @@ impl Disk for RealDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Urgency;
+    use crate::IoPriority;
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's disk priorities")]
     fn a_file_is_freed_only_when_its_last_name_is_gone() -> io::Result<()> {
         let background = std::thread::spawn(|| {
-            DiskTurn::of_this_thread().ask(Urgency::Last)?;
+            IoPriorityHandle::of_this_thread().ask(IoPriority::Last)?;
             let dir = tempfile::tempdir()?;
             let (name, link) = (dir.path().join("name"), dir.path().join("link"));
             let file = RealDisk.open(&name, OpenMode::CreateNew)?;

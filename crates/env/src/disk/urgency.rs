@@ -16,7 +16,7 @@ use crate::platform;
 
 /// The disk priority of a thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Urgency {
+pub enum IoPriority {
     /// The thread's reads and writes come before all others. If the process lacks the rights for that, the thread
     /// is first among normal ones.
     First,
@@ -29,12 +29,12 @@ pub enum Urgency {
 
 /// Sets the disk priority of one thread of this process, also from another thread. The thread must still be running.
 #[derive(Debug, Clone, Copy)]
-pub struct DiskTurn {
+pub struct IoPriorityHandle {
     thread: platform::ThreadId,
 }
 
-impl DiskTurn {
-    /// Returns a `DiskTurn` for the calling thread.
+impl IoPriorityHandle {
+    /// Returns an `IoPriorityHandle` for the calling thread.
     #[must_use]
     pub fn of_this_thread() -> Self {
         Self { thread: platform::thread_id() }
@@ -50,8 +50,8 @@ impl DiskTurn {
     ///
     /// # Errors
     /// `Unsupported`, or any error of the system. Then nothing has changed, and only speed suffers.
-    pub fn ask(self, urgency: Urgency) -> io::Result<()> {
-        if urgency == Urgency::Last && self.thread == platform::thread_id() {
+    pub fn ask(self, urgency: IoPriority) -> io::Result<()> {
+        if urgency == IoPriority::Last && self.thread == platform::thread_id() {
             crate::cpu::begin_sharing();
         }
         platform::set_disk_priority(self.thread, urgency)

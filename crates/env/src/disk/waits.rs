@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 thread_local! {
-    static OWN: DiskWaits = DiskWaits(Arc::default());
+    static OWN: DiskWaitTime = DiskWaitTime(Arc::default());
 }
 
 /// The time that one thread has waited in [`File::read_noting_wait`](super::File::read_noting_wait). Other threads can
 /// read it. Only finished reads are counted, so a read that hangs adds nothing.
 #[derive(Debug, Clone)]
-pub struct DiskWaits(Arc<AtomicU64>);
+pub struct DiskWaitTime(Arc<AtomicU64>);
 
-impl DiskWaits {
+impl DiskWaitTime {
     /// Returns the counter of the calling thread.
     #[must_use]
     pub fn of_this_thread() -> Self {

@@ -11,7 +11,7 @@ use std::path::Path;
 pub use threads::*;
 
 use super::check;
-use crate::Space;
+use crate::FilesystemSpace;
 
 /// Returns the size of this machine's memory.
 #[must_use]
@@ -126,12 +126,16 @@ fn advise(file: &File, offset: u64, length: u64, advice: libc::c_int) {
     unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, length, advice) };
 }
 
-pub(crate) fn disk_space(path: &CStr, filesystem: u64) -> io::Result<Space> {
+pub(crate) fn disk_space(path: &CStr, filesystem: u64) -> io::Result<FilesystemSpace> {
     // SAFETY: statvfs is plain data, and all zeros is a valid value.
     let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: `path` ends with NUL, and `stat` is a valid place for the result.
     check(unsafe { libc::statvfs(path.as_ptr(), &raw mut stat) })?;
-    Ok(Space { free: stat.f_bavail * stat.f_frsize, total: stat.f_blocks * stat.f_frsize, filesystem })
+    Ok(FilesystemSpace {
+        free: stat.f_bavail * stat.f_frsize,
+        total: stat.f_blocks * stat.f_frsize,
+        filesystem,
+    })
 }
 
 #[cfg(test)]

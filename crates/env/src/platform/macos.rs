@@ -10,7 +10,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
 use super::check;
-use crate::{Space, Urgency};
+use crate::{FilesystemSpace, IoPriority};
 
 /// `OPEN_MAX` in `<sys/syslimits.h>`: a limit for open files that every version of macOS accepts.
 const OPEN_MAX: u64 = 10_240;
@@ -79,7 +79,7 @@ pub(crate) fn has_lowest_disk_priority(_: ThreadId) -> bool {
 }
 
 /// A thread can throttle itself, but then the driver could not hurry a checkpoint that it waits for.
-pub(crate) fn set_disk_priority(_: ThreadId, _: Urgency) -> io::Result<()> {
+pub(crate) fn set_disk_priority(_: ThreadId, _: IoPriority) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
@@ -164,11 +164,11 @@ pub(crate) fn read_ahead(file: &File, offset: u64, length: u64) {
 pub(crate) fn uncache(_: &File, _offset: u64, _length: u64) {}
 
 /// Uses `statfs`, because the block counts of `statvfs` have only 32 bits on macOS.
-pub(crate) fn disk_space(path: &CStr, filesystem: u64) -> io::Result<Space> {
+pub(crate) fn disk_space(path: &CStr, filesystem: u64) -> io::Result<FilesystemSpace> {
     // SAFETY: statfs is plain data, and all zeros is a valid value.
     let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: `path` ends with NUL, and `stat` is a valid place for the result.
     check(unsafe { libc::statfs(path.as_ptr(), &raw mut stat) })?;
     let block_bytes = u64::from(stat.f_bsize);
-    Ok(Space { free: stat.f_bavail * block_bytes, total: stat.f_blocks * block_bytes, filesystem })
+    Ok(FilesystemSpace { free: stat.f_bavail * block_bytes, total: stat.f_blocks * block_bytes, filesystem })
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use z4_types::{Millis, Priority, TaskId, TaskState};
 
 use super::{NOW, Task};
-use crate::{Bounds, Field, Fields, Filter, TERMS_MAX, Window};
+use crate::{Field, Filter, ScanBounds, ScanWindow, TERMS_MAX, TaskFields};
 
 /// A simpler form of a filter, which keeps NOT.
 #[derive(Debug, Clone)]
@@ -181,7 +181,7 @@ proptest! {
         for task in tasks.iter().filter(|task| filter.matches(*task)) {
             let window = bounds.window(task.state);
             let next_try = Some(task.next_try).filter(|_| task.state == TaskState::Waiting);
-            let holds = |window: Window| window.holds(task.deliver_at, next_try, Priority(task.priority));
+            let holds = |window: ScanWindow| window.holds(task.deliver_at, next_try, Priority(task.priority));
             let inside = window.is_some_and(holds);
             prop_assert!(inside, "{} passes {:?}, outside of {:?}", filter, task, window);
             prop_assert!(bounds.hull().is_some_and(holds));
@@ -191,7 +191,7 @@ proptest! {
     #[test]
     fn and_intersects_the_bounds_of_its_parts_and_or_unites_them(one in tree(), other in tree()) {
         let (a, b) = (one.write(), other.write());
-        let bounds = |text: &str| -> Bounds { parse(text).bounds() };
+        let bounds = |text: &str| -> ScanBounds { parse(text).bounds() };
         prop_assert_eq!(bounds(&format!("({a}) AND ({b})")), bounds(&a).intersect(&bounds(&b)));
         prop_assert_eq!(bounds(&format!("({a}) OR ({b})")), bounds(&a).unite(&bounds(&b)));
     }
@@ -246,7 +246,7 @@ fn check_any(text: &str) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// A task that panics if the filter reads a field that is not in its `Needs`.
+/// A task that panics if the filter reads a field that is not in its `UsedFields`.
 struct Guarded<A: Fn(Field) -> bool> {
     task: Task,
     allowed: A,
@@ -259,7 +259,7 @@ impl<A: Fn(Field) -> bool> Guarded<A> {
     }
 }
 
-impl<A: Fn(Field) -> bool> Fields for Guarded<A> {
+impl<A: Fn(Field) -> bool> TaskFields for Guarded<A> {
     fn id(&self) -> TaskId {
         self.task.id
     }

@@ -27,7 +27,7 @@ use std::fmt::Write as _;
 use z4_types::{Millis, TaskId, TaskState};
 
 use super::{NOW, Task};
-use crate::{Field, Filter, Window};
+use crate::{Field, Filter, ScanWindow};
 
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -81,16 +81,16 @@ fn bounds(filter: &Filter) -> String {
     format!("{out}{nothing}by {}{rows}\n", fields.join(" "))
 }
 
-fn window(window: Window) -> String {
-    let Window { from, until, tried_from, tried_until, priority_from, priority_until } = window;
+fn window(window: ScanWindow) -> String {
+    let ScanWindow { from, until, tried_from, tried_until, priority_from, priority_until } = window;
     let mut out = String::new();
-    if (from, until) != (Window::ALL.from, Window::ALL.until) {
+    if (from, until) != (ScanWindow::ALL.from, ScanWindow::ALL.until) {
         write!(out, " {}..={}", from_now(from), from_now(until)).expect("to a string");
     }
-    if (tried_from, tried_until) != (Window::ALL.tried_from, Window::ALL.tried_until) {
+    if (tried_from, tried_until) != (ScanWindow::ALL.tried_from, ScanWindow::ALL.tried_until) {
         write!(out, " tried {}..={}", from_now(tried_from), from_now(tried_until)).expect("to a string");
     }
-    if (priority_from, priority_until) != (Window::ALL.priority_from, Window::ALL.priority_until) {
+    if (priority_from, priority_until) != (ScanWindow::ALL.priority_from, ScanWindow::ALL.priority_until) {
         write!(out, " priority {}..={}", priority_from.0, priority_until.0).expect("to a string");
     }
     out

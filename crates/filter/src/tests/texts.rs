@@ -1,13 +1,13 @@
 //! Texts that do not fit into a line of a script: long, deeply nested, or with line breaks and unusual characters.
 
-use z4_types::{Kind, Millis, TaskStates};
+use z4_types::{ErrorKind, Millis, TaskStates};
 
 use super::NOW;
 use crate::{DEPTH_MAX, Filter, TERMS_MAX, TEXT_BYTES_MAX};
 
 fn problem(text: &str) -> (usize, usize, String) {
     let error = Filter::parse(text, NOW).expect_err("it is refused");
-    assert_eq!(error.kind(), Kind::Invalid);
+    assert_eq!(error.kind(), ErrorKind::Invalid);
     (error.line(), error.column(), error.problem().to_owned())
 }
 

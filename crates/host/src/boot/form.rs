@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use z4_env::Disk;
 use z4_registry::{Registry, Versions};
-use z4_types::{ClusterId, Kind};
+use z4_types::{ClusterId, ErrorKind};
 use z4_wal::Wal;
 
 use super::{open_store, wal_config, write_identity};
@@ -62,7 +62,7 @@ fn refuse_promised_data(config: &Config, disk: &Arc<dyn Disk>) -> Result<(), Boo
     }
     let is_unused = match Wal::open(Arc::clone(disk), wal, &BTreeMap::new()) {
         Ok((_, recovered)) => recovered.shards.is_empty(),
-        Err(error) if error.kind() == Kind::Corrupt => false,
+        Err(error) if error.kind() == ErrorKind::Corrupt => false,
         Err(error) => return Err(error.into()),
     };
     if is_unused {

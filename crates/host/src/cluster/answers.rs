@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use z4_registry::{Command, Refusal, Registry};
-use z4_transport::{Arrival, Boxed, Handler, Identity, Purpose, Reason};
-use z4_types::{ClusterId, HostId, Kind, ShardId, ShardKind};
+use z4_transport::{BoxedFuture, ConnectionPurpose, HostIdentity, PeerHandler, ReceivedFrame, RefusalReason};
+use z4_types::{ClusterId, ErrorKind, HostId, ShardId, ShardKind};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
@@ -34,17 +34,21 @@ impl Answers {
     }
 }
 
-impl Handler for Answers {
-    fn admit(&self, peer: &Identity, purpose: Purpose) -> Result<(), z4_transport::Refusal> {
+impl PeerHandler for Answers {
+    fn admit(
+        &self,
+        peer: &HostIdentity,
+        purpose: ConnectionPurpose,
+    ) -> Result<(), z4_transport::HandshakeRefusal> {
         let Some(cluster) = self.cluster() else { return Ok(()) };
         match purpose {
             // Whether a question may be asked is decided later, when it is known.
-            Purpose::Ask => Ok(()),
-            Purpose::Lane(_) | Purpose::Calls => cluster.admit(peer),
+            ConnectionPurpose::Ask => Ok(()),
+            ConnectionPurpose::Lane(_) | ConnectionPurpose::Calls => cluster.admit(peer),
         }
     }
 
-    fn frame(&self, from: &HostId, arrival: Arrival) {
+    fn frame(&self, from: &HostId, arrival: ReceivedFrame) {
         if let Some(cluster) = self.cluster().filter(|cluster| cluster.hears(from)) {
             cluster.runner.receive(from.clone(), arrival.body, Box::new(arrival.room));
         }
@@ -64,23 +68,23 @@ impl Handler for Answers {
         }
     }
 
-    fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes> {
+    fn answer(&self, from: HostIdentity, question: Bytes) -> BoxedFuture<'static, Bytes> {
         let cluster = self.cluster();
         Box::pin(async move {
             let answer = match cluster {
                 Some(cluster) => cluster.answer(from, question).await,
-                None => Err(Error::Peer(Kind::Unavailable, "the host is starting or stopping".into())),
+                None => Err(Error::Peer(ErrorKind::Unavailable, "the host is starting or stopping".into())),
             };
             answer.unwrap_or_else(PeerAnswer::failed).into_bytes()
         })
     }
 
-    fn refused(&self, by: &HostId, refusal: &z4_transport::Refusal) {
+    fn refused(&self, by: &HostId, refusal: &z4_transport::HandshakeRefusal) {
         let Some(cluster) = self.cluster() else { return };
-        if refusal.reason == Reason::WrongInstance {
+        if refusal.reason == RefusalReason::WrongInstance {
             cluster.ask_for_life(by);
         }
-        if refusal.reason == Reason::Removed && !cluster.router.removed.swap(true, Relaxed) {
+        if refusal.reason == RefusalReason::Removed && !cluster.router.removed.swap(true, Relaxed) {
             tracing::error!(
                 %by,
                 "this host was removed from the cluster: {refusal}; stop it, and empty its directories before you add it again"
@@ -90,7 +94,7 @@ impl Handler for Answers {
 }
 
 impl Cluster {
-    async fn answer(self: &Arc<Self>, from: Identity, question: Bytes) -> Result<PeerAnswer, Error> {
+    async fn answer(self: &Arc<Self>, from: HostIdentity, question: Bytes) -> Result<PeerAnswer, Error> {
         let question = Question::read(question)?;
         let name = CallName::of(&question);
         let answer = match question {
@@ -153,23 +157,23 @@ impl Cluster {
     }
 
     /// Refuses a host that is not a member. If it may have been added just now, the error allows it to ask again.
-    fn require_member(self: &Arc<Self>, from: &Identity) -> Result<(), Error> {
+    fn require_member(self: &Arc<Self>, from: &HostIdentity) -> Result<(), Error> {
         // The caller may remember us as a leader, from before we lost our disk. Its client must try again, not give up.
         if !self.identity().is_member() {
             return Err(Error::Peer(
-                Kind::Unavailable,
+                ErrorKind::Unavailable,
                 format!("host {} belongs to no cluster yet", self.config.host),
             ));
         }
         if from.cluster != self.identity().cluster {
             return Err(Error::Peer(
-                Kind::Unavailable,
+                ErrorKind::Unavailable,
                 format!("host {} belongs to another cluster", from.host),
             ));
         }
         self.vet(from).map_err(|refusal| match refusal.reason {
-            Reason::Removed => Refusal::Removed(from.host.clone()).into(),
-            _ => Error::Peer(Kind::Unavailable, refusal.text),
+            RefusalReason::Removed => Refusal::Removed(from.host.clone()).into(),
+            _ => Error::Peer(ErrorKind::Unavailable, refusal.text),
         })
     }
 
@@ -179,7 +183,7 @@ impl Cluster {
 
     /// Refuses to say that we know no disk of `from` while our log may still tell of one. A host that has lost its disk
     /// would take that for a new cluster, and vote under its old replica ids.
-    async fn require_replayed(&self, from: &Identity) -> Result<(), Error> {
+    async fn require_replayed(&self, from: &HostIdentity) -> Result<(), Error> {
         let seems_new = self.registry().host(&from.host).is_some_and(|host| host.instance == 0);
         if !seems_new || self.router.local.elected(SHARD).is_some() {
             return Ok(());
@@ -187,12 +191,12 @@ impl Cluster {
 
         let replicas = self.router.local.look(|driver| driver.status()).await?;
         if replicas.iter().any(|replica| replica.shard == SHARD && replica.applied < replica.commit) {
-            return Err(Error::Peer(Kind::Unavailable, "the host still replays its log".into()));
+            return Err(Error::Peer(ErrorKind::Unavailable, "the host still replays its log".into()));
         }
         Ok(())
     }
 
-    fn greet(&self, from: &Identity) -> PeerAnswer {
+    fn greet(&self, from: &HostIdentity) -> PeerAnswer {
         PeerAnswer::Greeting(Greeting {
             member: self.identity().is_member(),
             your_instance: self.registry().host(&from.host).map_or(0, |host| host.instance),
@@ -210,18 +214,18 @@ impl Cluster {
                 "host {} is configured for cluster {:?}, not {:?}: set its Z4_CLUSTER_NAME",
                 self.config.host, self.config.cluster_name, registry.name
             );
-            return Err(Error::Peer(Kind::Invalid, text));
+            return Err(Error::Peer(ErrorKind::Invalid, text));
         }
         registry.admit(&self.config.host, self.identity().instance)?;
         Box::pin(self.become_member(registry, false)).await.map(PeerAnswer::Done)
     }
 
     /// Makes the host that asks a member of the cluster, if this host leads shard 0.
-    async fn let_join(self: &Arc<Self>, from: &Identity, address: String) -> Result<PeerAnswer, Error> {
+    async fn let_join(self: &Arc<Self>, from: &HostIdentity, address: String) -> Result<PeerAnswer, Error> {
         let identity = self.identity();
         if !identity.is_member() {
             let text = format!("host {} does not belong to a cluster itself", identity.host);
-            return Err(Error::Peer(Kind::Unavailable, text));
+            return Err(Error::Peer(ErrorKind::Unavailable, text));
         }
         if from.cluster_name != identity.cluster_name
             || from.cluster != ClusterId(0) && from.cluster != identity.cluster
@@ -231,7 +235,7 @@ impl Cluster {
                  directories",
                 from.host, from.cluster_name, from.cluster, identity.cluster_name, identity.cluster
             );
-            return Err(Error::Peer(Kind::Invalid, text));
+            return Err(Error::Peer(ErrorKind::Invalid, text));
         }
         if !self.leads(SHARD) {
             return Err(Error::NotLeader(SHARD));
@@ -241,7 +245,8 @@ impl Cluster {
         // wait in the log, and change the members in the middle of the rescue.
         self.router.local.read_view(crate::Claim::NO_USER, SHARD, None, |_, _| Ok(())).await?;
 
-        let greeting = self.reach(from, &address).await.map_err(|why| Error::Peer(Kind::Invalid, why))?;
+        let greeting =
+            self.reach(from, &address).await.map_err(|why| Error::Peer(ErrorKind::Invalid, why))?;
         let command = Box::new(self.admission(from, greeting, address)?);
         // With a user, the change is in the audit trail.
         self.change_here(&Command::By { user: "<host>".to_owned(), command }).await?;
@@ -252,7 +257,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The text for the other host, with what to do.
-    async fn reach(&self, host: &Identity, address: &str) -> Result<Greeting, String> {
+    async fn reach(&self, host: &HostIdentity, address: &str) -> Result<Greeting, String> {
         let found = match self.ask(address, Some(&host.host), Question::Greet(()), QUESTION_TIMEOUT).await {
             Ok((found, PeerAnswer::Greeting(greeting))) if found.instance == host.instance => {
                 return Ok(greeting);
@@ -273,7 +278,7 @@ impl Cluster {
     /// `WrongInstance` if the host's other data directory is still in use. `Invalid` if its program does not fit.
     pub(super) fn admission(
         &self,
-        peer: &Identity,
+        peer: &HostIdentity,
         greeting: Greeting,
         address: String,
     ) -> Result<Command, Refusal> {

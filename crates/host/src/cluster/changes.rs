@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use z4_multiraft::Mode;
+use z4_multiraft::ProposalMode;
 use z4_registry::{Command, Registry};
-use z4_transport::Identity;
-use z4_types::{HostId, Kind, ShardKind};
+use z4_transport::HostIdentity;
+use z4_types::{ErrorKind, HostId, ShardKind};
 
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
@@ -63,8 +63,11 @@ impl Cluster {
     /// # Errors
     /// As [`crate::Handle::change`].
     pub(super) async fn change_here(&self, command: &Command) -> Result<(), Error> {
-        let answer =
-            self.router.local.propose(Mode::default(), SHARD, registry_shard::request(command), None).await?;
+        let answer = self
+            .router
+            .local
+            .propose(ProposalMode::default(), SHARD, registry_shard::request(command), None)
+            .await?;
         registry_shard::read_answer(&answer.bytes)
     }
 
@@ -95,14 +98,14 @@ impl Cluster {
                  it without Z4_BOOTSTRAP_CLUSTER",
                 found.cluster
             );
-            return Err(Error::Peer(Kind::Invalid, text));
+            return Err(Error::Peer(ErrorKind::Invalid, text));
         }
         if found.cluster_name != own.cluster_name {
             let text = format!(
                 "host {host} is configured for cluster {:?}, not {:?}: set its Z4_CLUSTER_NAME",
                 found.cluster_name, own.cluster_name
             );
-            return Err(Error::Peer(Kind::Invalid, text));
+            return Err(Error::Peer(ErrorKind::Invalid, text));
         }
 
         self.router.change(&signed(self.admission(&found, greeting, address.clone())?)).await?;
@@ -117,7 +120,7 @@ impl Cluster {
         };
         let registry = self.wait_for(is_placed).await.ok_or_else(|| {
             let text = format!("host {host} was added, but this host does not know it yet; repeat the call");
-            Error::Peer(Kind::Unavailable, text)
+            Error::Peer(ErrorKind::Unavailable, text)
         })?;
 
         loop {
@@ -125,7 +128,7 @@ impl Cluster {
                 .ask(&address, Some(&host), Question::Adopt(registry.encode().into()), CHANGE_TIMEOUT)
                 .await
             {
-                Err(error) if error.kind() == Kind::Unavailable && self.clock.monotonic_ns() < until => {
+                Err(error) if error.kind() == ErrorKind::Unavailable && self.clock.monotonic_ns() < until => {
                     sleep(POLL_INTERVAL).await
                 }
                 answer => return answer.map(drop),
@@ -139,7 +142,7 @@ impl Cluster {
         host: &HostId,
         address: &str,
         until: u64,
-    ) -> Result<(Identity, Greeting), Error> {
+    ) -> Result<(HostIdentity, Greeting), Error> {
         loop {
             let left = Duration::from_nanos(until.saturating_sub(self.clock.monotonic_ns()));
             let answer = self
@@ -152,7 +155,7 @@ impl Cluster {
                     let text = format!(
                         "host {host} does not answer our greeting; does it run a version of z4 that fits this one?"
                     );
-                    return Err(Error::Peer(Kind::Unsupported, text));
+                    return Err(Error::Peer(ErrorKind::Unsupported, text));
                 }
                 Err(Error::Peer(kind, text)) if !text.contains(address) => {
                     Error::Peer(kind, format!("{address}: {text}"))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
-use z4_multiraft::Fullness;
+use z4_multiraft::DiskFullness;
 use z4_types::HostId;
 
 use super::{Cluster, QUESTION_TIMEOUT};
@@ -88,7 +88,7 @@ impl Cluster {
             asked.spawn(async move {
                 if let Ok((_, PeerAnswer::Disk(report))) =
                     this.ask(&address, Some(&host), Question::Disk(()), QUESTION_TIMEOUT).await
-                    && let Some(fullness) = Fullness::from_number(report.fullness as u8)
+                    && let Some(fullness) = DiskFullness::from_number(report.fullness as u8)
                 {
                     this.router.note_health(&host, report.impairment);
                     this.router.note_room(&host, report.is_nearly_full);

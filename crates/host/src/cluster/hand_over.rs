@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use z4_registry::Refusal;
-use z4_types::{HostId, Kind, ShardId};
+use z4_types::{ErrorKind, HostId, ShardId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::error::Error;
@@ -47,7 +47,7 @@ impl Cluster {
         timeout(TIMEOUT, asking).await.map_err(|_| {
             let text =
                 format!("host {to} has not taken over shard {shard}; check that it runs and has caught up");
-            Error::Peer(Kind::Unavailable, text)
+            Error::Peer(ErrorKind::Unavailable, text)
         })
     }
 

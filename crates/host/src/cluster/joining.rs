@@ -33,7 +33,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use z4_registry::Registry;
-use z4_types::{HostId, Kind};
+use z4_types::{ErrorKind, HostId};
 
 use super::upgrade::require_supported;
 use super::{CHANGE_TIMEOUT, Cluster, QUESTION_TIMEOUT};
@@ -245,17 +245,17 @@ impl Cluster {
                     return self.become_member(read_registry(&registry)?, false).await;
                 }
                 PeerAnswer::Elsewhere(leader) if leader.host.is_empty() => {
-                    return Err(Error::Peer(Kind::Unavailable, "the cluster has no leader now".into()));
+                    return Err(Error::Peer(ErrorKind::Unavailable, "the cluster has no leader now".into()));
                 }
                 PeerAnswer::Elsewhere(leader) => {
                     (expects, address) = (Some(HostId(leader.host)), leader.address)
                 }
                 _ => {
                     let text = format!("host {} cannot add hosts in this way; upgrade it", from.host);
-                    return Err(Error::Peer(Kind::Unsupported, text));
+                    return Err(Error::Peer(ErrorKind::Unsupported, text));
                 }
             }
         }
-        Err(Error::Peer(Kind::Unavailable, "the cluster is electing a new leader".into()))
+        Err(Error::Peer(ErrorKind::Unavailable, "the cluster is electing a new leader".into()))
     }
 }

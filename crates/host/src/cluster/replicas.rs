@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 use tokio::sync::oneshot;
-use z4_multiraft::{Fault, Replica};
+use z4_multiraft::{Replica, ReplicaFault};
 use z4_registry::Registry;
-use z4_store::Meta;
-use z4_types::{Kind, ShardId};
+use z4_store::ShardMeta;
+use z4_types::{ErrorKind, ShardId};
 
 use super::Cluster;
 use crate::boot::write_identity;
@@ -37,7 +37,7 @@ impl Cluster {
                 records::add(store, records, replicas, told.as_ref())
             })?;
             write_identity(&this.config, &*this.disk, &identity)
-                .map_err(|error| Error::Storage(Kind::Internal, error.to_string()))?;
+                .map_err(|error| Error::Storage(ErrorKind::Internal, error.to_string()))?;
             let (mut metas, records) = (this.opener.store.shards().map_err(storage)?, this.records());
             shards.into_iter().map(|shard| this.open(shard, records[&shard], metas.remove(&shard))).collect()
         });
@@ -105,7 +105,7 @@ impl Cluster {
         Ok(opened)
     }
 
-    fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<Meta>) -> Result<Opened, Error> {
+    fn open(&self, shard: ShardId, record: ReplicaRecord, meta: Option<ShardMeta>) -> Result<Opened, Error> {
         let opened = self.opener.open(shard, record, &meta.unwrap_or_default(), Default::default());
         Ok((shard, opened.map_err(storage)?.0))
     }
@@ -139,8 +139,8 @@ impl Cluster {
 
 type Opened = (ShardId, Replica<HostMachine>);
 
-fn storage(error: impl Into<Fault>) -> Error {
-    let Fault { kind, what } = error.into();
+fn storage(error: impl Into<ReplicaFault>) -> Error {
+    let ReplicaFault { kind, what } = error.into();
     Error::Storage(kind, what)
 }
 

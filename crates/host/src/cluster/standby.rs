@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use z4_env::OpenMode;
 use z4_registry::Registry;
-use z4_types::{HostId, Index, Kind, Millis, ShardId};
+use z4_types::{ErrorKind, HostId, Index, Millis, ShardId};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS, QUESTION_TIMEOUT};
@@ -92,7 +92,7 @@ pub(super) async fn follow(this: Weak<Cluster>) {
             let store = move || {
                 cluster
                     .store_watermark(watermark)
-                    .map_err(|error| Error::Storage(Kind::Internal, error.to_string()))
+                    .map_err(|error| Error::Storage(ErrorKind::Internal, error.to_string()))
             };
             if let Err(error) = blocking(store).await {
                 tracing::warn!(%error, "cannot write the file {FILE}; this is tried again");
@@ -209,7 +209,7 @@ impl Cluster {
 
             // After a rescue or a restore, the same index stands for other entries.
             if registry.policies.floor != floor || self.has_begun_rescue(&registry) {
-                return Err(Error::Peer(Kind::Unavailable, "a rescue or restore has begun".into()));
+                return Err(Error::Peer(ErrorKind::Unavailable, "a rescue or restore has begun".into()));
             }
 
             let applied = replicas.iter().map(|status| (status.replica, status.applied)).collect();

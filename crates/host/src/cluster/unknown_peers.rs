@@ -27,8 +27,8 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use z4_registry::Registry;
-use z4_transport::{Identity, Reason, Refusal};
-use z4_types::{HostId, Life};
+use z4_transport::{HandshakeRefusal, HostIdentity, RefusalReason};
+use z4_types::{ClusterIncarnation, HostId};
 
 use super::{Cluster, QUESTION_TIMEOUT};
 use crate::questions::{PeerAnswer, Question, read_registry};
@@ -69,7 +69,7 @@ impl UnknownPeers {
         self.callers.read().clone()
     }
 
-    fn note_caller(&self, peer: &Identity) {
+    fn note_caller(&self, peer: &HostIdentity) {
         let mut callers = self.callers.write();
         if callers.len() < ASKED_MAX {
             callers.insert(peer.host.clone(), peer.address.clone());
@@ -93,9 +93,9 @@ impl Cluster {
     ///
     /// # Errors
     /// The refusal that is sent to the other host.
-    pub(super) fn admit(self: &Arc<Self>, peer: &Identity) -> Result<(), Refusal> {
+    pub(super) fn admit(self: &Arc<Self>, peer: &HostIdentity) -> Result<(), HandshakeRefusal> {
         let refusal = match self.vet(peer) {
-            Err(refusal) if refusal.reason != Reason::Removed => refusal,
+            Err(refusal) if refusal.reason != RefusalReason::Removed => refusal,
             Err(refusal) => return Err(refusal),
             Ok(()) => {
                 self.named.lock().insert(peer.host.clone(), peer.address.clone());
@@ -115,17 +115,26 @@ impl Cluster {
     /// # Errors
     /// The refusal that is sent to the other host. Its reason is `Removed` only if this is certain, because the
     /// other host then believes that it was removed for good.
-    pub(super) fn vet(&self, peer: &Identity) -> Result<(), Refusal> {
+    pub(super) fn vet(&self, peer: &HostIdentity) -> Result<(), HandshakeRefusal> {
         let registry = self.registry();
         if !registry.is_known() {
             // Hosts that form a cluster connect to each other before the cluster exists. There are no Raft groups
             // here yet.
             let forms = self.config.initial_peers.iter().any(|(host, _)| *host == peer.host);
             let text = || format!("host {} belongs to no cluster yet", self.config.host);
-            return if forms { Ok(()) } else { Err(Refusal::new(Reason::UnknownHost, text())) };
+            return if forms {
+                Ok(())
+            } else {
+                Err(HandshakeRefusal::new(RefusalReason::UnknownHost, text()))
+            };
         }
         let Err(refusal) = registry.admit(&peer.host, peer.instance) else {
-            let lost = || Refusal::new(Reason::Removed, format!("a rescue has given up host {}", peer.host));
+            let lost = || {
+                HandshakeRefusal::new(
+                    RefusalReason::Removed,
+                    format!("a rescue has given up host {}", peer.host),
+                )
+            };
             return if self.is_fenced(&registry, &peer.host) { Err(lost()) } else { Ok(()) };
         };
         let shown = self.unknown_peers.shown(&registry);
@@ -133,14 +142,14 @@ impl Cluster {
             return Ok(());
         }
         let reason = match registry.host(&peer.host) {
-            None => Reason::UnknownHost,
+            None => RefusalReason::UnknownHost,
             // Perhaps the removed host was added again with a new disk, and this registry is too old to show it.
             Some(known) if known.is_former(peer.instance) || !known.is_member() && known.instance == 0 => {
-                Reason::Removed
+                RefusalReason::Removed
             }
-            Some(_) => Reason::WrongInstance,
+            Some(_) => RefusalReason::WrongInstance,
         };
-        Err(Refusal::new(reason, refusal.to_string()))
+        Err(HandshakeRefusal::new(reason, refusal.to_string()))
     }
 
     /// Returns whether messages from `host` are passed on to the Raft groups. This is checked for each message,
@@ -154,7 +163,7 @@ impl Cluster {
         speaks(&registry) || self.unknown_peers.shown(&registry).is_some_and(|shown| speaks(&shown))
     }
 
-    fn ask_for_registry(self: &Arc<Self>, peer: &Identity) {
+    fn ask_for_registry(self: &Arc<Self>, peer: &HostIdentity) {
         let Ok(place) = Arc::clone(&self.unknown_peers.places).try_acquire_owned() else { return };
         let (this, peer) = (Arc::downgrade(self), peer.clone());
         tokio::spawn(async move {
@@ -196,12 +205,12 @@ impl Cluster {
         let warning = format!(
             "this cluster was founded twice: it has life {own} here, but {} on host {host}, with other data. Stop the \
              hosts of the side that you give up, and then run `z4t status` on the other side",
-            Life(greeting.life)
+            ClusterIncarnation(greeting.life)
         );
         *self.unknown_peers.other_life.write() = Some((warning, self.clock.monotonic_ns()));
     }
 
-    async fn look_at_registry_of(&self, peer: &Identity) {
+    async fn look_at_registry_of(&self, peer: &HostIdentity) {
         let answer =
             self.ask(&peer.address, Some(&peer.host), Question::Registry(()), QUESTION_TIMEOUT).await;
         let Ok((_, PeerAnswer::Registry(shown))) = answer else { return };

@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use z4_registry::{Command, Program, Registry, UpgradeCommand, Versions};
-use z4_types::{ClusterVersion, HostId, Kind};
+use z4_types::{ClusterVersion, ErrorKind, HostId};
 
 use super::replicas::blocking;
 use super::{Cluster, PASS};
@@ -26,7 +26,7 @@ pub(super) fn require_supported(host: &HostId, greeting: &Greeting) -> Result<()
     }
     let why =
         format!("host {host} runs z4 0.1.0, which cannot share a cluster with this release. {UPGRADE_PATH}");
-    Err(Error::Peer(Kind::Unsupported, why))
+    Err(Error::Peer(ErrorKind::Unsupported, why))
 }
 
 /// Returns the versions that a new member records in its directories. `newest` are those of its program.
@@ -40,14 +40,14 @@ pub(super) fn required_to_join(registry: &Registry, newest: &Versions) -> Result
             "the cluster has version 1, which the new host's release no longer supports; stop that host, remove it \
              with `z4t host remove`, and upgrade the cluster. {UPGRADE_PATH}"
         );
-        return Err(Error::Peer(Kind::Unsupported, why));
+        return Err(Error::Peer(ErrorKind::Unsupported, why));
     }
 
     let mut required = Versions::oldest();
     required.raise(&registry.upgrade.wanted);
     newest
         .can_run(&required)
-        .map_err(|needed| Error::Peer(Kind::Unsupported, format!("this cluster needs {needed}")))?;
+        .map_err(|needed| Error::Peer(ErrorKind::Unsupported, format!("this cluster needs {needed}")))?;
     Ok(required)
 }
 
@@ -85,7 +85,7 @@ async fn step(cluster: Arc<Cluster>, required: &mut Versions) -> Result<(), Erro
         identity.required.raise(&wanted);
         *required = blocking(move || match write_identity(&this.config, &*this.disk, &identity) {
             Ok(()) => Ok(identity.required),
-            Err(error) => Err(Error::Storage(Kind::Internal, error.to_string())),
+            Err(error) => Err(Error::Storage(ErrorKind::Internal, error.to_string())),
         })
         .await?;
     }

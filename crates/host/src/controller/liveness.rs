@@ -15,7 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_multiraft::Members;
+use z4_multiraft::MembershipStatus;
 use z4_registry::{Command, Host, Liveness, Registry, Replica, Role, Shard};
 use z4_types::{HostId, ShardId};
 
@@ -41,7 +41,7 @@ impl Detector {
     pub(super) fn pass(
         &mut self,
         registry: &Registry,
-        members: &Members,
+        members: &MembershipStatus,
         outliers: &BTreeSet<HostId>,
         passed_ms: u64,
     ) -> Option<Command> {

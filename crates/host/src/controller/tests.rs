@@ -2,7 +2,7 @@
 
 mod reports;
 
-use z4_consensus::{Membership, PeerProgress, Replication};
+use z4_consensus::{Membership, PeerProgress, ReplicationMode};
 use z4_registry::{Host, Layout, Role};
 use z4_types::{ClusterId, Index, ShardKind, Term};
 
@@ -12,9 +12,9 @@ use crate::records::{Origin, ReplicaRecord};
 /// Groups that answer what a test has prepared, and remember what the controller did.
 #[derive(Default)]
 struct Script {
-    members: BTreeMap<ShardId, Members>,
+    members: BTreeMap<ShardId, MembershipStatus>,
     routes: Vec<(ShardId, BTreeMap<u64, HostId>)>,
-    changes: Vec<(ShardId, Change)>,
+    changes: Vec<(ShardId, MembershipChange)>,
     transfers: Vec<(ShardId, u64)>,
     removing: BTreeSet<ShardId>,
     now_ms: u64,
@@ -25,7 +25,7 @@ struct Script {
 }
 
 impl Replicas for Script {
-    fn members(&self, shard: ShardId) -> Option<Members> {
+    fn members(&self, shard: ShardId) -> Option<MembershipStatus> {
         self.members.get(&shard).cloned()
     }
 
@@ -33,7 +33,7 @@ impl Replicas for Script {
         self.routes.push((shard, routes.clone()));
     }
 
-    fn change_members(&mut self, shard: ShardId, change: &Change) -> Result<(), Error> {
+    fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error> {
         self.changes.push((shard, change.clone()));
         Ok(())
     }
@@ -120,16 +120,16 @@ fn records_of_a() -> ReplicaRecords {
 
 /// Returns what `replica` knows about its Raft group as the leader. `matched` has the last log entry that each
 /// other member has.
-fn leading(replica: u64, membership: Membership, commit: u64, matched: &[(u64, u64)]) -> Members {
+fn leading(replica: u64, membership: Membership, commit: u64, matched: &[(u64, u64)]) -> MembershipStatus {
     let progress = matched.iter().map(|(id, matched)| PeerProgress {
         replica: *id,
         matched: Index(*matched),
         next: Index(matched + 1),
-        state: Replication::Replicate,
+        state: ReplicationMode::Replicate,
         recent_active: true,
         learner: membership.is_learner(*id),
     });
-    Members {
+    MembershipStatus {
         replica,
         leading: true,
         leader: replica,
@@ -216,7 +216,7 @@ fn a_new_host_creates_its_replicas_once_and_its_leader_adds_and_promotes_them() 
     let (mut replicas, mut leader) = (Script::default(), controller("a", 5));
     replicas.members.insert(ShardId(1), leading(2, Membership::single(2), 500, &[(2, 500)]));
     leader.pass(&mut replicas, &registry, &records_of_a());
-    let learner = Change { add_learners: vec![b1], ..Change::default() };
+    let learner = MembershipChange { add_learners: vec![b1], ..MembershipChange::default() };
     assert_eq!(replicas.changes.pop(), Some((ShardId(1), learner)));
     let membership = Membership { learners: vec![b1], ..Membership::single(2) };
     for (matched, expected) in [(100, None), (499, Some(vec![b1]))] {
@@ -282,7 +282,7 @@ fn a_replica_that_has_left_is_never_a_member_again() {
     let mut replicas = Script::default();
     replicas
         .members
-        .insert(shard, Members { term: Term(3), ..leading(2, Membership::single(2), 9, &[(2, 9)]) });
+        .insert(shard, MembershipStatus { term: Term(3), ..leading(2, Membership::single(2), 9, &[(2, 9)]) });
     let mut leader = controller("a", 5);
     assert_eq!(leader.pass(&mut replicas, &old, &records_of_a()), [Errand::Command(claim.clone())]);
     leader.pass(&mut replicas, &after(&[&remove, &left, &claim]), &records_of_a());

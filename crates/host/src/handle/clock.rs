@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use z4_multiraft::Driver;
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use super::Handle;
 use crate::error::Error;
@@ -30,14 +30,14 @@ impl Handle {
             let Some(movable) = clock.movable() else {
                 let what =
                     "this server runs on the real clock, which cannot be moved; start `z4 dev` for tests";
-                return Err(Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what));
+                return Err(Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what));
             };
             if span > MOVED_MAX.saturating_sub(Duration::from_nanos(clock.monotonic_ns())) {
                 let what = "is too far: the clock can be moved by 100 years in all";
                 return Err(Failure::invalid("by", reason::FIELD_INVALID, what));
             }
             movable.advance(span);
-            driver.clock_moved(z4_types::Duration(span.as_millis() as u64));
+            driver.clock_moved(z4_types::DurationMs(span.as_millis() as u64));
             Ok(())
         };
         Ok(self.router().local.look(advance).await??)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use z4_registry::{Command, Refusal, Registry};
-use z4_types::{Failure, HostId, Kind, ShardId, reason};
+use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
 use super::Handle;
 use crate::clocks::PeerClock;
@@ -164,7 +164,7 @@ impl Handle {
             Err(z4_consensus::Error::CannotTakeOver(_, why)) => {
                 let what =
                     format!("shard {shard} cannot be handed to host {to} now: {why}; see `z4t status`");
-                Err(Failure::new(Kind::Unavailable, reason::PEER_FAILED, what).into())
+                Err(Failure::new(ErrorKind::Unavailable, reason::PEER_FAILED, what).into())
             }
             Err(_) => Err(Error::NotLeader(shard)),
         }
@@ -264,7 +264,7 @@ impl Handle {
 
 #[cfg(test)]
 mod tests {
-    use z4_types::Kind;
+    use z4_types::ErrorKind;
 
     use super::*;
     use crate::config::Config;
@@ -281,14 +281,14 @@ mod tests {
         let refused =
             handle.change(Command::SetReplication { replication: 99 }).await.expect_err("is refused");
         assert!(matches!(&refused, Error::Registry(Refusal::Invalid(_))), "{refused}");
-        assert_eq!(refused.kind(), Kind::Invalid);
+        assert_eq!(refused.kind(), ErrorKind::Invalid);
         let other = HostId("two".into());
         assert_eq!(handle.remove_peer(&other).await, Err(Refusal::NotFound(other.clone()).into()));
         let last = handle.remove_peer(&HostId("one".into())).await.expect_err("is refused");
         assert!(matches!(last, Error::Registry(Refusal::LastVoter(_))), "{last}");
         assert_eq!(handle.transfer_leader(ShardId(0), HostId("one".into())).await, Ok(()));
         let error = handle.transfer_leader(ShardId(0), other).await.expect_err("there is no such host");
-        assert_eq!(error.kind(), Kind::NotFound);
+        assert_eq!(error.kind(), ErrorKind::NotFound);
         assert_eq!(handle.leader(ShardId(999)), None);
         host.stop().expect("stops");
         assert_eq!(handle.change(Command::SetReplication { replication: 3 }).await, Err(Error::Stopping));

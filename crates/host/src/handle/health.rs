@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use z4_multiraft::{Cause, Impairment};
+use z4_multiraft::{HostImpairment, ImpairmentCause};
 use z4_types::HostId;
 
 use super::Handle;
@@ -32,13 +32,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl Handle {
     /// Returns what keeps this host from making progress, if anything.
     #[must_use]
-    pub fn impairment(&self) -> Option<Impairment> {
+    pub fn impairment(&self) -> Option<HostImpairment> {
         self.router().local.impairment()
     }
 
     /// Returns all impaired hosts that this one knows of, including itself.
     #[must_use]
-    pub fn impaired_hosts(&self) -> BTreeMap<HostId, Impairment> {
+    pub fn impaired_hosts(&self) -> BTreeMap<HostId, HostImpairment> {
         self.router().impaired_hosts()
     }
 
@@ -57,20 +57,21 @@ impl Handle {
 
     /// Returns the impairment of this host, if it is a reason to send it no traffic.
     #[must_use]
-    pub fn reason_to_avoid(&self) -> Option<Impairment> {
+    pub fn reason_to_avoid(&self) -> Option<HostImpairment> {
         self.impairment().filter(|own| is_unready(*own))
     }
 
     /// Returns the impairment of this host, if it is a reason to restart it.
     #[must_use]
-    pub fn reason_to_restart(&self) -> Option<Impairment> {
+    pub fn reason_to_restart(&self) -> Option<HostImpairment> {
         self.impairment().filter(|own| is_dead(*own))
     }
 
     /// Returns whether the driver's thread has stood still for seconds.
     #[must_use]
     pub fn driver_hangs(&self) -> bool {
-        self.impairment().is_some_and(|own| own.cause == Cause::Driver && own.delay_ms >= DRIVER_HANGS_MS)
+        self.impairment()
+            .is_some_and(|own| own.cause == ImpairmentCause::Driver && own.delay_ms >= DRIVER_HANGS_MS)
     }
 
     /// Waits for a `read` that needs the driver's thread. Returns the default value if that thread hangs.
@@ -117,13 +118,13 @@ impl Handle {
     }
 }
 
-fn is_unready(own: Impairment) -> bool {
-    let stops_all_calls = matches!(own.cause, Cause::Log | Cause::Driver);
+fn is_unready(own: HostImpairment) -> bool {
+    let stops_all_calls = matches!(own.cause, ImpairmentCause::Log | ImpairmentCause::Driver);
     own.is_outlier || (stops_all_calls && own.delay_ms >= UNREADY_MS)
 }
 
-fn is_dead(own: Impairment) -> bool {
-    own.cause == Cause::Driver && own.delay_ms >= DEAD_MS
+fn is_dead(own: HostImpairment) -> bool {
+    own.cause == ImpairmentCause::Driver && own.delay_ms >= DEAD_MS
 }
 
 #[cfg(test)]
@@ -133,13 +134,13 @@ mod tests {
     #[test]
     fn a_probe_fails_only_if_its_action_helps() {
         for (what, cause, delay_ms, is_outlier, expected) in [
-            ("all disks are slow", Cause::Log, 6_000, false, (false, false)),
-            ("only this disk is slow", Cause::Log, 800, true, (true, false)),
-            ("the only disk hangs", Cause::Log, 600_000, false, (true, false)),
-            ("a short stall", Cause::Driver, 5_000, true, (true, false)),
-            ("a deadlock", Cause::Driver, 60_000, false, (true, true)),
+            ("all disks are slow", ImpairmentCause::Log, 6_000, false, (false, false)),
+            ("only this disk is slow", ImpairmentCause::Log, 800, true, (true, false)),
+            ("the only disk hangs", ImpairmentCause::Log, 600_000, false, (true, false)),
+            ("a short stall", ImpairmentCause::Driver, 5_000, true, (true, false)),
+            ("a deadlock", ImpairmentCause::Driver, 60_000, false, (true, true)),
         ] {
-            let own = Impairment { cause, delay_ms, is_outlier };
+            let own = HostImpairment { cause, delay_ms, is_outlier };
             assert_eq!((is_unready(own), is_dead(own)), expected, "{what}");
         }
     }

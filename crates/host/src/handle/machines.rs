@@ -1,4 +1,4 @@
-//! Calls to shards that run a state machine of the trait [`z4_machine::Apply`]: propose a command, ask a question,
+//! Calls to shards that run a state machine of the trait [`z4_machine::RowMachine`]: propose a command, ask a question,
 //! watch for changes.
 //!
 //! Proposals and normal questions work on every host. They are passed on to the leader, and repeated if it is
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
-use z4_multiraft::{Answer, FeedCursor, News};
+use z4_multiraft::{FeedCursor, FeedUpdate, MachineResponse};
 use z4_types::{Index, ShardId};
 
 use super::Handle;
@@ -40,7 +40,11 @@ impl Handle {
     /// - `AnswerNotKept`: this id was used before. The command was executed then, but its answer was too long to
     ///   be kept.
     /// - `Peer`: an error from the host that leads the shard.
-    pub async fn propose(&self, shard: ShardId, request: impl Into<Request> + Send) -> Result<Answer, Error> {
+    pub async fn propose(
+        &self,
+        shard: ShardId,
+        request: impl Into<Request> + Send,
+    ) -> Result<MachineResponse, Error> {
         self.router().propose_with_retries(shard, request.into()).await
     }
 
@@ -49,7 +53,11 @@ impl Handle {
     ///
     /// # Errors
     /// As [`Handle::propose`], but never `Unknown`. `Storage` if a read that takes long fails.
-    pub async fn query(&self, shard: ShardId, question: impl Into<Bytes> + Send) -> Result<Answer, Error> {
+    pub async fn query(
+        &self,
+        shard: ShardId,
+        question: impl Into<Bytes> + Send,
+    ) -> Result<MachineResponse, Error> {
         self.router().query_with_retries(shard, question.into()).await
     }
 
@@ -63,18 +71,18 @@ impl Handle {
         shard: ShardId,
         question: impl Into<Bytes> + Send,
         at_least: Index,
-    ) -> Result<Answer, Error> {
+    ) -> Result<MachineResponse, Error> {
         self.refuse_if_idle()?;
         let (local, question) = (&self.router().local, question.into());
         let held = local.reserve(crate::Claim::NO_USER, question.len())?;
         let (index, mut answers) = local.query(shard, vec![question], Some(at_least), Some(held)).await?;
-        Ok(Answer { index, bytes: answers.pop().expect("each question has an answer") })
+        Ok(MachineResponse { index, bytes: answers.pop().expect("each question has an answer") })
     }
 
     /// Watches a shard through the replica on this host. `heard` is the last entry whose events the watcher has
     /// received, perhaps from another host. Use None for a new watcher.
     ///
-    /// Few events are kept for slow watchers. So the first news, and any later one, can be [`News::Missed`]. Read
+    /// Few events are kept for slow watchers. So the first news, and any later one, can be [`FeedUpdate::Missed`]. Read
     /// the state then, and continue with [`Watch::skip_to`].
     ///
     /// # Errors
@@ -100,7 +108,7 @@ impl Watch {
     ///
     /// # Errors
     /// `NoReplica` if the replica was removed from this host: continue on another one. `Stopping`.
-    pub async fn next(&mut self) -> Result<News, Error> {
+    pub async fn next(&mut self) -> Result<FeedUpdate, Error> {
         let news = poll_fn(|context| self.place.poll_next(context)).await;
         news.ok_or_else(|| {
             if self.handle.is_stopping() { Error::Stopping } else { Error::NoReplica(self.shard) }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use z4_registry::{Command, Placement, Refusal, Registry};
-use z4_types::{HostId, Kind, ShardId, ShardKind};
+use z4_types::{ErrorKind, HostId, ShardId, ShardKind};
 
 use super::Handle;
 use crate::error::Error;
@@ -40,7 +40,7 @@ impl Handle {
         self.change(Command::CreateShard { kind, name: name.into(), placement }).await?;
         let id = self.newest_registry().await?.shard_named(name).map(|shard| shard.id);
         id.ok_or_else(|| {
-            Error::Peer(Kind::Conflict, format!("shard {name:?} was deleted right after it was created"))
+            Error::Peer(ErrorKind::Conflict, format!("shard {name:?} was deleted right after it was created"))
         })
     }
 
@@ -75,7 +75,7 @@ impl Handle {
             moving.map(|replica| format!("the {} replica on {} is not done", replica.role, replica.host)),
         );
         parts.extend(registry.problems(shard));
-        Err(Error::Peer(Kind::Unavailable, parts.join("; ")))
+        Err(Error::Peer(ErrorKind::Unavailable, parts.join("; ")))
     }
 
     /// Makes the voter on host `to` the leader of `shard`, and waits until it leads. Unlike

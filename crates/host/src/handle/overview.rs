@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_multiraft::Impairment;
+use z4_multiraft::HostImpairment;
 use z4_registry::{BucketProgress, Host, Liveness, Registry, Replica, Role, Shard};
 use z4_types::{HostId, ShardId, ShardKind};
 
@@ -85,7 +85,7 @@ pub struct Overview<'a> {
     pub registry: Arc<Registry>,
     handle: &'a Handle,
     hanging: BTreeMap<HostId, Hanging>,
-    impaired: BTreeMap<HostId, Impairment>,
+    impaired: BTreeMap<HostId, HostImpairment>,
     silent: BTreeSet<HostId>,
     full: BTreeSet<HostId>,
 }

@@ -1,6 +1,6 @@
 //! What a host does for scrubs, rescues and restores. None of it needs a majority.
 
-use z4_store::{Loader, Salvage, Staged};
+use z4_store::{ShardSalvage, SnapshotLoader, StagedSnapshot};
 use z4_types::{HostId, Index, Millis, ShardId};
 
 use super::Handle;
@@ -37,7 +37,7 @@ impl Handle {
 
     /// Returns how old that watermark is. None also if `host` no longer belongs to the standby.
     #[must_use]
-    pub fn standby_lag(&self, host: &HostId) -> Option<z4_types::Duration> {
+    pub fn standby_lag(&self, host: &HostId) -> Option<z4_types::DurationMs> {
         let watermark = self.watermark(host).filter(|_| self.registry().is_standby(host))?;
         Some(self.wall().since(watermark))
     }
@@ -66,8 +66,8 @@ impl Handle {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn stage_salvage(&self, salvage: Salvage) -> Result<Staged, Error> {
-        Ok(self.shared.opener.store.stage_salvage(salvage).map_err(crate::Fault::from)?)
+    pub fn stage_salvage(&self, salvage: ShardSalvage) -> Result<StagedSnapshot, Error> {
+        Ok(self.shared.opener.store.stage_salvage(salvage).map_err(crate::ReplicaFault::from)?)
     }
 
     /// Begins to collect rows for the empty replica `replica`, which will count as applied up to `index`. Blocks the
@@ -75,13 +75,13 @@ impl Handle {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn loader(&self, shard: ShardId, replica: u64, index: Index) -> Result<Loader, Error> {
+    pub fn loader(&self, shard: ShardId, replica: u64, index: Index) -> Result<SnapshotLoader, Error> {
         Ok(self
             .shared
             .opener
             .store
             .loader(shard, z4_multiraft::loaded_meta(replica, index))
-            .map_err(crate::Fault::from)?)
+            .map_err(crate::ReplicaFault::from)?)
     }
 
     /// Returns what to do if a shard has lost its majority.

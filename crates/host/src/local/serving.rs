@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
-use z4_multiraft::{FeedCursor, Mode, News};
+use z4_multiraft::{FeedCursor, FeedUpdate, ProposalMode};
 use z4_types::{Index, RequestId, ShardId};
 
 use super::{LocalReplicas, applied};
@@ -63,7 +63,7 @@ impl LocalReplicas {
             Wanted::Propose(Propose { command, grows, id_high, id_low, batch, at_commit }) => {
                 let id = Some(RequestId(u128::from(id_high) << 64 | u128::from(id_low)));
                 let answer = self
-                    .propose(Mode { batch, at_commit }, shard, Request { command, grows, id }, held)
+                    .propose(ProposalMode { batch, at_commit }, shard, Request { command, grows, id }, held)
                     .await?;
                 (answer.index, vec![answer.bytes], Vec::new())
             }
@@ -115,8 +115,8 @@ impl LocalReplicas {
         let mut place =
             self.on_driver(shard, move |machine, _| Ok(machine.feed().watch(Some(after)))).await?;
         let (news, applied) = match timeout(EVENTS_WAIT, poll_fn(|context| place.poll_next(context))).await {
-            Ok(Some(first @ News::Events { .. })) => (with_following(first, &mut place), after),
-            Ok(Some(News::Missed(_))) => {
+            Ok(Some(first @ FeedUpdate::Events { .. })) => (with_following(first, &mut place), after),
+            Ok(Some(FeedUpdate::Missed(_))) => {
                 self.on_driver(shard, move |machine, store| {
                     Ok((machine.history(store, after)?, store.meta().applied))
                 })
@@ -130,13 +130,13 @@ impl LocalReplicas {
             Err(_) => (Vec::new(), after),
         };
         let index = match news.last() {
-            Some(News::Events { index, .. }) => *index,
-            Some(News::Missed(_)) => after,
+            Some(FeedUpdate::Events { index, .. }) => *index,
+            Some(FeedUpdate::Missed(_)) => after,
             None => applied.max(after),
         };
         let entries = news.into_iter().map(|news| match news {
-            News::Events { index, events } => EntryEvents { index: index.0, events: events.to_vec() },
-            News::Missed(index) => EntryEvents { index: index.0, events: Vec::new() },
+            FeedUpdate::Events { index, events } => EntryEvents { index: index.0, events: events.to_vec() },
+            FeedUpdate::Missed(index) => EntryEvents { index: index.0, events: Vec::new() },
         });
         Ok((index, entries.collect()))
     }
@@ -146,7 +146,9 @@ impl LocalReplicas {
     async fn on_driver<T: Send + 'static>(
         &self,
         shard: ShardId,
-        look: impl FnOnce(&z4_multiraft::Replicated, &z4_store::ShardStore) -> Result<T, Error> + Send + 'static,
+        look: impl FnOnce(&z4_multiraft::ReplicatedMachine, &z4_store::ShardStore) -> Result<T, Error>
+        + Send
+        + 'static,
     ) -> Result<T, Error> {
         let look = move |driver: &mut _| {
             let (_, shown) = applied(driver, shard, Index(0))?;
@@ -158,10 +160,10 @@ impl LocalReplicas {
 }
 
 /// Returns `first` and the events that are waiting behind it.
-fn with_following(first: News, place: &mut FeedCursor) -> Vec<News> {
+fn with_following(first: FeedUpdate, place: &mut FeedCursor) -> Vec<FeedUpdate> {
     let mut news = vec![first];
     while news.len() < NEWS_MAX
-        && let Poll::Ready(Some(next @ News::Events { .. })) =
+        && let Poll::Ready(Some(next @ FeedUpdate::Events { .. })) =
             place.poll_next(&mut Context::from_waker(Waker::noop()))
     {
         news.push(next);

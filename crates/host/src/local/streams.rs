@@ -25,9 +25,9 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
-use z4_multiraft::{Applied, Fault, StreamSink};
-use z4_store::View;
-use z4_types::{Index, Kind, ShardId};
+use z4_multiraft::{AppliedState, ReplicaFault, StreamSink};
+use z4_store::ReadView;
+use z4_types::{ErrorKind, Index, ShardId};
 
 use super::LocalReplicas;
 use crate::error::{Error, RETRY_AFTER};
@@ -76,7 +76,7 @@ pub(crate) struct Pipe {
 struct State {
     has_begun: bool,
     /// The rows that the query reads. Invariant: None once there is an `end`.
-    view: Option<Arc<View>>,
+    view: Option<Arc<ReadView>>,
     /// How many items the reader has confirmed.
     confirmed: u64,
     /// The items after those, and the memory that they take.
@@ -99,8 +99,8 @@ impl LocalReplicas {
         let reader = self.streams.new_pipe()?;
         let pipe = Arc::clone(&reader.0);
         let (reply, begun) = oneshot::channel();
-        let ask = move |shown: Result<Applied<'_, HostMachine>, Error>| match shown {
-            Ok(Applied { machine: HostMachine::Other(machine), .. }) => machine.ask_for_stream(
+        let ask = move |shown: Result<AppliedState<'_, HostMachine>, Error>| match shown {
+            Ok(AppliedState { machine: HostMachine::Other(machine), .. }) => machine.ask_for_stream(
                 question,
                 pipe,
                 Box::new(move |found| drop(reply.send(found.map_err(|why| Error::from_unasked(why, shard))))),
@@ -232,13 +232,13 @@ impl Pipe {
 }
 
 impl StreamSink for Pipe {
-    fn begin(&self, view: Arc<View>) {
+    fn begin(&self, view: Arc<ReadView>) {
         let mut state = self.state.lock();
         state.has_begun = true;
         state.view = state.end.is_none().then_some(view);
     }
 
-    fn send(&self, item: Bytes) -> Result<(), Fault> {
+    fn send(&self, item: Bytes) -> Result<(), ReplicaFault> {
         if item.len() > ITEM_BYTES_MAX {
             let bytes = item.len();
             self.finish(End::Failed(format!(
@@ -249,7 +249,7 @@ impl StreamSink for Pipe {
         let mut state = self.state.lock();
         self.has_room.wait_while(&mut state, |state| state.end.is_none() && state.bytes >= PIPE_BYTES);
         if state.end.is_some() {
-            return Err(Fault { kind: Kind::Unavailable, what: "the stream was closed".into() });
+            return Err(ReplicaFault { kind: ErrorKind::Unavailable, what: "the stream was closed".into() });
         }
         state.bytes += weight(&item);
         state.items.push_back(item);
@@ -276,7 +276,7 @@ fn weight(item: &Bytes) -> usize {
 fn closed() -> Error {
     let what =
         "the stream was closed, because its host has stopped or was cut off, or after an hour; ask again";
-    Error::Peer(Kind::Unavailable, what.into())
+    Error::Peer(ErrorKind::Unavailable, what.into())
 }
 
 #[cfg(test)]

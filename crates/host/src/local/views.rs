@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use z4_multiraft::{Applied, Driver, Refused, StateMachine as _};
-use z4_store::View;
+use z4_multiraft::{AppliedState, Driver, RefusalReason, StateMachine as _};
+use z4_store::ReadView;
 use z4_types::{Index, Millis, ShardId};
 
 use super::LocalReplicas;
@@ -46,9 +46,9 @@ impl LocalReplicas {
         claim: Claim,
         shard: ShardId,
         stale: Option<Index>,
-    ) -> Result<(Freshness, View), Error> {
+    ) -> Result<(Freshness, ReadView), Error> {
         let permit = self.reserve(claim, 0)?;
-        let take = move |shown: Applied<'_, HostMachine>| {
+        let take = move |shown: AppliedState<'_, HostMachine>| {
             drop(permit);
             Ok((Freshness::of(&shown), shown.store.view()?))
         };
@@ -69,7 +69,7 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         at_least: Index,
-        read: impl FnOnce(Freshness, Applied<'_, HostMachine>) -> Result<T, Error> + Send + 'static,
+        read: impl FnOnce(Freshness, AppliedState<'_, HostMachine>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
         self.send_stale(shard, at_least, move |shown| {
@@ -84,12 +84,12 @@ impl LocalReplicas {
         &self,
         shard: ShardId,
         at_least: Index,
-        read: impl FnOnce(Result<Applied<'_, HostMachine>, Error>) + Send + 'static,
+        read: impl FnOnce(Result<AppliedState<'_, HostMachine>, Error>) + Send + 'static,
     ) {
         let read: HostRead = Box::new(move |shown| {
             read(match shown {
                 Ok(shown) => not_behind(shown, at_least),
-                Err(Refused::Stopped) => Err(Error::ReplicaStopped(shard)),
+                Err(RefusalReason::Stopped) => Err(Error::ReplicaStopped(shard)),
                 Err(_) => Err(Error::NoReplica(shard)),
             });
             Ok(())
@@ -107,7 +107,7 @@ impl LocalReplicas {
         claim: Claim,
         shard: ShardId,
         stale: Option<Index>,
-        read: impl FnOnce(Freshness, &View) -> Result<T, Error> + Send + 'static,
+        read: impl FnOnce(Freshness, &ReadView) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let permit = self.reserve(claim, 0)?;
         let turn = self.pools[PoolKind::Views].turn(claim).await;
@@ -124,7 +124,7 @@ impl LocalReplicas {
 }
 
 impl Freshness {
-    fn of(shown: &Applied<'_, HostMachine>) -> Self {
+    fn of(shown: &AppliedState<'_, HostMachine>) -> Self {
         Self { applied: shown.store.meta().applied, time: shown.machine.time().wall, now: shown.now.wall }
     }
 }
@@ -138,7 +138,7 @@ pub fn applied(
     driver: &mut Driver<HostMachine>,
     shard: ShardId,
     at_least: Index,
-) -> Result<(Freshness, Applied<'_, HostMachine>), Error> {
+) -> Result<(Freshness, AppliedState<'_, HostMachine>), Error> {
     if driver.is_stopped(shard) {
         return Err(Error::ReplicaStopped(shard));
     }
@@ -146,7 +146,10 @@ pub fn applied(
     Ok((Freshness::of(&shown), shown))
 }
 
-fn not_behind(shown: Applied<'_, HostMachine>, at_least: Index) -> Result<Applied<'_, HostMachine>, Error> {
+fn not_behind(
+    shown: AppliedState<'_, HostMachine>,
+    at_least: Index,
+) -> Result<AppliedState<'_, HostMachine>, Error> {
     let applied = shown.store.meta().applied;
     if applied < at_least {
         return Err(Error::Behind { shard: shown.store.id(), applied, at_least });

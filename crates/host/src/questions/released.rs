@@ -116,8 +116,8 @@ fn answers_have_the_released_bytes() {
         PeerAnswer::Greeting(Greeting { standby: true, life: 2, ..Greeting::default() }),
     );
     add("disk nearly full", PeerAnswer::Disk(DiskReport { is_nearly_full: true, ..DiskReport::default() }));
-    for cause in Cause::ALL {
-        let impairment = Some(ImpairmentReport::of(Impairment { cause, delay_ms: 2, is_outlier: true }));
+    for cause in ImpairmentCause::ALL {
+        let impairment = Some(ImpairmentReport::of(HostImpairment { cause, delay_ms: 2, is_outlier: true }));
         add(
             &format!("impaired by {cause:?}"),
             PeerAnswer::Disk(DiskReport { impairment, ..DiskReport::default() }),
@@ -135,7 +135,7 @@ fn answers_have_the_released_bytes() {
         moved_bucket: Some(3),
     };
     add("failed", PeerAnswer::Failed(Box::new(failed)));
-    for &kind in Kind::ALL {
+    for &kind in ErrorKind::ALL {
         add(&format!("failed as {kind:?}"), PeerAnswer::failed(Failure::new(kind, "a", "b").into()));
     }
     z4_golden::pin("answers", &facts, ADVICE);

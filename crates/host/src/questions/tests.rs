@@ -11,7 +11,7 @@ fn passed_on(error: &Error) -> Error {
 
 #[test]
 fn errors_that_a_host_acts_on_arrive_as_they_were() {
-    let task = Failure::new(Kind::AlreadyExists, reason::KEY_TAKEN, "taken").with_task(TaskId(7));
+    let task = Failure::new(ErrorKind::AlreadyExists, reason::KEY_TAKEN, "taken").with_task(TaskId(7));
     for error in [
         Error::Unknown,
         Error::DiskFull,
@@ -23,7 +23,7 @@ fn errors_that_a_host_acts_on_arrive_as_they_were() {
     ] {
         assert_eq!(passed_on(&error), error);
     }
-    for &kind in Kind::ALL {
+    for &kind in ErrorKind::ALL {
         assert_eq!(passed_on(&Error::Peer(kind, "why".into())), Error::Peer(kind, "why".into()));
     }
 }

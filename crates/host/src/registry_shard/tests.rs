@@ -17,7 +17,7 @@ fn first() -> MemoryStore {
     rows
 }
 
-fn load(rows: &dyn Read) -> RegistryMachine {
+fn load(rows: &dyn RowReader) -> RegistryMachine {
     let mut machine = RegistryMachine::new(&Arc::new(RwLock::new(Arc::new(Registry::unknown()))));
     machine.reload(rows).expect("the rows are intact");
     machine
@@ -30,7 +30,8 @@ fn the_rows_give_the_same_registry_after_every_command() {
     let create = Command::CreateShard { kind: LOCKS, name: "x".into(), placement: Placement::new().pin("a") };
     let add = Command::AddHost { host: HostId("b".into()), address: "b:1".into(), instance: None };
     for command in [&create, &add, &Command::DeleteShard { shard: ShardId(2) }, &create] {
-        let outcome = machine.apply(&mut rows, &At::default(), &command.encode().into()).expect("no fault");
+        let outcome =
+            machine.apply(&mut rows, &LogPosition::default(), &command.encode().into()).expect("no fault");
         assert_eq!(read_answer(&outcome.answer), Ok(()));
         assert_eq!(load(&rows).registry, machine.registry);
     }
@@ -45,7 +46,7 @@ fn the_feed_is_bounded_and_a_reader_that_is_too_late_is_told_so() {
             machine.registry.sequence = CHANGES_KEPT;
         }
         machine
-            .apply(&mut rows, &At::default(), &Command::SetGrace { grace_ms }.encode().into())
+            .apply(&mut rows, &LogPosition::default(), &Command::SetGrace { grace_ms }.encode().into())
             .expect("no fault");
     }
     let read = |after| {
@@ -56,7 +57,7 @@ fn the_feed_is_bounded_and_a_reader_that_is_too_late_is_told_so() {
     assert_eq!([read(0), read(2)], [Ok(vec![3, 4]), Ok(vec![3, 4])]);
     assert_eq!(read(1), Err(Refusal::ChangesGone { oldest: 3 }.into()));
     assert_eq!(read(CHANGES_KEPT + 2), Ok(Vec::new()));
-    assert_eq!(read(u64::MAX).map_err(|error| error.kind()), Err(Kind::Invalid));
+    assert_eq!(read(u64::MAX).map_err(|error| error.kind()), Err(ErrorKind::Invalid));
 }
 
 #[test]
@@ -76,7 +77,7 @@ fn entries_cause_the_released_writes() {
             rows.insert(&key, &value);
         }
         let mut machine = load(&rows);
-        let at = At { time: z4_types::Millis(1 << 40).into(), ..At::default() };
+        let at = LogPosition { time: z4_types::Millis(1 << 40).into(), ..LogPosition::default() };
         for entry in &log.entries[1..] {
             machine.apply(&mut rows, &at, &entry.clone().into()).expect(ROWS_ADVICE);
             rows.note_message(&Command::decode(entry).expect(ROWS_ADVICE).encode());

@@ -24,7 +24,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use z4_multiraft::Impairment;
+use z4_multiraft::HostImpairment;
 use z4_types::{HostId, ShardId};
 
 use super::{Attempt, Repeat, Route, Router, Who, is_healthy};
@@ -52,7 +52,7 @@ const SILENCE_MS: u64 = 2_000;
 pub(super) struct Failover {
     awaited: Mutex<BTreeMap<Awaited, watch::Sender<bool>>>,
     /// What other hosts have answered when they were last asked about their health.
-    reported: Mutex<BTreeMap<HostId, Impairment>>,
+    reported: Mutex<BTreeMap<HostId, HostImpairment>>,
     /// The hosts that are being asked now.
     probed: Mutex<BTreeSet<HostId>>,
 }
@@ -160,7 +160,7 @@ impl Router {
     }
 
     /// Returns all impaired hosts that this one knows of, including itself.
-    pub(crate) fn impaired_hosts(&self) -> BTreeMap<HostId, Impairment> {
+    pub(crate) fn impaired_hosts(&self) -> BTreeMap<HostId, HostImpairment> {
         let mut hosts = self.local.runner.health().others();
         hosts.extend(self.failover.reported.lock().clone());
         hosts.extend(self.local.impairment().map(|own| (self.own.clone(), own)));

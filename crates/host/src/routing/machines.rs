@@ -1,4 +1,4 @@
-//! Calls to shards that run a state machine of the trait [`z4_machine::Apply`], from any host.
+//! Calls to shards that run a state machine of the trait [`z4_machine::RowMachine`], from any host.
 //!
 //! Each proposal has a request id. The shard recognizes it and does not run the command twice, so every proposal is
 //! safe to repeat at the next leader.
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use z4_multiraft::{Answer, Mode, News};
+use z4_multiraft::{FeedUpdate, MachineResponse, ProposalMode};
 use z4_registry::Command;
-use z4_types::{HostId, Index, Kind, ShardId, Term};
+use z4_types::{ErrorKind, HostId, Index, ShardId, Term};
 
 use super::{Attempt, Repeat, Route, Router, Who, is_learner};
 use crate::error::Error;
@@ -36,8 +36,8 @@ impl Answered {
     ///
     /// # Errors
     /// If another host has sent none.
-    pub fn into_only(mut self) -> Result<Answer, Error> {
-        Ok(Answer { index: self.index, bytes: self.answers.pop().ok_or_else(Error::unreadable)? })
+    pub fn into_only(mut self) -> Result<MachineResponse, Error> {
+        Ok(MachineResponse { index: self.index, bytes: self.answers.pop().ok_or_else(Error::unreadable)? })
     }
 
     fn new((answer, at): (MachineAnswer, Attempt)) -> Self {
@@ -54,9 +54,9 @@ impl Router {
         self: &Arc<Self>,
         route: Route<'_>,
         request: Request,
-        mode: Mode,
+        mode: ProposalMode,
     ) -> Result<Answered, Error> {
-        let (Request { command, grows, id }, Mode { batch, at_commit }) = (request, mode);
+        let (Request { command, grows, id }, ProposalMode { batch, at_commit }) = (request, mode);
         let id = id.unwrap_or_else(|| self.local.request_id()).0;
         let propose =
             Propose { command, grows, id_high: (id >> 64) as u64, id_low: id as u64, batch, at_commit };
@@ -84,7 +84,11 @@ impl Router {
     ///
     /// # Errors
     /// As [`Router::route`].
-    pub async fn events(self: &Arc<Self>, shard: ShardId, after: Index) -> Result<(Index, Vec<News>), Error> {
+    pub async fn events(
+        self: &Arc<Self>,
+        shard: ShardId,
+        after: Index,
+    ) -> Result<(Index, Vec<FeedUpdate>), Error> {
         let ask = |who| {
             self.call_machine(Route { who, ..Route::new(shard, Repeat::Reads) }, Wanted::Events(after.0))
         };
@@ -98,8 +102,8 @@ impl Router {
             answer = ask(Who::AnyVoter(EVENTS_WAIT)).await?.0;
         }
         let news = answer.entries.into_iter().map(|entry| match entry.events.is_empty() {
-            true => News::Missed(Index(entry.index)),
-            false => News::Events { index: Index(entry.index), events: entry.events.into() },
+            true => FeedUpdate::Missed(Index(entry.index)),
+            false => FeedUpdate::Events { index: Index(entry.index), events: entry.events.into() },
         });
         Ok((Index(answer.index), news.collect()))
     }
@@ -118,8 +122,8 @@ impl Router {
         self: &Arc<Self>,
         shard: ShardId,
         request: Request,
-    ) -> Result<Answer, Error> {
-        let answered = self.propose(Route::new(shard, Repeat::Safe), request, Mode::default()).await;
+    ) -> Result<MachineResponse, Error> {
+        let answered = self.propose(Route::new(shard, Repeat::Safe), request, ProposalMode::default()).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
 
@@ -128,7 +132,7 @@ impl Router {
         self: &Arc<Self>,
         shard: ShardId,
         question: Bytes,
-    ) -> Result<Answer, Error> {
+    ) -> Result<MachineResponse, Error> {
         let answered = self.query(Route::new(shard, Repeat::Reads), vec![question], None).await;
         answered.map_err(|error| without_hosts(error, shard))?.into_only()
     }
@@ -173,7 +177,7 @@ fn without_hosts(error: Error, shard: ShardId) -> Error {
     match error {
         Error::Unanswered(_) => Error::Unknown,
         Error::Unreachable(..) | Error::Expired => Error::NotLeader(shard),
-        Error::Failed(failure) if failure.kind == Kind::Unavailable => Error::NotLeader(shard),
+        Error::Failed(failure) if failure.kind == ErrorKind::Unavailable => Error::NotLeader(shard),
         error => error,
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use z4_registry::{Refusal, Registry};
-use z4_transport::{Boxed, Transport};
-use z4_types::{HostId, Kind, ShardId};
+use z4_transport::{BoxedFuture, Transport};
+use z4_types::{ErrorKind, HostId, ShardId};
 
 use super::Router;
 use crate::error::Error;
@@ -23,7 +23,7 @@ const FORWARDED_OVERHEAD: usize = 4_352;
 
 /// A function that other hosts can call.
 pub(super) type Offered =
-    Arc<dyn Fn(Claim, ShardId, Bytes) -> Boxed<'static, Result<Bytes, Error>> + Send + Sync>;
+    Arc<dyn Fn(Claim, ShardId, Bytes) -> BoxedFuture<'static, Result<Bytes, Error>> + Send + Sync>;
 
 impl Router {
     /// Lets other members call `function` under `name`, until the host stops. Calls from one host begin in their order,
@@ -94,7 +94,7 @@ impl Router {
                 "host {} cannot answer {} yet: it is starting, or runs another program",
                 self.own, call.name
             );
-            Error::Peer(Kind::Unavailable, what)
+            Error::Peer(ErrorKind::Unavailable, what)
         })?;
         function(Payer::claim(call.payer), ShardId(call.shard), call.arguments).await
     }
@@ -114,9 +114,9 @@ impl Router {
         });
         async move {
             let answer = called?.await.map_err(|error| match error.kind() {
-                Kind::OutcomeUnknown => Error::Unanswered(host.clone()),
-                Kind::Unavailable => Error::Unreachable(host.clone(), error.to_string()),
-                Kind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
+                ErrorKind::OutcomeUnknown => Error::Unanswered(host.clone()),
+                ErrorKind::Unavailable => Error::Unreachable(host.clone(), error.to_string()),
+                ErrorKind::Overloaded => Error::Overloaded(crate::error::RETRY_AFTER),
                 kind => Error::Peer(kind, error.to_string()),
             })?;
             let answer = PeerAnswer::read(answer).map_err(|error| for_client(error, &this.own, shard))?;
@@ -171,8 +171,8 @@ fn for_client(error: Error, own: &HostId, shard: ShardId) -> Error {
         // In the registry, this can also be the answer to a command about this host.
         Error::Registry(Refusal::Removed(host)) if host == *own && shard != ShardId(0) => Error::Removed,
         // Release 0.1.0 says this when it has come back with an empty disk.
-        Error::Peer(Kind::Invalid, text) if text == format!("host {own} belongs to another cluster") => {
-            Error::Peer(Kind::Unavailable, text)
+        Error::Peer(ErrorKind::Invalid, text) if text == format!("host {own} belongs to another cluster") => {
+            Error::Peer(ErrorKind::Unavailable, text)
         }
         error => error,
     }
@@ -186,11 +186,11 @@ mod tests {
     fn a_refusal_of_the_forwarding_host_is_not_the_mistake_of_its_client() {
         let own = HostId("a".into());
         let kind = |error| for_client(error, &own, ShardId(1)).kind();
-        assert_eq!(kind(Refusal::Removed(own.clone()).into()), Kind::Unavailable);
+        assert_eq!(kind(Refusal::Removed(own.clone()).into()), ErrorKind::Unavailable);
         assert_eq!(
-            kind(Error::Peer(Kind::Invalid, "host a belongs to another cluster".into())),
-            Kind::Unavailable
+            kind(Error::Peer(ErrorKind::Invalid, "host a belongs to another cluster".into())),
+            ErrorKind::Unavailable
         );
-        assert_eq!(kind(Error::BadCall("too large".into())), Kind::Invalid);
+        assert_eq!(kind(Error::BadCall("too large".into())), ErrorKind::Invalid);
     }
 }

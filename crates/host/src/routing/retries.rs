@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use z4_types::{Kind, reason};
+use z4_types::{ErrorKind, reason};
 
 use crate::error::Error;
 
@@ -59,7 +59,7 @@ impl Retries {
     /// Notes an attempt that has failed, and returns whether another one is worth making. The call has taken `age` so
     /// far.
     pub fn failed(&mut self, error: &Error, age: Duration) -> bool {
-        if error.kind() == Kind::OutcomeUnknown && self.repeat != Repeat::Reads {
+        if error.kind() == ErrorKind::OutcomeUnknown && self.repeat != Repeat::Reads {
             self.doubt.get_or_insert_with(|| {
                 if let Error::Unanswered(_) = error { error.clone() } else { Error::Unknown }
             });
@@ -72,8 +72,8 @@ impl Retries {
             Error::NoSuchShard(_) => true,
             Error::Failed(failure) if failure.reason == reason::SHARD_NOT_FOUND => true,
             // The replica that has found damage hands over to another one.
-            error if error.kind() == Kind::Corrupt => self.repeat == Repeat::Reads && age < REPAIR_MAX,
-            error => matches!(error.kind(), Kind::Unavailable | Kind::OutcomeUnknown),
+            error if error.kind() == ErrorKind::Corrupt => self.repeat == Repeat::Reads && age < REPAIR_MAX,
+            error => matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::OutcomeUnknown),
         }
     }
 

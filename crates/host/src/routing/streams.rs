@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use z4_types::{Index, Kind};
+use z4_types::{ErrorKind, Index};
 
 use super::{Attempt, Route, Router};
 use crate::error::Error;
@@ -116,7 +116,7 @@ impl Router {
         };
         timeout(CALL_TIMEOUT, attempts).await.unwrap_or_else(|_| {
             Err(Error::Peer(
-                Kind::Unavailable,
+                ErrorKind::Unavailable,
                 format!("host {host} has the stream, and does not answer; ask again"),
             ))
         })

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Hosts, TestHost};
-use z4_types::{HostId, Kind};
+use z4_types::{ErrorKind, HostId};
 
 use crate::{Machines, queue};
 
@@ -38,7 +38,7 @@ async fn a_removed_host_can_be_stopped_when_it_has_no_replicas_left() {
         .await;
     assert_eq!(first.remove_peer(&b).await, Ok(0), "removing it again changes nothing");
     let never = first.remove_peer(&HostId("x".into())).await.expect_err("there never was such a host");
-    assert_eq!(never.kind(), Kind::NotFound);
+    assert_eq!(never.kind(), ErrorKind::NotFound);
     machines.all[1].stop();
     machines.push(&queue("mail")).await;
     machines.count(&queue("mail"), 2).await;

@@ -20,7 +20,7 @@ use z4_tasks::command::{NewTask, SetMode};
 use z4_tasks::{ListFilter, Overlap, ScheduleInfo, SchedulePatch, Settings, SlotFate};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
-use z4_types::{BucketId, HostId, Kind, QueueName, ShardId, ShardKind, reason};
+use z4_types::{BucketId, ErrorKind, HostId, QueueName, ShardId, ShardKind, reason};
 
 /// The hosts of a test, and what the tests wait for.
 struct Machines {
@@ -227,7 +227,7 @@ async fn a_cluster_grows_from_one_host_to_three_and_shrinks_again() {
         .add_peer(HostId("x".into()), at_b.clone(), TIMEOUT)
         .await
         .expect_err("the host at this address is b, not x");
-    assert_eq!(wrong.kind(), Kind::Invalid, "{wrong}");
+    assert_eq!(wrong.kind(), ErrorKind::Invalid, "{wrong}");
     first.add_peer(b.clone(), at_b.clone(), TIMEOUT).await.expect("is added");
     first.add_peer(b.clone(), at_b.clone(), TIMEOUT).await.expect("adding it again changes nothing");
     machines.have_voters(2).await;

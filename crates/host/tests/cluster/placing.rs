@@ -3,22 +3,27 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use z4_host::{Fault, Placement, Refusal, parse_tags};
-use z4_machine::{Apply, At, Outcome, Read, Store};
-use z4_types::{Index, Time};
+use z4_host::{Placement, Refusal, ReplicaFault, parse_tags};
+use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore};
+use z4_types::{Index, ShardTime};
 
 use super::*;
 
 /// A state machine that keeps its last command.
 struct Note;
 
-impl Apply for Note {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Note {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         rows.put(b"note", command);
-        Ok(Outcome::default())
+        Ok(ApplyOutcome::default())
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(rows.get(b"note")?.unwrap_or_default().into_owned().into())
     }
 }

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Hosts, TestHost};
-use z4_transport::{Config, Identity};
+use z4_transport::{Config, HostIdentity};
 
 use super::{queue, task};
 
@@ -19,7 +19,7 @@ async fn push_through_all(hosts: &Hosts) {
 /// Asks `host` a question as the member `name`, with the TLS of `like`. Returns the error, if there is one.
 async fn ask_as(name: &str, like: Option<&TestHost>, host: &TestHost) -> Option<String> {
     let own = host.handle().identity().clone();
-    let identity = Identity {
+    let identity = HostIdentity {
         cluster: own.cluster,
         cluster_name: own.cluster_name,
         host: z4_types::HostId(name.into()),

@@ -12,7 +12,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use z4_env::{Clock, Frame, RealClock};
 use z4_testkit::until;
-use z4_transport::{Arrival, Boxed, Handler, Identity, Purpose, Refusal, Transport};
+use z4_transport::{
+    BoxedFuture, ConnectionPurpose, HandshakeRefusal, HostIdentity, PeerHandler, ReceivedFrame, Transport,
+};
 use z4_types::{ClusterId, HostId};
 
 use crate::{Machines, formed, queue};
@@ -28,12 +30,12 @@ const NAMES: u64 = 1_000;
 /// An attacker's side of the transport: it connects to everybody, and ignores all messages.
 struct Stranger;
 
-impl Handler for Stranger {
-    fn admit(&self, _: &Identity, _: Purpose) -> Result<(), Refusal> {
+impl PeerHandler for Stranger {
+    fn admit(&self, _: &HostIdentity, _: ConnectionPurpose) -> Result<(), HandshakeRefusal> {
         Ok(())
     }
-    fn frame(&self, _: &HostId, _: Arrival) {}
-    fn answer(&self, _: Identity, _: Bytes) -> Boxed<'static, Bytes> {
+    fn frame(&self, _: &HostId, _: ReceivedFrame) {}
+    fn answer(&self, _: HostIdentity, _: Bytes) -> BoxedFuture<'static, Bytes> {
         Box::pin(async { Bytes::new() })
     }
 }
@@ -67,7 +69,7 @@ async fn a_heartbeat_of_an_unknown_host_does_not_reach_raft() {
     let mut machines = formed().await;
     let cluster = machines.all[0].handle().identity().cluster;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let identity = Identity {
+    let identity = HostIdentity {
         cluster,
         cluster_name: machines.all[0].config.cluster_name.clone(),
         host: HostId("stranger".into()),

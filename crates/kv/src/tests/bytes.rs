@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use z4_machine::{Apply, MemoryStore, Time};
+use z4_machine::{MemoryStore, RowMachine, ShardTime};
 
 use super::fixed;
 use crate::{
@@ -32,8 +32,9 @@ fn an_unknown_question_is_answered_with_an_error() {
     let (machine, rows) = (Machine::new(), MemoryStore::new());
     let writes = Question::Txn(nested(1)).encode();
     for question in [Bytes::new(), Bytes::from_static(&[99]), writes] {
-        let answer =
-            machine.query(&rows, Time::default(), &question).expect("a question never stops the replica");
+        let answer = machine
+            .query(&rows, ShardTime::default(), &question)
+            .expect("a question never stops the replica");
         let answer = decode_answer(&answer).expect("an answer");
         assert!(matches!(answer, Err(Error::UnknownQuestion | Error::EmptyKey)), "{answer:?}");
     }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use z4_machine::{Apply, At, Index, Lead, Millis, Term, Time};
+use z4_machine::{Index, LeaderTime, LogPosition, Millis, RowMachine, ShardTime, Term};
 
 use super::strict::StrictStore;
 use crate::machine::State;
@@ -28,7 +28,7 @@ pub(super) struct Harness {
     index: u64,
     /// The events that were not taken yet.
     pub(super) events: Vec<Events>,
-    /// All commands and questions so far. Each has its kind, an encoded [`At`], and its bytes.
+    /// All commands and questions so far. Each has its kind, an encoded [`LogPosition`], and its bytes.
     pub(super) log: RefCell<Vec<Vec<u8>>>,
 }
 
@@ -47,8 +47,8 @@ impl Harness {
         }
     }
 
-    pub(super) fn now(&self) -> Time {
-        Time::new(Millis(self.clock), 7_000)
+    pub(super) fn now(&self) -> ShardTime {
+        ShardTime::new(Millis(self.clock), 7_000)
     }
 
     /// Applies a command and checks the invariants.
@@ -64,18 +64,18 @@ impl Harness {
             self.machine = reloaded(&self.rows);
         }
         self.index += 1;
-        let at = At {
+        let at = LogPosition {
             index: Index(self.index),
             term: Term(1),
             time: self.now(),
             answered: true,
             version: Machine::version(),
-            ..At::default()
+            ..LogPosition::default()
         };
         self.note(COMMAND, &at, &bytes);
         let outcome = self.machine.apply(&mut self.rows, &at, &bytes).expect("the rows are good");
         if let Some(rows) = &mut self.follower {
-            let at = At { answered: false, ..at };
+            let at = LogPosition { answered: false, ..at };
             let followed = reloaded(rows).apply(rows, &at, &bytes).expect("the rows are good");
             assert!(followed.events == outcome.events && rows.rows == self.rows.rows, "the replicas differ");
         }
@@ -88,7 +88,7 @@ impl Harness {
     }
 
     /// Continues at the revision `floor`, as after a rescue or a restore.
-    pub(super) fn renew(&mut self, renewal: z4_types::Renewal) {
+    pub(super) fn renew(&mut self, renewal: z4_types::CounterFloor) {
         self.machine.renew(&mut self.rows, renewal).expect("the rows are good");
         if let Some(rows) = &mut self.follower {
             reloaded(rows).renew(rows, renewal).expect("the rows are good");
@@ -99,7 +99,7 @@ impl Harness {
     pub(super) fn ask(&self, question: &Question) -> Result<KvAnswer, Error> {
         let bytes = question.encode();
         assert_eq!(Question::decode(&bytes).as_ref(), Ok(question), "a question survives its encoding");
-        self.note(QUESTION, &At { time: self.now(), ..At::default() }, &bytes);
+        self.note(QUESTION, &LogPosition { time: self.now(), ..LogPosition::default() }, &bytes);
         let answer = match self.machine.long_query(self.now(), &bytes) {
             Some(answer) => answer(&self.rows),
             None => self.machine.query(&self.rows, self.now(), &bytes),
@@ -111,7 +111,7 @@ impl Harness {
         decode_answer(&answer).expect("written by the machine")
     }
 
-    fn note(&self, kind: u8, at: &At, request: &[u8]) {
+    fn note(&self, kind: u8, at: &LogPosition, request: &[u8]) {
         self.log.borrow_mut().push([&[kind], &at.encode()[..], request].concat());
     }
 
@@ -127,7 +127,7 @@ impl Harness {
     pub(super) fn pass(&mut self, ms: u64) {
         let end = self.clock + ms;
         loop {
-            let lead = Lead { now: self.now(), since: Millis(self.led_since) };
+            let lead = LeaderTime { now: self.now(), since: Millis(self.led_since) };
             let alarm = self.machine.alarm(&self.rows, &lead).expect("the rows are good");
             let Some(alarm) = alarm.filter(|alarm| alarm.at.0 <= end) else { break };
             if alarm.at.0 > self.clock {

@@ -1,6 +1,6 @@
 //! Answers that would be too large, and sweeps that would remove too much.
 
-use z4_machine::{Apply as _, Store as _};
+use z4_machine::{RowMachine as _, RowStore as _};
 
 use super::harness::Harness;
 use crate::budget::{ANSWER_BYTES_MAX, PAIR_BYTES};

@@ -10,7 +10,7 @@ mod model;
 mod requests;
 
 use z4_random::{RandomTest, TestCase};
-use z4_types::Renewal;
+use z4_types::CounterFloor;
 
 use super::harness::Harness;
 use crate::rows::{ANCHOR, PRESENT, VALUE};
@@ -132,7 +132,7 @@ impl Test {
 
     fn renew(&mut self, case: &mut TestCase) {
         let floor = self.model.revision() + case.below(4);
-        let renewal = Renewal { floor: floor as u64, is_restore: case.one_in(2) };
+        let renewal = CounterFloor { floor: floor as u64, is_restore: case.one_in(2) };
         case.log(|| format!("{renewal:?}"));
         self.harness.renew(renewal);
         self.model.skip_to(floor, self.harness.clock);

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use z4_golden::{DigestStore, ROWS_ADVICE};
-use z4_machine::{Apply, At};
+use z4_machine::{LogPosition, RowMachine};
 
 use super::harness::COMMAND;
 use super::{etcd, script};
@@ -18,7 +18,7 @@ fn entries_cause_the_released_writes() {
         let mut machine = Machine::new();
         for entry in &log.entries {
             let (kind, mut rest) = entry.split_first().expect("an entry has a kind");
-            let at = At::take(&mut rest, true).expect(ROWS_ADVICE);
+            let at = LogPosition::take(&mut rest, true).expect(ROWS_ADVICE);
             let request = Bytes::copy_from_slice(rest);
 
             if *kind == COMMAND {

@@ -1,6 +1,6 @@
 //! Salvages of a store with leases, large values and a history, with a gap at each kind of row.
 
-use z4_machine::{MemoryStore, Store as _, WithGap};
+use z4_machine::{MemoryStore, RowStore as _, StoreWithGap};
 
 use super::harness::Harness;
 use crate::{Body, Command, Delete, KeyRange, Pair, Put, Question, Range, salvage};
@@ -37,7 +37,7 @@ fn a_salvaged_store_has_all_keys_that_were_not_named_and_goes_on() {
         rows.chunk_by(|one, other| one[0] == other[0]).flat_map(|kind| [(kind, false), (kind, true)])
     {
         let gap = kind[kind.len() / 2].clone()..vec![kind[0][0] + 1];
-        let mut left = WithGap::new(&old.rows.rows, gap, &MemoryStore::new());
+        let mut left = StoreWithGap::new(&old.rows.rows, gap, &MemoryStore::new());
         let losses = salvage(&mut left, 1 << 40, are_waiting).expect("in memory");
         let mut new = Harness::new(true);
         for (key, value) in left.rows.rows() {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use z4_machine::{Fault, MemoryStore, Read, Store, Visit};
+use z4_machine::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 
 /// A store that panics if a key is inserted that exists. Real storage would not notice this mistake,
 /// but it could later forget to delete the key from the disk.
@@ -13,23 +13,23 @@ pub(super) struct StrictStore {
     used: BTreeSet<Vec<u8>>,
 }
 
-impl Read for StrictStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for StrictStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         assert!(to.is_none_or(|to| from <= to), "a scan goes forward");
         self.rows.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         assert!(keys.is_sorted(), "get_many promises sorted keys");
         self.rows.get_many(keys, found)
     }
 }
 
-impl Store for StrictStore {
+impl RowStore for StrictStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         assert!(!self.rows.rows().contains_key(key), "inserted a key that exists: {key:?}");
         self.used.insert(key.to_vec());

@@ -1,7 +1,7 @@
 //! Transactions that would visit too many rows.
 
 use bytes::Bytes;
-use z4_machine::{Apply as _, At, Index, MemoryStore, Time};
+use z4_machine::{Index, LogPosition, MemoryStore, RowMachine as _, ShardTime};
 
 use crate::{
     Command, Compare, Comparison, Delete, Error, Expected, KeyRange, Machine, Operation, Put, Question,
@@ -13,12 +13,12 @@ const KEYS: u64 = 10_000;
 struct Store {
     machine: Machine,
     rows: MemoryStore,
-    at: At,
+    at: LogPosition,
 }
 
 impl Store {
     fn new() -> Self {
-        let at = At { answered: true, ..At::default() };
+        let at = LogPosition { answered: true, ..LogPosition::default() };
         let mut store = Self { machine: Machine::new(), rows: MemoryStore::new(), at };
         for number in 0..KEYS {
             store.apply(&Command::Put(put(&format!("key/{number}"))).encode()).expect("is set");
@@ -60,7 +60,7 @@ fn all_replicas_refuse_the_same_transactions_before_their_first_change() {
     assert_eq!(store.run(put_and(sorted(24))), Ok(true));
     assert_eq!(store.run(put_and(sorted(25))), Err(Error::TooMuchWork));
 
-    store.at = At { index: Index(1), answered: false, ..store.at };
+    store.at = LogPosition { index: Index(1), answered: false, ..store.at };
     assert_eq!(store.run(put_and(sorted(24))), Ok(true));
     assert_eq!(store.run(put_and(sorted(25))), Ok(false));
 }
@@ -101,7 +101,7 @@ fn a_question_is_refused_with_an_error_that_its_host_knows() {
     let store = Store::new();
     let question = Question::Txn(Txn { then: sorted(51), ..Txn::default() }).encode();
     for (question, error) in [(limited(&question), Error::TooMuchWork), (question, Error::AnswerTooLarge)] {
-        let read = store.machine.long_query(Time::default(), &question).expect("it needs a view");
+        let read = store.machine.long_query(ShardTime::default(), &question).expect("it needs a view");
         assert_eq!(decode_answer(&read(&store.rows).expect("the rows are good")), Ok(Err(error)));
     }
 }

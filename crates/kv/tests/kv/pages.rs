@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use z4_kv::{Body, Command, KeyRange, Machine, Put, Range, Revision, range};
-use z4_machine::{Apply, At, Fault, MemoryStore, Read, Visit};
+use z4_machine::{LogPosition, MemoryStore, ReplicaFault, RowMachine, RowReader, RowVisitor};
 
 /// Counts the rows that are read, and how often we seek.
 struct Counting<'r> {
@@ -16,13 +16,13 @@ struct Counting<'r> {
     seeks: Cell<u64>,
 }
 
-impl Read for Counting<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Counting<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.seeks.set(self.seeks.get() + 1);
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.seeks.set(self.seeks.get() + 1);
         self.rows.scan(from, to, &mut |key, value| {
             self.visited.set(self.visited.get() + 1);
@@ -30,7 +30,7 @@ impl Read for Counting<'_> {
         })
     }
 
-    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, _: &[&[u8]], _: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         panic!("a range does not use this")
     }
 }
@@ -56,7 +56,7 @@ fn page(rows: &MemoryStore, prefix: &str, from: u64, revision: Revision) -> (u64
 
 #[test]
 fn a_page_of_a_million_keys_costs_as_much_as_one_of_a_thousand() {
-    let (mut machine, mut rows, at) = (Machine::new(), MemoryStore::new(), At::default());
+    let (mut machine, mut rows, at) = (Machine::new(), MemoryStore::new(), LogPosition::default());
     let mut apply =
         |command: &Bytes| machine.apply(&mut rows, &at, command).expect("rows in memory do not fail");
     let lists = [("few/", 1_000), ("many/", 1_000_000)];

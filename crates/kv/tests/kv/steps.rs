@@ -3,18 +3,18 @@
 //! The tests inside the crate use tiny steps and no pauses. These use the real ones.
 
 use z4_kv::{Body, Command, KvAnswer, Machine, Operation, Put, Question, Txn, decode_answer};
-use z4_machine::{Apply, At, Lead, MemoryStore, Millis, Time};
+use z4_machine::{LeaderTime, LogPosition, MemoryStore, Millis, RowMachine, ShardTime};
 
 #[derive(Default)]
 struct Leader {
     machine: Machine,
     rows: MemoryStore,
-    now: Time,
+    now: ShardTime,
 }
 
 impl Leader {
     fn run(&mut self, command: &Command) {
-        let at = At { time: self.now, ..At::default() };
+        let at = LogPosition { time: self.now, ..LogPosition::default() };
         self.machine.apply(&mut self.rows, &at, &command.encode()).expect("rows in memory do not fail");
     }
 
@@ -25,7 +25,7 @@ impl Leader {
 
     /// Waits for the machine's next command and runs it. Returns how long it has waited, milliseconds.
     fn step(&mut self) -> u64 {
-        let alarm = self.machine.alarm(&self.rows, &Lead { now: self.now, since: Millis(0) });
+        let alarm = self.machine.alarm(&self.rows, &LeaderTime { now: self.now, since: Millis(0) });
         let alarm = alarm.expect("rows in memory do not fail").expect("there is work left");
         let before = self.now.elapsed;
         self.now = alarm.at.max(before).into();
@@ -63,7 +63,7 @@ fn leases_that_are_due_together_end_in_small_steps_within_a_second() {
     assert_eq!(leader.step(), 10_000);
     assert!(leader.step() > 0, "a pause comes before the second step");
     assert!((29_900..30_000).contains(&leader.leases()));
-    while leader.machine.alarm(&leader.rows, &Lead { now: leader.now, since: Millis(0) }) != Ok(None) {
+    while leader.machine.alarm(&leader.rows, &LeaderTime { now: leader.now, since: Millis(0) }) != Ok(None) {
         leader.step();
     }
     assert_eq!(leader.leases(), 0);

@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use z4_client::{Millis, TaskId, Token};
+use z4_client::{LeaseToken, Millis, TaskId};
 
 use super::report::{Report, Violation};
 
@@ -47,7 +47,7 @@ impl Counts {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Delivery {
     pub(super) id: TaskId,
-    pub(super) token: Token,
+    pub(super) token: LeaseToken,
     /// How often the server says that it has delivered the task, including this time.
     pub(super) nth: u32,
     /// How many outages had begun when the stream was opened.
@@ -56,7 +56,7 @@ pub(super) struct Delivery {
 }
 
 /// The token of a delivery or an ack, and how many outages had begun when it was recorded.
-type Seen = (Token, u32);
+type Seen = (LeaseToken, u32);
 
 /// What we know about a task.
 #[derive(Debug, Default)]
@@ -174,7 +174,7 @@ impl Ledger {
     }
 
     /// Records that an ack has returned OK. If the task was already delivered with a newer token, that is a violation.
-    pub(super) fn ack_ok(&mut self, number: u64, token: Token, now: Millis) {
+    pub(super) fn ack_ok(&mut self, number: u64, token: LeaseToken, now: Millis) {
         let record = &self.records[number as usize];
         if let Some(id) = record.id.filter(|_| record.deliveries.iter().any(|(other, _)| *other > token)) {
             self.violated(Violation::Redelivered, id);
@@ -183,7 +183,7 @@ impl Ledger {
     }
 
     /// Records that the task is acked: by the ack with this token, or by another one.
-    pub(super) fn acked(&mut self, number: u64, token: Token, now: Millis) {
+    pub(super) fn acked(&mut self, number: u64, token: LeaseToken, now: Millis) {
         let record = &mut self.records[number as usize];
         if record.acked.is_none() {
             record.acked = Some((token, self.outages));

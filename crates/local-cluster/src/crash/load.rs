@@ -11,7 +11,9 @@ use anyhow::Result;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use z4_client::{Client, Error, Kind, Millis, NewTask, Producer, Pull, Settlement, Task, Token, Verdict};
+use z4_client::{
+    Client, Error, ErrorKind, LeaseToken, Millis, NewTask, Producer, Pull, Settlement, Task, Verdict,
+};
 use z4_env::{Clock as _, RealClock, Rng as _, SeededRng};
 
 use super::ledger::{Delivery, Ledger};
@@ -169,7 +171,7 @@ struct Consumer {
     /// The acks that have no answer yet, with the numbers of their tasks.
     in_doubt: Vec<(u64, Settlement)>,
     /// The leases from the last stream that we let run out.
-    dropped: Vec<Token>,
+    dropped: Vec<LeaseToken>,
 }
 
 impl Consumer {
@@ -253,22 +255,22 @@ enum Ack {
     Refused,
     Unknown,
     /// The server should never answer like this.
-    Failed(Kind),
+    Failed(ErrorKind),
 }
 
 /// Interprets the answer to an ack. `error` is `None` for OK.
-fn answer(error: Option<Kind>, is_repeated: bool) -> Ack {
+fn answer(error: Option<ErrorKind>, is_repeated: bool) -> Ack {
     match error {
         None => Ack::Counted,
-        Some(Kind::NotFound) if is_repeated => Ack::Gone,
-        Some(Kind::NotFound | Kind::Conflict) => Ack::Refused,
-        Some(Kind::Unavailable | Kind::Overloaded | Kind::OutcomeUnknown) => Ack::Unknown,
+        Some(ErrorKind::NotFound) if is_repeated => Ack::Gone,
+        Some(ErrorKind::NotFound | ErrorKind::Conflict) => Ack::Refused,
+        Some(ErrorKind::Unavailable | ErrorKind::Overloaded | ErrorKind::OutcomeUnknown) => Ack::Unknown,
         Some(kind) => Ack::Failed(kind),
     }
 }
 
 /// Records the answer to an ack. Returns true if the ack has to be repeated.
-fn record_answer(ledger: &mut Ledger, number: u64, token: Token, answer: Ack, now: Millis) -> bool {
+fn record_answer(ledger: &mut Ledger, number: u64, token: LeaseToken, answer: Ack, now: Millis) -> bool {
     match answer {
         Ack::Counted => ledger.ack_ok(number, token, now),
         Ack::Gone => ledger.acked(number, token, now),
@@ -316,9 +318,9 @@ mod tests {
 
     #[test]
     fn a_missing_task_counts_as_acked_only_if_an_earlier_ack_had_no_answer() {
-        assert_eq!(answer(Some(Kind::NotFound), true), Ack::Gone);
-        assert_eq!(answer(Some(Kind::NotFound), false), Ack::Refused);
-        assert_eq!(answer(Some(Kind::Conflict), true), Ack::Refused);
-        assert_eq!(answer(Some(Kind::OutcomeUnknown), false), Ack::Unknown);
+        assert_eq!(answer(Some(ErrorKind::NotFound), true), Ack::Gone);
+        assert_eq!(answer(Some(ErrorKind::NotFound), false), Ack::Refused);
+        assert_eq!(answer(Some(ErrorKind::Conflict), true), Ack::Refused);
+        assert_eq!(answer(Some(ErrorKind::OutcomeUnknown), false), Ack::Unknown);
     }
 }

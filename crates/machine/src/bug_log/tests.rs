@@ -4,8 +4,9 @@ use super::*;
 
 fn fail(log: &mut BugLog, scope: WorkScope, seconds: u64) -> Quarantine {
     let culprit = FailedWork { scope, operation: "push".into(), queue: "mail".into(), user: 7 };
-    let failure = CaughtFault { fault: Fault::corrupt("é".repeat(1_000)), location: "keys.rs:1".into() };
-    let now = Time::new(Millis(seconds * 1_000), 5);
+    let failure =
+        CaughtFault { fault: ReplicaFault::corrupt("é".repeat(1_000)), location: "keys.rs:1".into() };
+    let now = ShardTime::new(Millis(seconds * 1_000), 5);
     log.record(culprit, &failure, now);
     log.quarantine(now.elapsed)
 }

@@ -8,12 +8,12 @@ const HOUR: u64 = 3_600_000;
 const START: u64 = 1_000_000_000;
 
 /// The clocks of a host. The wall clock can be set, the monotonic clock cannot.
-struct Hands {
+struct TestClock {
     wall_ms: AtomicU64,
     mono_ns: AtomicU64,
 }
 
-impl Hands {
+impl TestClock {
     fn new() -> Self {
         Self { wall_ms: AtomicU64::new(START), mono_ns: AtomicU64::new(7) }
     }
@@ -28,7 +28,7 @@ impl Hands {
     }
 }
 
-impl Clock for Hands {
+impl Clock for TestClock {
     fn wall(&self) -> Millis {
         Millis(self.wall_ms.load(Relaxed))
     }
@@ -38,7 +38,7 @@ impl Clock for Hands {
 }
 
 /// Lets time pass in steps of 100 ms, and returns what the clock then shows.
-fn look(clock: &mut WallClock, hands: &Hands, ms: u64) -> u64 {
+fn look(clock: &mut WallClock, hands: &TestClock, ms: u64) -> u64 {
     for _ in 0..ms / 100 {
         hands.pass(100);
         clock.now(hands);
@@ -48,7 +48,7 @@ fn look(clock: &mut WallClock, hands: &Hands, ms: u64) -> u64 {
 
 #[test]
 fn a_small_difference_is_worked_off_a_step_is_believed_within_seconds() {
-    let hands = Hands::new();
+    let hands = TestClock::new();
     let mut clock = WallClock::new(&hands);
     hands.set_ahead(200);
     assert_eq!(look(&mut clock, &hands, 1_000), START + 1_050, "a twentieth of what passes");
@@ -66,7 +66,7 @@ fn a_small_difference_is_worked_off_a_step_is_believed_within_seconds() {
 
 #[test]
 fn a_clock_that_was_set_for_a_moment_is_not_believed() {
-    let hands = Hands::new();
+    let hands = TestClock::new();
     let mut clock = WallClock::new(&hands);
     hands.set_ahead(HOUR.cast_signed());
     look(&mut clock, &hands, 1_500);
@@ -77,7 +77,7 @@ fn a_clock_that_was_set_for_a_moment_is_not_believed() {
 
 #[test]
 fn most_hosts_are_right_and_of_two_the_own_one_counts() {
-    let hands = Hands::new();
+    let hands = TestClock::new();
     let right = own_offset(&hands);
     hands.set_ahead(HOUR.cast_signed());
     let wrong = own_offset(&hands);
@@ -101,13 +101,13 @@ fn most_hosts_are_right_and_of_two_the_own_one_counts() {
 fn a_shard_counts_the_time_that_passes_whatever_the_wall_shows() {
     let mut shard_clock = ShardClock::default();
     let second = 1_000_000_000;
-    let last = Time::from(Millis(START));
+    let last = ShardTime::from(Millis(START));
     shard_clock.applied(last, Millis(START), second);
     let later = shard_clock.time(last, Millis(START + 1_000), 2 * second);
-    assert_eq!(later, Time::from(Millis(START + 1_000)));
+    assert_eq!(later, ShardTime::from(Millis(START + 1_000)));
     // The wall clock is set forward by an hour. Durations do not change, dates do.
     let set = shard_clock.time(last, Millis(START + 2_000 + HOUR), 3 * second);
-    assert_eq!(set, Time { wall: Millis(START + 2_000 + HOUR), elapsed: Millis(START + 2_000) });
+    assert_eq!(set, ShardTime { wall: Millis(START + 2_000 + HOUR), elapsed: Millis(START + 2_000) });
     shard_clock.hold(set, 3 * second);
     let later = shard_clock.time(set, Millis(START + 3_000 + HOUR), 4 * second);
     assert_eq!(later.ahead_ms(), set.ahead_ms(), "a constant between steps");
@@ -120,29 +120,29 @@ fn a_shard_counts_the_time_that_passes_whatever_the_wall_shows() {
 #[test]
 fn after_a_restart_the_wall_tells_how_long_the_host_was_away() {
     let mut shard_clock = ShardClock::default();
-    let last = Time { wall: Millis(START + HOUR), elapsed: Millis(START) };
+    let last = ShardTime { wall: Millis(START + HOUR), elapsed: Millis(START) };
     shard_clock.applied(last, Millis(START + 2 * HOUR), 5);
     let time = shard_clock.time(last, Millis(START + 2 * HOUR), 5);
-    assert_eq!(time, Time { wall: Millis(START + 2 * HOUR), elapsed: Millis(START + HOUR) });
+    assert_eq!(time, ShardTime { wall: Millis(START + 2 * HOUR), elapsed: Millis(START + HOUR) });
     // The same if the base had everything, so that no entry was applied again.
     assert_eq!(ShardClock::default().time(last, Millis(START + 2 * HOUR), 5), time);
     // The host has started with a clock in 1970. It cannot know how much time has passed.
     let booted = shard_clock.time(last, Millis(60_000), 5);
-    assert_eq!(booted, Time { wall: Millis(60_000), elapsed: Millis(START) });
+    assert_eq!(booted, ShardTime { wall: Millis(60_000), elapsed: Millis(START) });
 }
 
 #[test]
 fn a_new_leader_waits_until_other_clocks_confirm_its_time_but_not_for_ever() {
     let among = |hosts: usize, voters: usize, hours_ahead: &[i128]| {
-        let hands = Hands::new();
-        let (mut clock, mut confirmation) = (WallClock::new(&hands), Confirmation::Wanted);
+        let hands = TestClock::new();
+        let (mut clock, mut confirmation) = (WallClock::new(&hands), ClockConfirmation::Wanted);
         let other = |hours: &i128| own_offset(&hands) + hours * i128::from(HOUR) * 1_000_000;
         clock.hear(hours_ahead.iter().map(other).collect(), hosts);
         (0..10_000).step_by(100).find(|_| {
             clock.now(&hands);
             confirmation.check(&clock, voters, hands.monotonic_ns());
             hands.pass(100);
-            confirmation == Confirmation::Done
+            confirmation == ClockConfirmation::Done
         })
     };
     assert_eq!(among(3, 1, &[]), Some(4_000), "a single voter can be elected before it hears anybody");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::bug_log::BugLog;
-use z4_types::{Entry, EntryKind, Fault, Index, Reader, put_len, put_u32, put_u64};
+use z4_types::{ByteReader, EntryKind, Index, LogEntry, ReplicaFault, put_len, put_u32, put_u64};
 
 /// The first bytes of a remedy. Entries with commands begin with a cluster version, which is never 0.
 const MAGIC: &[u8] = b"\0remedy\x01";
@@ -25,7 +25,7 @@ pub(crate) struct Remedy {
 
 /// Returns whether an entry is a remedy. State machines never see these.
 #[must_use]
-pub fn is_remedy(entry: &Entry) -> bool {
+pub fn is_remedy(entry: &LogEntry) -> bool {
     entry.kind == EntryKind::Normal && entry.data.starts_with(MAGIC)
 }
 
@@ -50,8 +50,8 @@ impl Remedy {
     }
 
     /// Reads an entry for which [`is_remedy`] holds.
-    pub(crate) fn decode(entry: &Entry) -> Result<Self, Fault> {
-        let mut reader = Reader::new(&entry.data[MAGIC.len()..]);
+    pub(crate) fn decode(entry: &LogEntry) -> Result<Self, ReplicaFault> {
+        let mut reader = ByteReader::new(&entry.data[MAGIC.len()..]);
         let index = Index(reader.u64("index")?);
         let digest = reader.u64("digest")?;
         let rejected =

@@ -21,11 +21,11 @@ use std::ops::RangeBounds;
 use z4_types::ShardId;
 
 use super::Driver;
-use crate::machine::{Admission, StateMachine};
+use crate::machine::{StateMachine, WriteAdmission};
 
 impl<M: StateMachine> Driver<M> {
     /// Sets which writes this host accepts from now on.
-    pub fn admit(&mut self, admission: Admission) {
+    pub fn admit(&mut self, admission: WriteAdmission) {
         if self.admission != admission {
             self.admission = admission;
             self.tell_admission(..);
@@ -34,7 +34,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Sets which writes the other hosts of each shard accept. For a shard that is missing here, they accept all
     /// writes.
-    pub fn admit_for_others(&mut self, others: BTreeMap<ShardId, Admission>) {
+    pub fn admit_for_others(&mut self, others: BTreeMap<ShardId, WriteAdmission>) {
         if self.others_admission != others {
             self.others_admission = others;
             self.tell_admission(..);
@@ -49,14 +49,15 @@ impl<M: StateMachine> Driver<M> {
     /// Returns whether the replica of `shard` declines new entries; see the module's docs. Shard 0 never does: it is
     /// small, and the host cannot work without it.
     pub(super) fn declines_entries(&self, shard: ShardId) -> bool {
-        self.admission == Admission::BareOnly
+        self.admission == WriteAdmission::BareOnly
             && shard != ShardId(0)
             && !self.others_admission.contains_key(&shard)
     }
 
     /// Tells the state machines of `shards` which writes they may accept, if that has changed.
     pub(super) fn tell_admission(&mut self, shards: impl RangeBounds<ShardId>) {
-        let full = if self.checkpoint_failed.is_some() { Admission::FreeingOnly } else { Admission::All };
+        let full =
+            if self.checkpoint_failed.is_some() { WriteAdmission::FreeingOnly } else { WriteAdmission::All };
         let own = self.admission.max(full);
         for (shard, local) in self.replicas.range_mut(shards) {
             let admission = self.others_admission.get(shard).map_or(own, |others| own.max(*others));

@@ -3,10 +3,10 @@
 //! # Invariants
 //! - Entries are dropped from the log, and from the memory of the engine, only when a checkpoint has them on disk.
 
-use z4_store::{Done, Frozen, ShardStore};
-use z4_types::{Fault, Index, ShardId};
+use z4_store::{CompletedCheckpoint, FrozenChanges, ShardStore};
+use z4_types::{Index, ReplicaFault, ShardId};
 
-use super::{Driver, Settings};
+use super::{Driver, DriverSettings};
 use crate::machine::StateMachine;
 use crate::worker::MachineJob;
 
@@ -16,7 +16,7 @@ const CHECKPOINT_RETRY_NS: u64 = 1_000_000_000;
 impl<M: StateMachine> Driver<M> {
     /// Returns the changes that a new checkpoint must write, if one should start now. Write them with
     /// [`z4_store::Store::checkpoint`], then call [`Driver::checkpointed`].
-    pub fn checkpoint_due(&mut self) -> Option<Vec<Frozen>> {
+    pub fn checkpoint_due(&mut self) -> Option<Vec<FrozenChanges>> {
         let waits_since_ns = self.turns.checkpoint_waits_since_ns.take();
         if self.checkpointing {
             return None;
@@ -88,9 +88,9 @@ impl<M: StateMachine> Driver<M> {
     /// If the database cannot be read any more.
     pub fn checkpointed(
         &mut self,
-        frozen: Vec<Frozen>,
-        done: Option<&Done>,
-    ) -> Result<Vec<(ShardId, Index)>, Fault> {
+        frozen: Vec<FrozenChanges>,
+        done: Option<&CompletedCheckpoint>,
+    ) -> Result<Vec<(ShardId, Index)>, ReplicaFault> {
         assert!(std::mem::take(&mut self.checkpointing), "a checkpoint is under way");
         let ended = self.clock.monotonic_ns();
         let retry = ended + CHECKPOINT_RETRY_NS;
@@ -117,7 +117,7 @@ impl<M: StateMachine> Driver<M> {
             local.store.installed(done);
             self.memory.count(&local.store);
         }
-        for shard in done.frozen().iter().map(Frozen::shard) {
+        for shard in done.frozen().iter().map(FrozenChanges::shard) {
             if self.is_lent(shard) {
                 let done = done.clone();
                 self.between_turns(shard, move |driver| {
@@ -158,7 +158,7 @@ impl<M: StateMachine> Driver<M> {
     /// proposed or applied until the checkpoint has proceeded, or one succeeds.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        let Settings { checkpoint_bytes, stall_bytes, reserve_bytes, .. } = self.settings;
+        let DriverSettings { checkpoint_bytes, stall_bytes, reserve_bytes, .. } = self.settings;
         let max = checkpoint_bytes + stall_bytes;
         match (self.checkpoint_failed.is_some(), self.checkpointing) {
             (true, _) => self.delta_bytes() + self.frozen_bytes() >= max + reserve_bytes,

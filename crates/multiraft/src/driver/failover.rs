@@ -13,14 +13,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use z4_types::{HostId, PlantedBug};
 
 use super::Driver;
-use crate::host_health::{HealthBoard, HealthReport, Impairment, Verdicts};
+use crate::host_health::{HealthReport, HealthVerdicts, HostHealthTable, HostImpairment};
 use crate::machine::StateMachine;
-use crate::part::Part;
+use crate::part::FramePart;
 
 impl<M: StateMachine> Driver<M> {
     /// Returns the health of this host and of others. Any thread can read it.
     #[must_use]
-    pub fn health(&self) -> &Arc<HealthBoard> {
+    pub fn health(&self) -> &Arc<HostHealthTable> {
         &self.health
     }
 
@@ -129,15 +129,15 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn send_health_reports(&mut self) {
         for (host, report, probe) in self.monitor.take_reports() {
-            self.post.put_for_host(&host, &Part::Health(report));
-            self.post.put_for_host(&host, &Part::Probe(probe));
+            self.post.put_for_host(&host, &FramePart::Health(report));
+            self.post.put_for_host(&host, &FramePart::Probe(probe));
         }
     }
 }
 
 /// Other hosts are logged too, because the log of an impaired host may be on the disk that hangs.
-fn log_changes(before: &Verdicts, after: &Verdicts) {
-    let kind = |impairment: Option<&Impairment>| impairment.map(|known| (known.cause, known.is_outlier));
+fn log_changes(before: &HealthVerdicts, after: &HealthVerdicts) {
+    let kind = |impairment: Option<&HostImpairment>| impairment.map(|known| (known.cause, known.is_outlier));
     if kind(before.own.as_ref()) != kind(after.own.as_ref()) {
         match after.own {
             Some(own) if own.is_outlier => {

@@ -5,15 +5,15 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use z4_store::{Staged, View};
-use z4_types::{Fault, Index, ShardId};
+use z4_store::{ReadView, StagedSnapshot};
+use z4_types::{Index, ReplicaFault, ShardId};
 
-use super::{Driver, LogOrder};
+use super::{Driver, LogInstruction};
 use crate::containment::ShardBugs;
 use crate::machine::StateMachine;
-use crate::part::Part;
-use crate::replica::{Incident, IncidentKind, SalvageOrder, SalvageStatus};
-use crate::snapshot::SnapshotWork;
+use crate::part::FramePart;
+use crate::replica::{DamageIncident, IncidentKind, SalvageRequest, SalvageStatus};
+use crate::snapshot::SnapshotJob;
 
 /// How many incidents can wait until somebody takes them.
 const INCIDENTS_MAX: usize = 256;
@@ -21,7 +21,7 @@ const INCIDENTS_MAX: usize = 256;
 const BATCHES_AHEAD: u8 = 2;
 
 #[derive(Default)]
-pub(super) struct Healing {
+pub(super) struct HealingState {
     /// The shards whose replicas are healing, or help another one to.
     pub(super) shards: BTreeSet<ShardId>,
     /// [`z4_store::Store::damage_found`] at the last look.
@@ -29,7 +29,7 @@ pub(super) struct Healing {
     pub(super) is_due: bool,
     /// Set while a damaged log is kept: how many more batches must be written, once no replica is in doubt.
     pub(super) aside: Option<u8>,
-    incidents: VecDeque<Incident>,
+    incidents: VecDeque<DamageIncident>,
     /// How many incidents of each kind there have been.
     counts: [u64; 3],
 }
@@ -39,11 +39,11 @@ impl<M: StateMachine> Driver<M> {
     /// it any more.
     pub fn log_set_aside(&mut self, why: String) {
         self.healing.aside = Some(BATCHES_AHEAD);
-        self.report(Incident { shard: None, kind: IncidentKind::Damaged, text: why });
+        self.report(DamageIncident { shard: None, kind: IncidentKind::Damaged, text: why });
     }
 
     /// Logs an incident, counts it, and keeps it for [`Driver::take_incident`].
-    pub(crate) fn report(&mut self, incident: Incident) {
+    pub(crate) fn report(&mut self, incident: DamageIncident) {
         let shard = incident.shard.map(|shard| shard.0);
         match incident.kind {
             IncidentKind::Damaged => tracing::warn!(shard, "{}", incident.text),
@@ -56,7 +56,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns the oldest incident that was not taken yet.
-    pub fn take_incident(&mut self) -> Option<Incident> {
+    pub fn take_incident(&mut self) -> Option<DamageIncident> {
         self.healing.incidents.pop_front()
     }
 
@@ -82,7 +82,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Gives an order of the salvage `id` to the replica of `shard`. If there is none, answers like one without rows.
-    pub fn obey_salvage(&mut self, shard: ShardId, id: u64, order: SalvageOrder) -> SalvageStatus {
+    pub fn obey_salvage(&mut self, shard: ShardId, id: u64, order: SalvageRequest) -> SalvageStatus {
         let mut status =
             self.replicas.get_mut(&shard).map(|local| local.obey_salvage(id, order)).unwrap_or_default();
         status.is_busy |= self.peers.is_receiving(shard);
@@ -91,13 +91,13 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns the rows of `shard`, if they are paused for the salvage `id` at the entry `applied`.
-    pub fn paused_view(&mut self, shard: ShardId, id: u64, applied: Index) -> Option<View> {
+    pub fn paused_view(&mut self, shard: ShardId, id: u64, applied: Index) -> Option<ReadView> {
         self.replicas.get_mut(&shard)?.paused_view(id, applied)
     }
 
     /// Begins to install the rows that the salvage `id` has mended. All other replicas must have discarded theirs.
     /// Returns false if the pause has ended.
-    pub fn replace_rows(&mut self, id: u64, staged: Staged) -> bool {
+    pub fn replace_rows(&mut self, id: u64, staged: StagedSnapshot) -> bool {
         let shard = staged.shard();
         let has_begun = self.replicas.get_mut(&shard).is_some_and(|local| local.replace_rows(id, staged));
         self.heal(shard);
@@ -114,7 +114,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Called once after every tick.
-    pub(super) fn tick_healing(&mut self) -> Result<(), Fault> {
+    pub(super) fn tick_healing(&mut self) -> Result<(), ReplicaFault> {
         self.look_for_damage();
         let mut is_in_doubt = false;
         for shard in std::mem::take(&mut self.healing.shards) {
@@ -128,8 +128,8 @@ impl<M: StateMachine> Driver<M> {
         if is_in_doubt {
             self.healing.aside = self.healing.aside.and(Some(BATCHES_AHEAD));
         } else if self.healing.aside.take_if(|batches| *batches == 0 || is_written).is_some() {
-            self.peers.orders.push(LogOrder::DropAside);
-            self.report(Incident {
+            self.peers.orders.push(LogInstruction::DropAside);
+            self.report(DamageIncident {
                 shard: None,
                 kind: IncidentKind::Repaired,
                 text: "the log was rebuilt".into(),
@@ -149,13 +149,13 @@ impl<M: StateMachine> Driver<M> {
                 self.post.replicas(shard).filter(|id| to.map_or(*id != from, |to| *id == to)).collect();
             receivers
                 .into_iter()
-                .for_each(|to| self.post.put(shard, &Part::Healing { to, from, what: what.clone() }));
+                .for_each(|to| self.post.put(shard, &FramePart::Healing { to, from, what: what.clone() }));
         }
-        self.peers.work.extend(effects.work.into_iter().map(|work| SnapshotWork::Repair(shard, work)));
+        self.peers.work.extend(effects.work.into_iter().map(|work| SnapshotJob::Repair(shard, work)));
         self.checkpoint_wanted |= effects.wants_checkpoint && !self.checkpointing;
         effects
             .incidents
             .into_iter()
-            .for_each(|(kind, text)| self.report(Incident { shard: Some(shard), kind, text }));
+            .for_each(|(kind, text)| self.report(DamageIncident { shard: Some(shard), kind, text }));
     }
 }

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_consensus::Message;
-use z4_types::{Entry, Fault, Index, ShardId, Time};
+use z4_types::{Index, LogEntry, ReplicaFault, ShardId, ShardTime};
 
 use super::Driver;
 use crate::machine::StateMachine;
 use crate::replica::Replica;
 use crate::snapshot::SENDING_MAX;
-use crate::worker::{Done, MachineDone, MachineJob};
+use crate::worker::{JobOutput, MachineJob, MachineJobResult};
 
 /// If a machine could not save its state for a snapshot, it is asked again this many ticks after the last time.
 const SAVE_AGAIN_TICKS: u64 = 20;
@@ -31,7 +31,12 @@ pub(super) struct Machines {
 
 impl Machines {
     /// Starts the next round of a replica, if one is due.
-    pub(super) fn serve<M: StateMachine>(&mut self, local: &mut Replica<M>, now: Time, has_memory: bool) {
+    pub(super) fn serve<M: StateMachine>(
+        &mut self,
+        local: &mut Replica<M>,
+        now: ShardTime,
+        has_memory: bool,
+    ) {
         self.jobs.extend(local.next_round(now, has_memory));
         if local.machine_needs_ticks() {
             self.watched.insert(local.shard);
@@ -59,16 +64,16 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If storage or the consensus engine fails. The host must stop.
-    pub fn machine_done(&mut self, result: MachineDone) -> Result<(), Fault> {
+    pub fn machine_done(&mut self, result: MachineJobResult) -> Result<(), ReplicaFault> {
         let shard = result.shard;
         let Some(local) = self.replicas.get_mut(&shard) else {
-            if let Done::Round(done) = result.done {
+            if let JobOutput::Round(done) = result.done {
                 self.machines.jobs.push(MachineJob::dispose_removed(shard, done));
             }
             return Ok(());
         };
         let watch =
-            |shard, entry: &Entry, digest| self.watch.iter_mut().for_each(|see| see(shard, entry, digest));
+            |shard, entry: &LogEntry, digest| self.watch.iter_mut().for_each(|see| see(shard, entry, digest));
         let snapshot = local.job_done(result, (self.now, self.mono_ns), watch, &mut self.machines.jobs)?;
         self.memory.count(&local.store);
         self.dirty.insert(shard);

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_consensus::{Change, Error};
+use z4_consensus::{Error, MembershipChange};
 use z4_types::{HostId, ShardId};
 
 use super::Driver;
 use crate::machine::StateMachine;
-use crate::replica::Members;
+use crate::replica::MembershipStatus;
 
 impl<M: StateMachine> Driver<M> {
     /// Sets on which host each replica of a shard runs. Messages for other replicas are dropped, unless they
@@ -32,7 +32,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the members of a shard as the replica here knows them, or None if there is no replica.
     #[must_use]
-    pub fn members(&self, shard: ShardId) -> Option<Members> {
+    pub fn members(&self, shard: ShardId) -> Option<MembershipStatus> {
         self.replicas.get(&shard).map(crate::replica::Replica::members)
     }
 
@@ -53,7 +53,7 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// `NotLeader`, `Transferring` or `Busy`: try again later. `Refused` if the change is not possible.
-    pub fn change_members(&mut self, shard: ShardId, change: &Change) -> Result<(), Error> {
+    pub fn change_members(&mut self, shard: ShardId, change: &MembershipChange) -> Result<(), Error> {
         let local = self.replicas.get_mut(&shard).ok_or(Error::NotLeader(shard))?;
         local.consensus.propose_membership(change)?;
         self.dirty.insert(shard);

@@ -10,13 +10,13 @@ use z4_types::ShardId;
 
 /// The bytes of changes that are only in memory. Invariant: `changed` and `frozen` are the sums of `counted`.
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(super) struct WorkingSetMemory {
     counted: BTreeMap<ShardId, (usize, usize)>,
     changed: usize,
     frozen: usize,
 }
 
-impl Memory {
+impl WorkingSetMemory {
     /// Counts a working set again. One that is lent keeps its last count.
     pub(super) fn count(&mut self, store: &ShardStore) {
         if store.is_lent() {

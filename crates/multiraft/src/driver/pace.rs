@@ -20,7 +20,7 @@ const FLOOD_NS: u64 = 1_000_000_000;
 /// Decides how fast changes may fill the memory while a checkpoint is written. All times are monotonic, in
 /// nanoseconds.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct WriteThrottle {
     ns_per_mib: u64,
     began_ns: u64,
     bytes: usize,
@@ -30,7 +30,7 @@ pub(super) struct Pace {
     flood_until_ns: u64,
 }
 
-impl Pace {
+impl WriteThrottle {
     pub(super) fn new() -> Self {
         Self { ns_per_mib: FIRST_NS_PER_MIB, began_ns: 0, bytes: 0, is_awaited: false, flood_until_ns: 0 }
     }
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_room_opens_evenly_over_the_time_that_the_last_checkpoints_took() {
-        let mut pace = Pace::new();
+        let mut pace = WriteThrottle::new();
         for _ in 0..30 {
             pace.begin(100 << 20, SECOND);
             pace.hold_up();
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_checkpoint_hurries_from_its_beginning_only_just_after_one_that_was_waited_for() {
-        let mut pace = Pace::new();
+        let mut pace = WriteThrottle::new();
         pace.begin(1 << 20, 0);
         pace.end(SECOND);
         assert!(!pace.is_flooded(SECOND));
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn no_measurement_shuts_the_room_for_good() {
-        let mut pace = Pace::new();
+        let mut pace = WriteThrottle::new();
         pace.begin(0, 0);
         pace.hold_up();
         pace.end(u64::MAX);

@@ -12,23 +12,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use z4_consensus::{Membership, Message, Replication, SnapshotMark};
+use z4_consensus::{Membership, Message, ReplicationMode, SnapshotMeta};
 use z4_env::{Frame, LogLimiter};
-use z4_store::{SnapshotReader, Staged};
-use z4_types::{Fault, HostId, Index, Kind, PlantedBug, ShardId};
-use z4_wal::Record;
+use z4_store::{SnapshotReader, StagedSnapshot};
+use z4_types::{ErrorKind, HostId, Index, PlantedBug, ReplicaFault, ShardId};
+use z4_wal::ShardRecord;
 
-use super::retention::Retention;
+use super::retention::LogRetention;
 use super::{Driver, Promise};
-use crate::leaders::Leader;
+use crate::leaders::ShardLeader;
 use crate::machine::StateMachine;
-use crate::part::{BadFrame, Healing, Part, Parts};
-use crate::replica::Heard;
-use crate::snapshot::{Outcome, Received, Receiving, SENDING_MAX, Sending, SnapshotDone, SnapshotWork};
+use crate::part::{BadFrame, FramePart, FrameParts, HealingMessage};
+use crate::replica::PeerDigest;
+use crate::snapshot::{
+    Outcome, ReceiveAction, SENDING_MAX, SnapshotJob, SnapshotJobResult, SnapshotReceiver, SnapshotSender,
+};
 
 /// What the log must do before it takes the next batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogOrder {
+pub enum LogInstruction {
     /// Drop the entries of the shard up to this index: [`z4_wal::Wal::release`].
     Release(ShardId, Index),
     /// Remove everything of the shard: [`z4_wal::Wal::forget`].
@@ -42,18 +44,18 @@ const BAD_FRAMES_GAP: Duration = Duration::from_secs(10);
 
 /// What the driver remembers for exchanging messages and snapshots with other hosts.
 pub(super) struct Peers {
-    pub(super) retention: Retention,
-    sending: BTreeMap<(ShardId, u64), Sending>,
-    receiving: BTreeMap<ShardId, Receiving>,
+    pub(super) retention: LogRetention,
+    sending: BTreeMap<(ShardId, u64), SnapshotSender>,
+    receiving: BTreeMap<ShardId, SnapshotReceiver>,
     /// Snapshots that are complete on disk, and that the consensus engine knows.
-    staged: BTreeMap<ShardId, Staged>,
+    staged: BTreeMap<ShardId, StagedSnapshot>,
     /// Records that must wait until the rows of a snapshot are installed.
-    held: BTreeMap<ShardId, (Record, Promise)>,
-    pub(super) work: Vec<SnapshotWork>,
+    held: BTreeMap<ShardId, (ShardRecord, Promise)>,
+    pub(super) work: Vec<SnapshotJob>,
     /// Jobs that found the disk full. They are tried again with the next tick.
-    retries: Vec<SnapshotWork>,
-    pub(super) orders: Vec<LogOrder>,
-    leaders: BTreeMap<ShardId, Leader>,
+    retries: Vec<SnapshotJob>,
+    pub(super) orders: Vec<LogInstruction>,
+    leaders: BTreeMap<ShardId, ShardLeader>,
     /// Replicas that were removed. The log forgets them with the next batch, or with the current one; after that
     /// their rows are deleted.
     forgets: Vec<ShardId>,
@@ -68,7 +70,7 @@ pub(super) struct Peers {
 impl Default for Peers {
     fn default() -> Self {
         Self {
-            retention: Retention::default(),
+            retention: LogRetention::default(),
             sending: BTreeMap::new(),
             receiving: BTreeMap::new(),
             staged: BTreeMap::new(),
@@ -97,7 +99,7 @@ impl Peers {
     }
 
     /// Removes the receiver of `shard`, unless it belongs to another stream by now.
-    fn take_receiving(&mut self, shard: ShardId, stream: u64) -> Option<Receiving> {
+    fn take_receiving(&mut self, shard: ShardId, stream: u64) -> Option<SnapshotReceiver> {
         self.receiving.get(&shard).filter(|receiving| receiving.stream() == stream)?;
         self.receiving.remove(&shard)
     }
@@ -108,11 +110,11 @@ impl Peers {
 
     /// Called when the log has forgotten the removed replicas, so that their rows can be deleted.
     pub(super) fn ended_write(&mut self) {
-        self.work.extend(self.forgetting.drain(..).map(SnapshotWork::Delete));
+        self.work.extend(self.forgetting.drain(..).map(SnapshotJob::Delete));
     }
 
     /// Notes the leader of a shard, and returns whether it has changed.
-    pub(super) fn seen_leader(&mut self, shard: ShardId, leader: Leader) -> bool {
+    pub(super) fn seen_leader(&mut self, shard: ShardId, leader: ShardLeader) -> bool {
         self.leaders.insert(shard, leader) != Some(leader)
     }
 
@@ -120,17 +122,17 @@ impl Peers {
     pub(super) fn remove(&mut self, shard: ShardId) {
         self.sending.retain(|(of, _), _| *of != shard);
         self.receiving.remove(&shard);
-        self.work.extend(self.staged.remove(&shard).map(SnapshotWork::Discard));
+        self.work.extend(self.staged.remove(&shard).map(SnapshotJob::Discard));
         self.held.remove(&shard);
         self.leaders.remove(&shard);
-        self.orders.push(LogOrder::Forget(shard));
+        self.orders.push(LogInstruction::Forget(shard));
         self.forgets.push(shard);
         self.deleting.insert(shard);
     }
 
     /// Tells the log, before the next batch, that the database has the entries up to `through`.
     pub(super) fn release(&mut self, shard: ShardId, through: Index) {
-        self.orders.push(LogOrder::Release(shard, through));
+        self.orders.push(LogInstruction::Release(shard, through));
     }
 
     /// Returns whether there is still data of a replica that was removed.
@@ -144,8 +146,8 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If the consensus engine has failed. The host must stop.
-    pub fn receive(&mut self, from: &HostId, body: Bytes) -> Result<(), Fault> {
-        let parts = match Parts::new(body) {
+    pub fn receive(&mut self, from: &HostId, body: Bytes) -> Result<(), ReplicaFault> {
+        let parts = match FrameParts::new(body) {
             Ok(parts) => parts,
             Err(error) => {
                 self.dropped(from, &error);
@@ -156,9 +158,9 @@ impl<M: StateMachine> Driver<M> {
         self.monitor.advance(self.clock.unmoved_ns());
         for part in parts {
             match part {
-                Ok((_, Part::Heartbeat(heartbeat))) => self.hibernation.hear(from, heartbeat),
-                Ok((_, Part::Health(report))) => self.hear_health(from, report),
-                Ok((_, Part::Probe(probe))) => self.monitor.hear_probe(from, probe),
+                Ok((_, FramePart::Heartbeat(heartbeat))) => self.hibernation.hear(from, heartbeat),
+                Ok((_, FramePart::Health(report))) => self.hear_health(from, report),
+                Ok((_, FramePart::Probe(probe))) => self.monitor.hear_probe(from, probe),
                 Ok((shard, part)) => {
                     if !part.is_urgent() {
                         self.monitor.hear_bulk(from);
@@ -196,16 +198,16 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the disk jobs for snapshots and removed replicas. Run them on another thread, and then call
     /// [`Driver::snapshot_done`].
-    pub fn snapshot_work(&mut self) -> Vec<SnapshotWork> {
+    pub fn snapshot_work(&mut self) -> Vec<SnapshotJob> {
         std::mem::take(&mut self.peers.work)
     }
 
     /// Returns what the log must do before it takes the next batch.
-    pub fn log_orders(&mut self) -> Vec<LogOrder> {
+    pub fn log_orders(&mut self) -> Vec<LogInstruction> {
         std::mem::take(&mut self.peers.orders)
     }
 
-    fn hear(&mut self, from: &HostId, shard: ShardId, part: Part) -> Result<(), Fault> {
+    fn hear(&mut self, from: &HostId, shard: ShardId, part: FramePart) -> Result<(), ReplicaFault> {
         // A message alone never creates a replica. Only the registry decides where replicas are.
         let to = part.to();
         let declines = self.declines_entries(shard) || self.monitor.declines_entries();
@@ -223,20 +225,20 @@ impl<M: StateMachine> Driver<M> {
         }
 
         match part {
-            Part::Healing { what: Healing::Routes(routes), .. } => {
+            FramePart::Healing { what: HealingMessage::Routes(routes), .. } => {
                 for (replica, host) in &routes {
                     self.post.stands_on(shard, *replica, host);
                 }
             }
-            Part::Healing { from: sender, to, what } => {
+            FramePart::Healing { from: sender, to, what } => {
                 // The asker may have lost the latest changes of the registry too, and not know whom else to ask.
-                if matches!(what, Healing::Inquiry { is_new: true, .. }) {
+                if matches!(what, HealingMessage::Inquiry { is_new: true, .. }) {
                     let routes = self
                         .post
                         .replicas(shard)
                         .filter_map(|id| Some((id, self.post.host_of(shard, id)?.clone())));
-                    let what = Healing::Routes(routes.collect());
-                    self.post.put(shard, &Part::Healing { to: sender, from: to, what });
+                    let what = HealingMessage::Routes(routes.collect());
+                    self.post.put(shard, &FramePart::Healing { to: sender, from: to, what });
                 }
                 local.hear_healing(sender, from, what);
                 self.heal(shard);
@@ -245,27 +247,27 @@ impl<M: StateMachine> Driver<M> {
             // This comes after healing, which is how a replica that ignores Raft gets well again.
             _ if local.ignores(&part) => return Ok(()),
             // A snapshot must come as an offer. Without the rows, the engine must not see it.
-            Part::Message(message) if message.snapshot().is_some() => {}
-            Part::Heartbeat(_) | Part::Health(_) | Part::Probe(_) => {}
-            Part::Message(message) if declines => local.step(message.without_entries())?,
-            Part::Message(message) => local.step(message)?,
+            FramePart::Message(message) if message.snapshot().is_some() => {}
+            FramePart::Heartbeat(_) | FramePart::Health(_) | FramePart::Probe(_) => {}
+            FramePart::Message(message) if declines => local.step(message.without_entries())?,
+            FramePart::Message(message) => local.step(message)?,
 
-            Part::Offer { stream, bytes, message } => self.offered(shard, stream, bytes, message)?,
-            Part::Want { from, stream, next, again, .. } => {
+            FramePart::Offer { stream, bytes, message } => self.offered(shard, stream, bytes, message)?,
+            FramePart::Want { from, stream, next, again, .. } => {
                 if let Some(sending) = self.peers.sending.get_mut(&(shard, from)) {
                     self.peers.work.extend(sending.wanted(shard, stream, next, again));
                 }
             }
-            Part::Chunk { bytes, .. } => {
+            FramePart::Chunk { bytes, .. } => {
                 if let Some(receiving) = self.peers.receiving.get_mut(&shard) {
                     self.peers.work.extend(receiving.chunk(shard, bytes));
                 }
             }
 
-            Part::Compare { from, index, digest, is_backed, .. } => {
-                local.hear_digest(from, Heard { index, digest, is_backed });
+            FramePart::Compare { from, index, digest, is_backed, .. } => {
+                local.hear_digest(from, PeerDigest { index, digest, is_backed });
             }
-            Part::Digest { index, digest, .. } => {
+            FramePart::Digest { index, digest, .. } => {
                 if !local.is_leading() {
                     local.compare(index, digest);
                 }
@@ -276,22 +278,22 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Sends a message of the consensus engine. For a snapshot, sends an offer of its rows.
-    pub(super) fn say(&mut self, shard: ShardId, message: Message) -> Result<(), Fault> {
+    pub(super) fn say(&mut self, shard: ShardId, message: Message) -> Result<(), ReplicaFault> {
         if let Some(local) = self
             .replicas
             .get(&shard)
             .filter(|local| !message.is_answer() && !local.consensus.is_replicating(message.to()))
         {
             // The receiver must see a fork before it lets anybody change its log.
-            let history = Part::Healing {
+            let history = FramePart::Healing {
                 to: message.to(),
                 from: message.from(),
-                what: Healing::History(local.health.history.clone()),
+                what: HealingMessage::History(local.health.history.clone()),
             };
             self.post.put_as(shard, &history, message.is_urgent() || message.snapshot().is_some());
         }
         if message.snapshot().is_none() {
-            self.post.put(shard, &Part::Message(message));
+            self.post.put(shard, &FramePart::Message(message));
             return Ok(());
         }
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
@@ -323,16 +325,16 @@ impl<M: StateMachine> Driver<M> {
         shard: ShardId,
         message: Message,
         reader: SnapshotReader,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let to = message.to();
         let meta = reader.meta();
-        let membership = Membership::decode(&meta.conf).ok_or_else(|| Fault {
-            kind: Kind::Corrupt,
+        let membership = Membership::decode(&meta.conf).ok_or_else(|| ReplicaFault {
+            kind: ErrorKind::Corrupt,
             what: format!("shard {shard}: the members in the working set cannot be read"),
         })?;
-        let mark = SnapshotMark { index: meta.applied, term: meta.term, membership };
+        let mark = SnapshotMeta { index: meta.applied, term: meta.term, membership };
         tracing::info!(%shard, replica = to, index = %mark.index, bytes = reader.bytes_about(), "offering a snapshot");
-        let sending = Sending::new(message.with_snapshot_mark(&mark), reader);
+        let sending = SnapshotSender::new(message.with_snapshot_mark(&mark), reader);
         self.post.put(shard, &sending.offer());
         self.peers.sending.insert((shard, to), sending);
         self.peers.retention.offered(shard, to);
@@ -345,7 +347,7 @@ impl<M: StateMachine> Driver<M> {
         stream: u64,
         bytes: u64,
         message: Message,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         let mark = message.snapshot().expect("an offer has a mark");
         if !local.consensus.needs_snapshot(mark.index) {
@@ -368,7 +370,7 @@ impl<M: StateMachine> Driver<M> {
             return Ok(());
         }
         tracing::info!(%shard, index = %mark.index, "receiving a snapshot");
-        let (receiving, work) = Receiving::new(shard, stream, message);
+        let (receiving, work) = SnapshotReceiver::new(shard, stream, message);
         self.peers.receiving.insert(shard, receiving);
         self.peers.work.push(work);
         Ok(())
@@ -378,33 +380,35 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn install(
         &mut self,
         shard: ShardId,
-        mark: &SnapshotMark,
-        record: Record,
+        mark: &SnapshotMeta,
+        record: ShardRecord,
         promise: Promise,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let staged = self.peers.staged.remove(&shard).filter(|staged| staged.meta().applied == mark.index);
         let Some(staged) = staged else {
             let what =
                 format!("shard {shard}: the engine has a snapshot at {} whose rows are not here", mark.index);
-            return Err(Fault { kind: Kind::Internal, what });
+            return Err(ReplicaFault { kind: ErrorKind::Internal, what });
         };
         let record = match record {
-            record if PlantedBug::SnapshotWithoutHardState.is_on() => Record { hard_state: None, ..record },
+            record if PlantedBug::SnapshotWithoutHardState.is_on() => {
+                ShardRecord { hard_state: None, ..record }
+            }
             record => record,
         };
         if PlantedBug::SnapshotRecordBeforeRows.is_on() {
             self.collected.records.push(record.clone());
         }
         self.peers.held.insert(shard, (record, promise));
-        self.peers.work.push(SnapshotWork::Install(staged));
+        self.peers.work.push(SnapshotJob::Install(staged));
         Ok(())
     }
 
-    /// Takes the result of a [`SnapshotWork`].
+    /// Takes the result of a [`SnapshotJob`].
     ///
     /// # Errors
     /// If storage fails. The host must stop.
-    pub fn snapshot_done(&mut self, done: SnapshotDone) -> Result<(), Fault> {
+    pub fn snapshot_done(&mut self, done: SnapshotJobResult) -> Result<(), ReplicaFault> {
         match done.0 {
             Outcome::Nothing => {}
             Outcome::Repair(shard, done) => {
@@ -446,29 +450,29 @@ impl<M: StateMachine> Driver<M> {
             Outcome::Installed { shard, applied, rows } => {
                 self.between_turns(shard, move |driver| driver.installed(shard, applied, rows))?;
             }
-            Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotWork::Install(staged)),
+            Outcome::NotInstalled(staged) => self.peers.retries.push(SnapshotJob::Install(staged)),
             Outcome::Deleted(shard) => drop(self.peers.deleting.remove(&shard)),
-            Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotWork::Delete(shard)),
+            Outcome::NotDeleted(shard) => self.peers.retries.push(SnapshotJob::Delete(shard)),
         }
         Ok(())
     }
 
-    pub(super) fn received(&mut self, shard: ShardId, received: Received) -> Result<(), Fault> {
+    pub(super) fn received(&mut self, shard: ShardId, received: ReceiveAction) -> Result<(), ReplicaFault> {
         match received {
-            Received::More(work, want) => {
+            ReceiveAction::More(work, want) => {
                 self.peers.work.extend(work);
                 if let Some(want) = want {
                     self.post.put(shard, &want);
                 }
                 Ok(())
             }
-            Received::Complete(offer, staged) => {
+            ReceiveAction::Complete(offer, staged) => {
                 let Some(local) = self
                     .replicas
                     .get_mut(&shard)
                     .filter(|local| !local.installing && !local.health.is_silent())
                 else {
-                    self.peers.work.push(SnapshotWork::Discard(staged));
+                    self.peers.work.push(SnapshotJob::Discard(staged));
                     return Ok(());
                 };
                 local.step(offer)?;
@@ -477,23 +481,23 @@ impl<M: StateMachine> Driver<M> {
                 // The engine may have received newer entries from the log in the meantime.
                 if local.consensus.has_snapshot() {
                     let older = self.peers.staged.insert(shard, staged);
-                    self.peers.work.extend(older.map(SnapshotWork::Discard));
+                    self.peers.work.extend(older.map(SnapshotJob::Discard));
                 } else {
-                    self.peers.work.push(SnapshotWork::Discard(staged));
+                    self.peers.work.push(SnapshotJob::Discard(staged));
                 }
                 Ok(())
             }
         }
     }
 
-    fn installed(&mut self, shard: ShardId, applied: Index, rows: u64) -> Result<(), Fault> {
+    fn installed(&mut self, shard: ShardId, applied: Index, rows: u64) -> Result<(), ReplicaFault> {
         // If the replica was removed in the meantime, its rows are about to be deleted.
         let Some((record, promise)) = self.peers.held.remove(&shard) else { return Ok(()) };
         let Some(local) = self.replicas.get_mut(&shard) else { return Ok(()) };
         local.installed()?;
         tracing::info!(%shard, index = %applied, rows, "a snapshot was installed");
         local.clock.applied(local.machine.time(), self.now, self.mono_ns);
-        self.peers.orders.push(LogOrder::Release(shard, applied));
+        self.peers.orders.push(LogInstruction::Release(shard, applied));
         self.collected.records.push(record);
         self.collected_promises.push(promise);
         self.heal(shard);
@@ -517,7 +521,7 @@ impl<M: StateMachine> Driver<M> {
             let progress =
                 self.replicas.get(shard).map(|local| local.consensus.progress()).unwrap_or_default();
             let waiting =
-                progress.iter().find(|peer| peer.replica == *to && peer.state == Replication::Snapshot);
+                progress.iter().find(|peer| peer.replica == *to && peer.state == ReplicationMode::Snapshot);
             let (goes_on, offer) = sending.tick(waiting.is_some_and(|peer| peer.recent_active));
             if !goes_on || waiting.is_none() {
                 given_up.push((*shard, *to));

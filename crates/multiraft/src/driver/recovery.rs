@@ -3,13 +3,13 @@
 //! A restore needs no way of its own into a shard. An empty replica gets a snapshot from a leader that does not exist,
 //! and is then rescued.
 
-use z4_consensus::{Membership, Message, SnapshotMark, Takeover};
-use z4_store::{Meta, SnapshotReader, Staged};
-use z4_types::{Fault, Index, ShardId, Term};
+use z4_consensus::{ForcedMembership, Membership, Message, SnapshotMeta};
+use z4_store::{ShardMeta, SnapshotReader, StagedSnapshot};
+use z4_types::{Index, ReplicaFault, ShardId, Term};
 
 use super::Driver;
 use crate::machine::StateMachine;
-use crate::snapshot::Received;
+use crate::snapshot::ReceiveAction;
 
 /// The id of that leader.
 const NOBODY: u64 = u64::MAX;
@@ -19,15 +19,15 @@ pub(super) type Export = Box<dyn FnOnce(SnapshotReader) + Send>;
 
 /// Returns the metadata of the rows that are loaded into the empty replica `replica`, as of the entry `index`.
 #[must_use]
-pub fn loaded_meta(replica: u64, index: Index) -> Meta {
+pub fn loaded_meta(replica: u64, index: Index) -> ShardMeta {
     let members = Membership { learners: vec![replica], ..Membership::of(vec![NOBODY]) };
-    Meta { applied: index, term: Term(1), conf: members.encode(), ..Meta::default() }
+    ShardMeta { applied: index, term: Term(1), conf: members.encode(), ..ShardMeta::default() }
 }
 
 impl<M: StateMachine> Driver<M> {
     /// Makes the replica of `shard` its only voter, and returns its new term. None if it is not the one that `takeover`
     /// names, or has no rows yet.
-    pub fn take_over(&mut self, shard: ShardId, takeover: &Takeover) -> Option<Term> {
+    pub fn take_over(&mut self, shard: ShardId, takeover: &ForcedMembership) -> Option<Term> {
         let local =
             self.replicas.get_mut(&shard).filter(|local| local.consensus.replica() == takeover.voter)?;
         self.dirty.insert(shard);
@@ -47,19 +47,22 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// If the consensus engine fails.
-    pub fn load(&mut self, staged: Staged) -> Result<(), Fault> {
+    pub fn load(&mut self, staged: StagedSnapshot) -> Result<(), ReplicaFault> {
         let membership = Membership::decode(&staged.meta().conf).expect("`loaded_meta` has encoded it");
-        let mark = SnapshotMark { index: staged.meta().applied, term: staged.meta().term, membership };
+        let mark = SnapshotMeta { index: staged.meta().applied, term: staged.meta().term, membership };
         self.received(
             staged.shard(),
-            Received::Complete(Message::of_snapshot(mark.membership.learners[0], &mark), staged),
+            ReceiveAction::Complete(Message::of_snapshot(mark.membership.learners[0], &mark), staged),
         )
     }
 
     /// Lets the replicas that have installed such rows take over.
-    pub fn start_loaded(&mut self, renewal: z4_types::Renewal) {
+    pub fn start_loaded(&mut self, renewal: z4_types::CounterFloor) {
         for status in self.status().into_iter().filter(|status| status.membership.voters == [NOBODY]) {
-            self.take_over(status.shard, &Takeover { voter: status.replica, learners: Vec::new(), renewal });
+            self.take_over(
+                status.shard,
+                &ForcedMembership { voter: status.replica, learners: Vec::new(), renewal },
+            );
         }
     }
 

@@ -11,7 +11,7 @@
 //! good rows.
 //!
 //! # Caveats
-//! - If the log gets too long or the disk is full, it is dropped all the same ([`Retention::give_up`]).
+//! - If the log gets too long or the disk is full, it is dropped all the same ([`LogRetention::give_up`]).
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use crate::machine::StateMachine;
 use crate::replica::Replica;
 
 #[derive(Default)]
-pub(super) struct Retention {
+pub(super) struct LogRetention {
     /// The replicas that were offered a snapshot and may not have caught up, and how many bytes of it each was sent.
     behind: BTreeMap<(ShardId, u64), u64>,
     /// The last entry of each shard that a checkpoint has made unnecessary for this host, if it is still in the log.
@@ -29,7 +29,7 @@ pub(super) struct Retention {
     gives_up: bool,
 }
 
-impl Retention {
+impl LogRetention {
     pub(super) fn offered(&mut self, shard: ShardId, replica: u64) {
         self.behind.insert((shard, replica), 0);
     }

@@ -28,7 +28,7 @@ const RECOVERY_NS: u64 = 3_000_000_000;
 
 /// Watches the leaders of a host. All times are nanoseconds of [`z4_env::Clock::unmoved_ns`].
 #[derive(Debug, Default)]
-pub(super) struct Stalls {
+pub(super) struct StallDetector {
     leaders: BTreeMap<ShardId, Watch>,
     /// When the driver will run again at the latest, if nothing stops it.
     next_pass_ns: Option<u64>,
@@ -48,7 +48,7 @@ struct Watch {
     in_a_row: u32,
 }
 
-impl Stalls {
+impl StallDetector {
     /// Notes that the driver runs, which it does at least once in `tick_ns`.
     pub(super) fn pass(&mut self, now_ns: u64, tick_ns: u64) {
         let expected_ns = self.next_pass_ns.replace(now_ns.saturating_add(tick_ns));
@@ -119,8 +119,8 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
     const SECOND: u64 = 1_000_000_000;
 
-    fn leading() -> Stalls {
-        let mut stalls = Stalls::default();
+    fn leading() -> StallDetector {
+        let mut stalls = StallDetector::default();
         stalls.progress(SHARD, Index(1), Some(Index(1)), 0);
         stalls
     }

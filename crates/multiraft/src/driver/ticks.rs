@@ -11,9 +11,9 @@ use z4_consensus::{HEARTBEAT_TICKS, Node};
 use z4_types::ShardId;
 
 use super::Driver;
-use crate::idle::{Claim, Partner};
+use crate::idle::{IdleClaim, PartnerStatus};
 use crate::machine::StateMachine;
-use crate::part::Part;
+use crate::part::FramePart;
 
 /// The clocks of hibernating shards are updated once in this many ticks. In between, the wall clock cannot be corrected
 /// by so much that it seems to have been set.
@@ -30,7 +30,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Tells all state machines, also those that hibernate, that a test has moved the clock forward.
-    pub fn clock_moved(&mut self, by: z4_types::Duration) {
+    pub fn clock_moved(&mut self, by: z4_types::DurationMs) {
         self.replicas
             .values_mut()
             .for_each(|local| local.machine.tell(move |machine| machine.clock_moved(by)));
@@ -54,7 +54,7 @@ impl<M: StateMachine> Driver<M> {
         }
         if self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64) {
             for (host, heartbeat) in self.hibernation.heartbeats() {
-                self.post.put_for_host(host, &Part::Heartbeat(heartbeat));
+                self.post.put_for_host(host, &FramePart::Heartbeat(heartbeat));
             }
         }
         if self.ticks.is_multiple_of(CLOCK_TICKS) {
@@ -76,27 +76,27 @@ impl<M: StateMachine> Driver<M> {
             return false;
         }
         let mut ask = |partner, follower| match self.post.host_of(shard, partner) {
-            Some(host) => self.hibernation.claim(host, Claim::new(shard, follower, at)),
-            None => Partner::Differs,
+            Some(host) => self.hibernation.claim(host, IdleClaim::new(shard, follower, at)),
+            None => PartnerStatus::Differs,
         };
         if node.is_leader() {
             followers_agree(node, |follower| ask(follower, follower))
         } else {
-            ask(node.leader(), node.replica()) == Partner::Agrees
+            ask(node.leader(), node.replica()) == PartnerStatus::Agrees
         }
     }
 }
 
 /// Asks all other members, and returns whether `leader` may hibernate. Its view of their progress does not change while
 /// it hibernates, so that view must be true by now.
-fn followers_agree(leader: &Node, mut ask: impl FnMut(u64) -> Partner) -> bool {
+fn followers_agree(leader: &Node, mut ask: impl FnMut(u64) -> PartnerStatus) -> bool {
     let (mut settled, mut voters) = (true, 1);
     for peer in leader.progress().iter().filter(|peer| peer.replica != leader.replica()) {
         match ask(peer.replica) {
-            Partner::Agrees if peer.recent_active && peer.matched == leader.last() => {
+            PartnerStatus::Agrees if peer.recent_active && peer.matched == leader.last() => {
                 voters += usize::from(!peer.learner);
             }
-            Partner::Silent if !peer.recent_active => {}
+            PartnerStatus::Silent if !peer.recent_active => {}
             _ => settled = false,
         }
     }

@@ -9,11 +9,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use z4_types::{Fault, ShardId, Time};
+use z4_types::{ReplicaFault, ShardId, ShardTime};
 
 use super::Driver;
-use crate::machine::{Read, Refused, StateMachine, refuse};
-use crate::replica::{Slot, Turn};
+use crate::machine::{LinearizableRead, RefusalReason, StateMachine, refuse};
+use crate::replica::{MachineSlot, ShardWork};
 
 /// For how long a shard counts as slow after a long turn.
 const SLOW_NS: u64 = 1_000_000_000;
@@ -22,7 +22,7 @@ const CHECKPOINT_WAIT_NS: u64 = 200_000_000;
 /// While it waits for a shard whose last turn has taken this long, the quicker ones go on.
 const VERY_SLOW_NS: u64 = 20_000_000;
 
-type Waiting<M> = Box<dyn FnOnce(&mut Driver<M>) -> Result<(), Fault> + Send>;
+type Waiting<M> = Box<dyn FnOnce(&mut Driver<M>) -> Result<(), ReplicaFault> + Send>;
 
 /// What the driver remembers about turns. Times are nanoseconds of [`z4_env::Clock::unmoved_ns`].
 pub(super) struct Turns<M: StateMachine> {
@@ -31,7 +31,7 @@ pub(super) struct Turns<M: StateMachine> {
     last: ShardId,
     /// Whether shards may have work left, because the time of the pass was over.
     pub(super) is_interrupted: bool,
-    pub(super) lent: BTreeMap<ShardId, Lent<M>>,
+    pub(super) lent: BTreeMap<ShardId, LentWork<M>>,
     slow: BTreeMap<ShardId, Slow>,
     /// Since when a checkpoint is due, but waits for shards that are lent.
     pub(super) checkpoint_waits_since_ns: Option<u64>,
@@ -44,13 +44,13 @@ struct Slow {
 }
 
 /// A turn that has not come back yet.
-pub(super) struct Lent<M: StateMachine> {
+pub(super) struct LentWork<M: StateMachine> {
     since_ns: u64,
     waiting: Vec<Waiting<M>>,
     /// Whether a checkpoint has begun without this shard.
     has_missed_checkpoint: bool,
     /// Set if the replica was removed meanwhile. Its machine still has callers to answer.
-    pub(super) removed: Option<Slot<M>>,
+    pub(super) removed: Option<MachineSlot<M>>,
 }
 
 impl<M: StateMachine> Default for Turns<M> {
@@ -78,7 +78,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the next turn. Run it on any thread, and pass it to [`Driver::turn_done`]. The driver can be used
     /// meanwhile. If the pass `is_late`, all work is left for the next one.
-    pub fn next_turn(&mut self, is_late: bool) -> Option<Turn<M>> {
+    pub fn next_turn(&mut self, is_late: bool) -> Option<ShardWork<M>> {
         self.turns.is_interrupted = is_late;
         if is_late {
             return None;
@@ -107,7 +107,7 @@ impl<M: StateMachine> Driver<M> {
             let now = local.time(self.now, self.mono_ns);
             let Some(mut turn) = local.begin_turn(now, has_memory) else { continue };
             turn.is_long = is_slow;
-            let lent = Lent {
+            let lent = LentWork {
                 since_ns: self.unmoved_ns,
                 waiting: Vec::new(),
                 has_missed_checkpoint: false,
@@ -124,7 +124,7 @@ impl<M: StateMachine> Driver<M> {
     ///
     /// # Errors
     /// As [`Driver::apply`].
-    pub fn turn_done(&mut self, turn: Turn<M>) -> Result<(), Fault> {
+    pub fn turn_done(&mut self, turn: ShardWork<M>) -> Result<(), ReplicaFault> {
         let shard = turn.shard();
         let lent = self.turns.lent.remove(&shard).expect("the turn is from this driver");
         if turn.is_long {
@@ -153,8 +153,8 @@ impl<M: StateMachine> Driver<M> {
     pub fn between_turns(
         &mut self,
         shard: ShardId,
-        then: impl FnOnce(&mut Self) -> Result<(), Fault> + Send + 'static,
-    ) -> Result<(), Fault> {
+        then: impl FnOnce(&mut Self) -> Result<(), ReplicaFault> + Send + 'static,
+    ) -> Result<(), ReplicaFault> {
         let Some(lent) = self.turns.lent.get_mut(&shard) else { return then(self) };
         lent.waiting.push(Box::new(then));
         Ok(())
@@ -162,8 +162,10 @@ impl<M: StateMachine> Driver<M> {
 
     /// Adds a read of what the replica has applied, whether or not it leads. A replica without complete rows refuses it
     /// with `NoSuchShard`.
-    pub fn read_stale(&mut self, shard: ShardId, read: Read<M>) {
-        let Some(local) = self.replicas.get_mut(&shard) else { return refuse(read, Refused::NoSuchShard) };
+    pub fn read_stale(&mut self, shard: ShardId, read: LinearizableRead<M>) {
+        let Some(local) = self.replicas.get_mut(&shard) else {
+            return refuse(read, RefusalReason::NoSuchShard);
+        };
         local.stale_reads.push(read);
         self.dirty.insert(shard);
     }
@@ -181,7 +183,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Returns the time of the last entry that each replica has applied, in the order of [`Driver::status`].
-    pub fn applied_times(&self) -> impl Iterator<Item = Time> {
+    pub fn applied_times(&self) -> impl Iterator<Item = ShardTime> {
         self.replicas.values().map(|local| local.machine.time())
     }
 
@@ -191,7 +193,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns the shards whose turns have taken a second or more so far, with the seconds.
     pub(super) fn long_turns(&self) -> impl Iterator<Item = (ShardId, u64)> {
-        let seconds = |lent: &Lent<M>| self.unmoved_ns.saturating_sub(lent.since_ns) / 1_000_000_000;
+        let seconds = |lent: &LentWork<M>| self.unmoved_ns.saturating_sub(lent.since_ns) / 1_000_000_000;
         self.turns
             .lent
             .iter()

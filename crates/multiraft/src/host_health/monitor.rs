@@ -14,8 +14,8 @@ use z4_types::HostId;
 
 use super::peer::{JUMBO_BYTES, Peer};
 use super::report::{HealthReport, LinkProbe};
-use super::writes::{SLOW_MS, Writes};
-use super::{Cause, Impairment, Verdicts};
+use super::writes::{LogWriteTimes, SLOW_MS};
+use super::{HealthVerdicts, HostImpairment, ImpairmentCause};
 
 /// The largest step of the monitor's clock. The driver runs at least once in each tick.
 const STEP_MAX_MS: u64 = 250;
@@ -52,12 +52,12 @@ const PROBATION_MAX_MS: u64 = 320_000;
 
 /// See the documentation of the module.
 #[derive(Debug, Default)]
-pub(crate) struct Monitor {
+pub(crate) struct HealthMonitor {
     /// The monitor's clock, and the reading of the host's clock that it was last moved to.
     now_ms: u64,
     clock_ms: u64,
     peers: BTreeMap<HostId, Peer>,
-    writes: Writes,
+    writes: LogWriteTimes,
     request: Request,
     /// How many writes in a row were slow while the other hosts were fast.
     slow_writes: u32,
@@ -72,7 +72,7 @@ pub(crate) struct Monitor {
     probes: u32,
     /// When the next reports are due. 0 if there is news.
     reports_due_ms: u64,
-    verdicts: Verdicts,
+    verdicts: HealthVerdicts,
 }
 
 /// Our last request for test writes.
@@ -84,8 +84,8 @@ struct Request {
     sent_ms: u64,
 }
 
-impl Monitor {
-    pub(crate) fn verdicts(&self) -> &Verdicts {
+impl HealthMonitor {
+    pub(crate) fn verdicts(&self) -> &HealthVerdicts {
         &self.verdicts
     }
 
@@ -113,7 +113,7 @@ impl Monitor {
 
     /// Returns whether the log should write a batch even if that is empty.
     pub(crate) fn wants_write(&self) -> bool {
-        let has_slow_log = self.verdicts.own.is_some_and(|own| own.cause == Cause::Log);
+        let has_slow_log = self.verdicts.own.is_some_and(|own| own.cause == ImpairmentCause::Log);
         let retests = has_slow_log && self.writes.unused_ms(self.now_ms) >= RETEST_MS;
         retests || self.peers.values().any(|peer| peer.awaits_write.is_some())
     }
@@ -190,7 +190,7 @@ impl Monitor {
     }
 
     /// Makes new verdicts, and returns the old ones. Call it at every tick.
-    pub(crate) fn check(&mut self) -> Verdicts {
+    pub(crate) fn check(&mut self) -> HealthVerdicts {
         let now_ms = self.now_ms;
         self.request_test_writes();
         let broken_links = self.check_links();
@@ -201,7 +201,7 @@ impl Monitor {
             self.begin_probation();
         }
 
-        let verdicts = Verdicts {
+        let verdicts = HealthVerdicts {
             own,
             others: self
                 .heard()
@@ -289,7 +289,7 @@ impl Monitor {
     }
 
     /// Returns what is wrong with this host, and who could take over.
-    fn judge(&self) -> (Option<Impairment>, BTreeSet<HostId>) {
+    fn judge(&self) -> (Option<HostImpairment>, BTreeSet<HostId>) {
         let log_ms = self.writes.delay_ms(self.now_ms);
         let faster = self.faster_disks();
         let well = self.successors(|_| true);
@@ -297,18 +297,18 @@ impl Monitor {
         let read_ms = self.read_awaited_since_ms.map_or(0, |since| self.now_ms - since);
 
         let (cause, delay_ms, successors) = if let Some(since) = self.links_broken_since_ms {
-            (Cause::Network, self.now_ms - since, well)
+            (ImpairmentCause::Network, self.now_ms - since, well)
         } else if !faster.is_empty() || log_ms >= NAMED_MS {
-            (Cause::Log, log_ms, faster)
+            (ImpairmentCause::Log, log_ms, faster)
         } else if checkpoint_ms >= CHECKPOINT_MS {
-            (Cause::Checkpoint, checkpoint_ms, well)
+            (ImpairmentCause::Checkpoint, checkpoint_ms, well)
         } else if read_ms >= READ_MS || (self.has_hung_turn && read_ms > 0) {
-            (Cause::Read, read_ms, well)
+            (ImpairmentCause::Read, read_ms, well)
         } else {
             return (None, well);
         };
         (
-            Some(Impairment { cause, delay_ms: saturate(delay_ms), is_outlier: !successors.is_empty() }),
+            Some(HostImpairment { cause, delay_ms: saturate(delay_ms), is_outlier: !successors.is_empty() }),
             successors,
         )
     }

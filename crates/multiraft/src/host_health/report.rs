@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, Bytes};
 
-use super::{Cause, Impairment};
+use super::{HostImpairment, ImpairmentCause};
 
 const IS_OUTLIER: u8 = 1;
 const IS_ON_PROBATION: u8 = 2;
@@ -21,7 +21,7 @@ pub(crate) struct HealthReport {
     pub(crate) write_ms: u32,
     /// How often the sender has stepped down because it was an outlier.
     pub(crate) resignations: u32,
-    pub(crate) impairment: Option<Impairment>,
+    pub(crate) impairment: Option<HostImpairment>,
     pub(crate) is_on_probation: bool,
     /// Whether the receiver's bulk lane does not reach the sender.
     pub(crate) misses_bulk: bool,
@@ -41,7 +41,7 @@ impl HealthReport {
 
     /// Returns whether the report comes from the watchdog. Then it has nothing but the impairment.
     pub(crate) fn is_of_watchdog(&self) -> bool {
-        self.impairment.is_some_and(|impairment| impairment.cause == Cause::Driver)
+        self.impairment.is_some_and(|impairment| impairment.cause == ImpairmentCause::Driver)
     }
 
     pub(crate) fn put(&self, frame: &mut Vec<u8>) {
@@ -66,7 +66,7 @@ impl HealthReport {
         let [probe, asked, answered, write_ms, resignations, delay_ms] = numbers;
         let cause = match bytes.try_get_u8().ok()? {
             0 => None,
-            number => Some(Cause::ALL.into_iter().find(|cause| *cause as u8 == number)?),
+            number => Some(ImpairmentCause::ALL.into_iter().find(|cause| *cause as u8 == number)?),
         };
         let flags = bytes.try_get_u8().ok()?;
 
@@ -76,7 +76,7 @@ impl HealthReport {
             answered,
             write_ms,
             resignations,
-            impairment: cause.map(|cause| Impairment {
+            impairment: cause.map(|cause| HostImpairment {
                 cause,
                 delay_ms,
                 is_outlier: flags & IS_OUTLIER != 0,

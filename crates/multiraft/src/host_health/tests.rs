@@ -1,14 +1,14 @@
 //! Three monitors with made-up disks and links. The simulator's scenario `stalls` has them in whole clusters.
 
 use super::*;
-use crate::part::{Part, Parts};
+use crate::part::{FramePart, FrameParts};
 
 const STEP_MS: u64 = 10;
 const FROZEN: u64 = u64::MAX;
 
 #[derive(Default)]
 struct Host {
-    monitor: Monitor,
+    monitor: HealthMonitor,
     write_ms: u64,
     /// Whether it always has something to write.
     is_busy: bool,
@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     /// Returns what host 0 says about itself: the cause, and whether it is an outlier.
-    fn verdict(&self) -> Option<(Cause, bool)> {
+    fn verdict(&self) -> Option<(ImpairmentCause, bool)> {
         self.hosts[0].monitor.verdicts().own.map(|own| (own.cause, own.is_outlier))
     }
 }
@@ -90,7 +90,7 @@ fn a_frozen_disk_makes_an_outlier_and_each_relapse_doubles_the_probation() {
     for probation_ms in [10_000, 20_000] {
         cluster.hosts[0].write_ms = FROZEN;
         cluster.run(600);
-        assert_eq!(cluster.verdict(), Some((Cause::Log, true)));
+        assert_eq!(cluster.verdict(), Some((ImpairmentCause::Log, true)));
         cluster.run(60_000);
         assert!(cluster.hosts[0].monitor.declines_entries());
         assert!(cluster.hosts[1].monitor.verdicts().others[&name(0)].delay_ms >= 60_000);
@@ -113,7 +113,7 @@ fn a_disk_that_is_always_slower_makes_an_outlier_and_recovers_without_work() {
     cluster.run(1_500);
     cluster.hosts[0].is_busy = false;
     cluster.run(20_000);
-    assert_eq!(cluster.verdict(), Some((Cause::Log, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Log, true)));
 
     cluster.hosts[0].write_ms = 0;
     cluster.run(1_500);
@@ -122,9 +122,11 @@ fn a_disk_that_is_always_slower_makes_an_outlier_and_recovers_without_work() {
 
 #[test]
 fn nobody_is_an_outlier_if_all_disks_are_slow_even_if_the_others_were_idle() {
-    for (write_ms, verdict) in
-        [(700, None), (3_000, Some((Cause::Log, false))), (FROZEN, Some((Cause::Log, false)))]
-    {
+    for (write_ms, verdict) in [
+        (700, None),
+        (3_000, Some((ImpairmentCause::Log, false))),
+        (FROZEN, Some((ImpairmentCause::Log, false))),
+    ] {
         let mut cluster = Cluster::new();
         cluster.hosts.iter_mut().for_each(|host| host.write_ms = write_ms);
         cluster.run(60_000);
@@ -164,7 +166,7 @@ fn a_host_that_is_needed_for_the_majority_is_only_named() {
     cluster.hosts[2].is_paused = true;
     cluster.hosts[0].write_ms = 3_000;
     cluster.run(10_000);
-    assert_eq!(cluster.verdict(), Some((Cause::Log, false)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Log, false)));
 }
 
 #[test]
@@ -182,12 +184,12 @@ fn lost_large_packets_are_blamed_on_the_right_host_until_the_largest_arrive() {
     let mut cluster = Cluster::new();
     cluster.hosts[0].mtu = Some(1_400);
     cluster.run(800);
-    assert_eq!(cluster.verdict(), Some((Cause::Network, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Network, true)));
     assert_eq!(cluster.hosts[1].monitor.verdicts().own, None);
 
     cluster.hosts[0].mtu = Some(8_000);
     cluster.run(10_000);
-    assert_eq!(cluster.verdict(), Some((Cause::Network, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Network, true)));
     cluster.hosts[0].mtu = None;
     cluster.run(600);
     assert_eq!(cluster.verdict(), None);
@@ -211,7 +213,7 @@ fn a_checkpoint_may_hold_up_changes_for_some_seconds() {
     cluster.run(4_000);
     assert_eq!(cluster.verdict(), None);
     cluster.run(1_000);
-    assert_eq!(cluster.verdict(), Some((Cause::Checkpoint, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Checkpoint, true)));
 }
 
 #[test]
@@ -221,7 +223,7 @@ fn a_read_may_wait_as_long_as_a_busy_disk_can_put_it_off() {
     cluster.run(11_000);
     assert_eq!(cluster.verdict(), None);
     cluster.run(4_000);
-    assert_eq!(cluster.verdict(), Some((Cause::Read, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Read, true)));
 
     cluster.hosts[0].monitor.set_awaits_read(false);
     cluster.run(200);
@@ -237,7 +239,7 @@ fn a_read_that_holds_up_a_shard_counts_at_once() {
 
     cluster.hosts[0].monitor.set_awaits_read(true);
     cluster.run(200);
-    assert_eq!(cluster.verdict(), Some((Cause::Read, true)));
+    assert_eq!(cluster.verdict(), Some((ImpairmentCause::Read, true)));
 }
 
 #[test]
@@ -248,11 +250,11 @@ fn reports_and_probes_have_their_golden_bytes() {
         answered: 3,
         write_ms: 4,
         resignations: 5,
-        impairment: Some(Impairment { cause: Cause::Network, delay_ms: 6, is_outlier: true }),
+        impairment: Some(HostImpairment { cause: ImpairmentCause::Network, delay_ms: 6, is_outlier: true }),
         is_on_probation: false,
         misses_bulk: true,
     };
-    let parts = [Part::Health(report), Part::Probe(LinkProbe { number: 7, padding_bytes: 2 })];
+    let parts = [FramePart::Health(report), FramePart::Probe(LinkProbe { number: 7, padding_bytes: 2 })];
     let mut frame = Vec::new();
     parts.iter().for_each(|part| part.encode(z4_types::ShardId(0), &mut frame));
 
@@ -264,6 +266,6 @@ fn reports_and_probes_have_their_golden_bytes() {
         10, 0, 0, 0, 0, 6, 0, 0, 0,
         7, 0, 0, 0, 0, 0,
     ]);
-    let read = Parts::new(frame.into()).expect("our version").map(|part| part.expect("is whole").1);
+    let read = FrameParts::new(frame.into()).expect("our version").map(|part| part.expect("is whole").1);
     assert_eq!(Vec::from_iter(read), parts);
 }

@@ -6,7 +6,7 @@ pub(super) const SLOW_MS: u64 = 100;
 const IDLE_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Writes {
+pub(super) struct LogWriteTimes {
     /// How many writes have begun.
     pub(super) begun: u64,
     /// When the pending write began.
@@ -16,7 +16,7 @@ pub(super) struct Writes {
     took_ms: u64,
 }
 
-impl Writes {
+impl LogWriteTimes {
     pub(super) fn begin(&mut self, now_ms: u64) {
         self.begun += 1;
         self.began_ms = Some(now_ms);

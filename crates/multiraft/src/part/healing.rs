@@ -1,29 +1,29 @@
 //! The messages with which replicas find forks and repair each other (`docs/FORMATS.md`, "Driver frame"; ADR-0037).
 
 use bytes::Bytes;
-use z4_consensus::{LogReport, Membership, Position};
-use z4_store::{History, Keys, Row};
-use z4_types::{HostId, Index, Malformed, Reader, ShardId, Term, put_len, put_long_bytes, put_u64};
-use z4_wal::Fragment;
+use z4_consensus::{LogPosition, LogReport, Membership};
+use z4_store::{KeyRange, Row, TermHistory};
+use z4_types::{ByteReader, HostId, Index, MalformedBytes, ShardId, Term, put_len, put_long_bytes, put_u64};
+use z4_wal::LogFragment;
 
 /// A message about healing. Questions are repeated until they are answered, so any of these can be lost.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Healing {
+pub(crate) enum HealingMessage {
     /// What the sender has committed.
-    History(History),
+    History(TermHistory),
     /// The sender is in doubt about its log. `is_new` until it takes part in Raft again.
-    Inquiry { end: Position, committed: Position, is_new: bool },
+    Inquiry { end: LogPosition, committed: LogPosition, is_new: bool },
     /// Answers an inquiry, with entries that continue the asker's log, if there are any.
-    Log(Box<LogReport>, Option<Fragment>),
+    Log(Box<LogReport>, Option<LogFragment>),
     /// Asks for a checkpoint at one of these indexes.
     Ask { least: Index, most: Index },
     /// The sender keeps its checkpoint at this index for the asker. 0: it is past all that were asked for.
     Offer(Index),
     /// Asks for rows of the offered checkpoint.
-    Fetch(Index, Keys),
+    Fetch(Index, KeyRange),
     /// All rows with these keys, in the state with this digest. The range is empty if the sender cannot read them
     /// either.
-    Rows { digest: u64, keys: Keys, rows: Vec<Row> },
+    Rows { digest: u64, keys: KeyRange, rows: Vec<Row> },
     /// Comes with the answer to an inquiry: the host of each replica. The asker may have lost that part of the registry
     /// too.
     Routes(Vec<(u64, HostId)>),
@@ -45,7 +45,7 @@ pub(crate) struct FailureReport {
     pub(crate) is_proposer: bool,
 }
 
-impl Healing {
+impl HealingMessage {
     /// Returns whether the message is small.
     pub(super) fn is_urgent(&self) -> bool {
         !matches!(self, Self::Log(_, Some(_)) | Self::Rows { .. })
@@ -113,10 +113,10 @@ impl Healing {
         }
     }
 
-    pub(super) fn read(shard: ShardId, bytes: &Bytes) -> Result<Self, Malformed> {
-        let read = &mut Reader::new(bytes);
+    pub(super) fn read(shard: ShardId, bytes: &Bytes) -> Result<Self, MalformedBytes> {
+        let read = &mut ByteReader::new(bytes);
         let this = match read.u8("kind")? {
-            1 => Self::History(History::take(read)?),
+            1 => Self::History(TermHistory::take(read)?),
             2 => Self::Inquiry {
                 end: position(read)?,
                 committed: position(read)?,
@@ -147,27 +147,32 @@ impl Healing {
                 is_proposer: read.u8("flag")? == 1,
             }),
             10 => Self::Applied(index(read)?),
-            _ => return Err(Malformed("kind")),
+            _ => return Err(MalformedBytes("kind")),
         };
         read.end("message").map(|()| this)
     }
 }
 
-fn report(read: &mut Reader<'_>) -> Result<LogReport, Malformed> {
+fn report(read: &mut ByteReader<'_>) -> Result<LogReport, MalformedBytes> {
     let term = Term(read.u64("term")?);
     let end = position(read)?;
     let reach = position(read)?;
     let commit = index(read)?;
     let members_at = index(read)?;
-    let members = Membership::decode(read.long_bytes("members")?).ok_or(Malformed("members"))?;
+    let members = Membership::decode(read.long_bytes("members")?).ok_or(MalformedBytes("members"))?;
     let [is_leader, is_in_doubt, has_end] = read.array("flags")?.map(|flag| flag == 1);
     Ok(LogReport { term, end, reach, commit, members, members_at, is_leader, is_in_doubt, has_end })
 }
 
-fn fragment(shard: ShardId, bytes: &Bytes, read: &mut Reader<'_>) -> Result<Option<Fragment>, Malformed> {
+fn fragment(
+    shard: ShardId,
+    bytes: &Bytes,
+    read: &mut ByteReader<'_>,
+) -> Result<Option<LogFragment>, MalformedBytes> {
     let Ok(term_before) = read.u64("term").map(Term) else { return Ok(None) };
-    let (entries, length) = z4_wal::body::decode(shard, &bytes.slice_ref(read.rest())).map_err(Malformed)?;
-    read.bytes(length, "entries").map(|_| Some(Fragment { term_before, entries }))
+    let (entries, length) =
+        z4_wal::body::decode(shard, &bytes.slice_ref(read.rest())).map_err(MalformedBytes)?;
+    read.bytes(length, "entries").map(|_| Some(LogFragment { term_before, entries }))
 }
 
 fn put_pair(out: &mut Vec<u8>, one: &[u8], other: &[u8]) {
@@ -175,19 +180,19 @@ fn put_pair(out: &mut Vec<u8>, one: &[u8], other: &[u8]) {
     put_long_bytes(out, other);
 }
 
-fn pair(read: &mut Reader<'_>) -> Result<Row, Malformed> {
+fn pair(read: &mut ByteReader<'_>) -> Result<Row, MalformedBytes> {
     Ok((read.long_bytes("key")?.to_vec(), read.long_bytes("value")?.to_vec()))
 }
 
-fn keys(read: &mut Reader<'_>) -> Result<Keys, Malformed> {
+fn keys(read: &mut ByteReader<'_>) -> Result<KeyRange, MalformedBytes> {
     let (start, end) = pair(read)?;
-    (start <= end).then_some(start..end).ok_or(Malformed("range"))
+    (start <= end).then_some(start..end).ok_or(MalformedBytes("range"))
 }
 
-fn index(read: &mut Reader<'_>) -> Result<Index, Malformed> {
+fn index(read: &mut ByteReader<'_>) -> Result<Index, MalformedBytes> {
     read.u64("index").map(Index)
 }
 
-fn position(read: &mut Reader<'_>) -> Result<Position, Malformed> {
-    Ok(Position { term: Term(read.u64("term")?), index: index(read)? })
+fn position(read: &mut ByteReader<'_>) -> Result<LogPosition, MalformedBytes> {
+    Ok(LogPosition { term: Term(read.u64("term")?), index: index(read)? })
 }

@@ -33,7 +33,7 @@ const LEADER_TICKS: u32 = 30;
 
 /// The digest of another replica.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Heard {
+pub(crate) struct PeerDigest {
     pub(crate) index: Index,
     pub(crate) digest: u64,
     /// Whether most voters agree with that replica.
@@ -42,7 +42,7 @@ pub(crate) struct Heard {
 
 /// What a replica must do because it differs from others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum DivergenceVerdict {
     /// Stop until the next start.
     Stop,
     /// Replace its state with that of the leader.
@@ -51,12 +51,12 @@ pub(super) enum Verdict {
 
 /// What a replica knows about its own digests and those of others. See the documentation of the module.
 #[derive(Default)]
-pub(super) struct Agreement {
+pub(super) struct DigestAgreement {
     own: VecDeque<(Index, u64)>,
     /// Digests at entries that are not applied here yet, each after the id of its replica.
-    awaited: Vec<(u64, Heard)>,
+    awaited: Vec<(u64, PeerDigest)>,
     /// The replicas that differ from this one. The index is that of the entry at which this was first seen.
-    differing: BTreeMap<u64, Heard>,
+    differing: BTreeMap<u64, PeerDigest>,
     /// The replicas whose last digest was the same as ours.
     agreeing: BTreeSet<u64>,
     /// Whether most voters agree with this replica, as of the last tick.
@@ -71,7 +71,7 @@ pub(super) struct Agreement {
     differing_ticks: u32,
 }
 
-impl Agreement {
+impl DigestAgreement {
     /// Returns what a replica knows that has compared nothing yet.
     pub(super) fn new(is_inherited: bool) -> Self {
         Self { is_inherited, ..Self::default() }
@@ -91,7 +91,7 @@ impl Agreement {
     }
 
     /// Notes the digest of the replica `from`.
-    pub(super) fn heard(&mut self, from: u64, theirs: Heard) {
+    pub(super) fn heard(&mut self, from: u64, theirs: PeerDigest) {
         match self.own.binary_search_by_key(&theirs.index, |(at, _)| *at) {
             Ok(at) if self.own[at].1 == theirs.digest => {
                 // It may have received a snapshot since.
@@ -127,12 +127,12 @@ impl Agreement {
     }
 
     /// If this replica is the one that must give way, returns how, and the first entry at which it is known to differ.
-    pub(super) fn verdict(&self, voters: &[u64]) -> Option<(Verdict, Index)> {
+    pub(super) fn verdict(&self, voters: &[u64]) -> Option<(DivergenceVerdict, Index)> {
         let mut against = voters.iter().filter_map(|voter| self.differing.get(voter));
         let first = against.clone().map(|theirs| theirs.index).min()?;
         let (verdict, is_outvoted) = match self.is_inherited {
-            true => (Verdict::Copy, against.any(|theirs| theirs.is_backed)),
-            false => (Verdict::Stop, 2 * against.count() > voters.len()),
+            true => (DivergenceVerdict::Copy, against.any(|theirs| theirs.is_backed)),
+            false => (DivergenceVerdict::Stop, 2 * against.count() > voters.len()),
         };
         (is_outvoted || self.leader_ticks >= LEADER_TICKS).then_some((verdict, first))
     }
@@ -153,10 +153,10 @@ mod tests {
 
     #[test]
     fn one_other_voter_of_three_stops_a_replica_only_if_it_stays_the_leader() {
-        let mut agreement = Agreement::default();
-        agreement.heard(2, Heard { index: Index(5), digest: 99, is_backed: false });
+        let mut agreement = DigestAgreement::default();
+        agreement.heard(2, PeerDigest { index: Index(5), digest: 99, is_backed: false });
         agreement.applied(Index(5), 7);
-        for (leader, verdict) in [(3, None), (2, Some((Verdict::Stop, Index(5))))] {
+        for (leader, verdict) in [(3, None), (2, Some((DivergenceVerdict::Stop, Index(5))))] {
             for _ in 0..LEADER_TICKS {
                 assert_eq!(agreement.verdict(&[1, 2, 3]), None);
                 agreement.tick(1, leader, &[1, 2, 3]);

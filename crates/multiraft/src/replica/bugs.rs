@@ -30,14 +30,14 @@ use bytes::Bytes;
 use z4_consensus::{Node, PeerProgress};
 use z4_machine::bug_log::BugLog;
 use z4_types::limits::PROPOSALS_INFLIGHT_MAX;
-use z4_types::{CaughtFault, Duration, Entry, EntryKind, Fault, Index, Millis, PlantedBug, Term};
+use z4_types::{CaughtFault, DurationMs, EntryKind, Index, LogEntry, Millis, PlantedBug, ReplicaFault, Term};
 
 use super::Replica;
 use super::health::IncidentKind;
 use super::remedies::Remedies;
 use crate::containment::{ApplyError, EntryDiagnosis, Remedy, ShardBugs, is_bug, is_remedy, read_bug_log};
 use crate::machine::StateMachine;
-use crate::part::{FailureReport, Healing};
+use crate::part::{FailureReport, HealingMessage};
 
 /// How long a majority waits for the other voters. One of them may be able to apply the entry.
 const MINORITY_TICKS: u32 = 3;
@@ -46,7 +46,7 @@ const DECISION_TICKS: u32 = 30;
 /// How long a replica pauses after a failure outside of an entry. It may well fail again.
 const BACKOFF_TICKS: u32 = 10;
 /// If a leader was still proposing commands this long after an entry, we assume that it applied the entry.
-const APPLY_LAG_MAX: Duration = Duration(5_000);
+const APPLY_LAG_MAX: DurationMs = DurationMs(5_000);
 
 /// What a replica knows about bugs.
 #[derive(Default)]
@@ -106,7 +106,7 @@ impl Bugs {
 
     /// Returns whether `entry` comes before the barrier.
     #[inline]
-    pub(super) fn admits(&self, entry: &Entry) -> bool {
+    pub(super) fn admits(&self, entry: &LogEntry) -> bool {
         self.barrier().is_none_or(|barrier| entry.index < barrier)
     }
 
@@ -197,8 +197,9 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the host must stop.
-    pub(super) fn entry_failed(&mut self, error: ApplyError) -> Result<(), Fault> {
-        let &Entry { index, term, .. } = self.committed.front().expect("an entry stays until it is applied");
+    pub(super) fn entry_failed(&mut self, error: ApplyError) -> Result<(), ReplicaFault> {
+        let &LogEntry { index, term, .. } =
+            self.committed.front().expect("an entry stays until it is applied");
         let (failure, diagnosis) = match error {
             ApplyError::Fault(fault) => return self.survive(fault, Some(index)),
             ApplyError::Bug(bug) => *bug,
@@ -225,7 +226,7 @@ impl<M: StateMachine> Replica<M> {
             fingerprint: remedy.as_ref().map_or(0, Remedy::fingerprint),
             is_proposer: self.health.bugs.proposed_in == term,
         };
-        self.health.send(None, Healing::Failed(report));
+        self.health.send(None, HealingMessage::Failed(report));
         self.stop_before(report, failure, remedy);
         self.follow_remedies();
         self.decide();
@@ -236,7 +237,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the host must stop.
-    pub(super) fn machine_failed(&mut self, failure: CaughtFault) -> Result<(), Fault> {
+    pub(super) fn machine_failed(&mut self, failure: CaughtFault) -> Result<(), ReplicaFault> {
         if !is_bug(&failure.fault, &self.store) || self.machine.containable().is_none() {
             return self.survive(failure.fault, None);
         }
@@ -313,7 +314,7 @@ impl<M: StateMachine> Replica<M> {
                 let (what, location) =
                     log.records.pop().map(|theirs| (theirs.message, theirs.location)).unwrap_or_default();
                 let report = FailureReport { index, digest, fingerprint: 0, is_proposer: false };
-                self.stop_before(report, CaughtFault { fault: Fault::corrupt(what), location }, None);
+                self.stop_before(report, CaughtFault { fault: ReplicaFault::corrupt(what), location }, None);
             }
             None => bugs.remedies.forget_through(applied),
         }
@@ -344,7 +345,7 @@ impl<M: StateMachine> Replica<M> {
             bugs.reports.retain(|replica, _| self.consensus.membership().is_voter(*replica));
             self.decide();
         } else if !is_remedied && self.consensus.membership().is_voter(self.consensus.replica()) {
-            self.health.send(from, Healing::Applied(report.index));
+            self.health.send(from, HealingMessage::Applied(report.index));
         }
     }
 
@@ -379,7 +380,7 @@ impl<M: StateMachine> Replica<M> {
             self.consensus.request_snapshot();
         } else {
             let report = failed.report;
-            self.health.send(None, Healing::Failed(report));
+            self.health.send(None, HealingMessage::Failed(report));
             self.decide();
         }
     }
@@ -429,13 +430,13 @@ impl<M: StateMachine> Replica<M> {
 
 /// Returns whether these consecutive entries prove that a leader has applied the first. A leader has only so many
 /// entries in flight, and a new one proposes no commands until it has applied all earlier entries.
-fn has_leader_applied_first<'e>(entries: impl Iterator<Item = &'e Entry>) -> bool {
+fn has_leader_applied_first<'e>(entries: impl Iterator<Item = &'e LogEntry>) -> bool {
     let mut proposals = entries.filter(|entry| has_commands(entry)).enumerate();
     let Some((_, first)) = proposals.next() else { return false };
     proposals.any(|(earlier, entry)| earlier >= PROPOSALS_INFLIGHT_MAX || entry.term > first.term)
 }
 
 /// Returns whether a state machine has proposed this entry.
-pub(super) fn has_commands(entry: &Entry) -> bool {
+pub(super) fn has_commands(entry: &LogEntry) -> bool {
     entry.kind == EntryKind::Normal && !entry.data.is_empty() && !is_remedy(entry)
 }

@@ -11,17 +11,17 @@
 
 use std::collections::BTreeMap;
 
-use z4_consensus::{Position, Takeover};
-use z4_store::History;
-use z4_types::{Entry, Fault, HostId, Index, PlantedBug, ShardId};
+use z4_consensus::{ForcedMembership, LogPosition};
+use z4_store::TermHistory;
+use z4_types::{HostId, Index, LogEntry, PlantedBug, ReplicaFault, ShardId};
 
 use super::Replica;
 use super::bugs::Bugs;
 use super::log_recovery::LogRecovery;
-use super::repair::{Loan, Repair};
+use super::repair::{PinnedCheckpoint, Repair};
 use crate::machine::StateMachine;
-use crate::part::Healing;
-use crate::snapshot::RepairWork;
+use crate::part::HealingMessage;
+use crate::snapshot::RepairJob;
 
 /// How often a replica that differs tells the others, and a paused leader tries to hand over.
 const AGAIN_TICKS: u32 = 12;
@@ -30,7 +30,7 @@ pub(super) const ADVICE: &str = z4_types::RESCUE_ADVICE;
 
 /// Something that operators should know about damage.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Incident {
+pub struct DamageIncident {
     /// The shard, or None if it is about the log of the host.
     pub shard: Option<ShardId>,
     /// What has happened, for programs.
@@ -39,7 +39,7 @@ pub struct Incident {
     pub text: String,
 }
 
-/// The kinds of [`Incident`].
+/// The kinds of [`DamageIncident`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IncidentKind {
     /// Damage was found.
@@ -54,8 +54,8 @@ pub enum IncidentKind {
 #[derive(Default)]
 pub(crate) struct Effects {
     /// Each for one replica, or for all.
-    pub(crate) messages: Vec<(Option<u64>, Healing)>,
-    pub(crate) work: Vec<RepairWork>,
+    pub(crate) messages: Vec<(Option<u64>, HealingMessage)>,
+    pub(crate) work: Vec<RepairJob>,
     pub(crate) incidents: Vec<(IncidentKind, String)>,
     pub(crate) wants_checkpoint: bool,
 }
@@ -64,13 +64,13 @@ pub(crate) struct Effects {
 #[derive(Default)]
 pub(crate) struct Health {
     /// The history of all entries that are known to be committed.
-    pub(crate) history: History,
+    pub(crate) history: TermHistory,
     pub(crate) effects: Effects,
     pub(super) repair: Option<Box<Repair>>,
     pub(super) bugs: Bugs,
     pub(super) log_recovery: Option<Box<LogRecovery>>,
     /// The checkpoints that are kept for the repairs of others.
-    pub(super) loans: BTreeMap<u64, Loan>,
+    pub(super) loans: BTreeMap<u64, PinnedCheckpoint>,
     /// Where and how this replica differs from another one.
     pub(super) difference: Option<(Index, String)>,
     /// The engine has been told that entries up to here are applied, but the rows were rewound.
@@ -83,7 +83,7 @@ pub(crate) struct Health {
 
 impl Health {
     /// Begins with the history in the base, and the committed entries after it.
-    pub(super) fn new<'e>(mut history: History, committed: impl Iterator<Item = &'e Entry>) -> Self {
+    pub(super) fn new<'e>(mut history: TermHistory, committed: impl Iterator<Item = &'e LogEntry>) -> Self {
         for entry in committed {
             history.add(entry);
         }
@@ -135,7 +135,7 @@ impl Health {
             .or_else(|| self.bugs.trouble())
     }
 
-    pub(super) fn send(&mut self, to: impl Into<Option<u64>>, what: Healing) {
+    pub(super) fn send(&mut self, to: impl Into<Option<u64>>, what: HealingMessage) {
         self.effects.messages.push((to.into(), what));
     }
 
@@ -152,17 +152,17 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Adds committed entries to the history. A leader tells the others when its term begins.
-    pub(super) fn note_committed(&mut self, entries: &[Entry]) {
+    pub(super) fn note_committed(&mut self, entries: &[LogEntry]) {
         for entry in entries {
             self.health.bugs.remedies.note_committed(entry);
             if self.health.history.add(entry) && self.consensus.is_leader() {
-                self.health.send(None, Healing::History(self.health.history.clone()));
+                self.health.send(None, HealingMessage::History(self.health.history.clone()));
             }
         }
     }
 
     /// Returns a record with the commit index, if no entry has come along to carry it since the last tick.
-    pub(crate) fn commit_record(&mut self) -> Option<z4_wal::Record> {
+    pub(crate) fn commit_record(&mut self) -> Option<z4_wal::ShardRecord> {
         let last = self.consensus.last();
         let has_log_grown = std::mem::replace(&mut self.health.last_at_tick, last) != last;
 
@@ -173,11 +173,11 @@ impl<M: StateMachine> Replica<M> {
         }
 
         let hard_state = Some(self.consensus.take_unwritten()?);
-        Some(z4_wal::Record { shard: self.shard, hard_state, truncate: None, entries: Vec::new() })
+        Some(z4_wal::ShardRecord { shard: self.shard, hard_state, truncate: None, entries: Vec::new() })
     }
 
     /// Called at every tick unless [`Health::is_quiet`]. `others` is the number of replicas that messages go to.
-    pub(crate) fn tick_health(&mut self, others: usize, gets_snapshot: bool) -> Result<(), Fault> {
+    pub(crate) fn tick_health(&mut self, others: usize, gets_snapshot: bool) -> Result<(), ReplicaFault> {
         self.health.ticks = self.health.ticks.wrapping_add(1);
         self.health.loans.retain(|_, loan| loan.tick());
 
@@ -195,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
         if self.health.ticks.is_multiple_of(AGAIN_TICKS) {
             self.hand_over_if_paused();
             if self.health.difference.is_some() {
-                self.health.send(None, Healing::History(self.health.history.clone()));
+                self.health.send(None, HealingMessage::History(self.health.history.clone()));
             }
         }
         Ok(())
@@ -234,24 +234,26 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Takes a message of the replica `from`, which runs on `host`.
-    pub(crate) fn hear_healing(&mut self, from: u64, host: &HostId, what: Healing) {
+    pub(crate) fn hear_healing(&mut self, from: u64, host: &HostId, what: HealingMessage) {
         match what {
-            Healing::History(theirs) => self.compare_history(from, host, &theirs),
+            HealingMessage::History(theirs) => self.compare_history(from, host, &theirs),
             _ if self.health.is_silent() => {}
-            Healing::Inquiry { end, committed, is_new } => self.answer_inquiry(from, end, committed, is_new),
-            Healing::Log(report, fragment) => self.hear_log(from, *report, fragment),
-            Healing::Ask { least, most } => self.lend(from, least..=most),
-            Healing::Fetch(index, keys) => self.read_loan(from, index, keys),
-            Healing::Offer(index) => self.hear_offer(from, index),
-            Healing::Failed(report) => self.hear_failure(from, report),
-            Healing::Applied(index) => self.hear_applied(index),
+            HealingMessage::Inquiry { end, committed, is_new } => {
+                self.answer_inquiry(from, end, committed, is_new)
+            }
+            HealingMessage::Log(report, fragment) => self.hear_log(from, *report, fragment),
+            HealingMessage::Ask { least, most } => self.lend(from, least..=most),
+            HealingMessage::Fetch(index, keys) => self.read_loan(from, index, keys),
+            HealingMessage::Offer(index) => self.hear_offer(from, index),
+            HealingMessage::Failed(report) => self.hear_failure(from, report),
+            HealingMessage::Applied(index) => self.hear_applied(index),
             // The driver keeps the routes.
-            Healing::Routes(_) => {}
-            Healing::Rows { digest, keys, rows } => self.hear_rows(from, digest, keys, rows),
+            HealingMessage::Routes(_) => {}
+            HealingMessage::Rows { digest, keys, rows } => self.hear_rows(from, digest, keys, rows),
         }
     }
 
-    fn compare_history(&mut self, from: u64, host: &HostId, theirs: &History) {
+    fn compare_history(&mut self, from: u64, host: &HostId, theirs: &TermHistory) {
         let (term, own) = self.health.history.end();
         let (their_term, their) = theirs.end();
 
@@ -270,7 +272,7 @@ impl<M: StateMachine> Replica<M> {
         if self.health.difference.is_none() {
             let why = format!("{how}; {ADVICE}");
             self.health.report(IncidentKind::Lost, &why);
-            self.health.send(None, Healing::History(self.health.history.clone()));
+            self.health.send(None, HealingMessage::History(self.health.history.clone()));
             self.health.difference = Some((at, why));
             self.step_down();
         }
@@ -281,12 +283,12 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn follow_takeover(&mut self, term: z4_types::Term) {
         self.health.difference = None;
         if term.0 > 0 && self.health.log_recovery.is_none() {
-            self.consensus.set_least_log(Position::start_of(term));
+            self.consensus.set_least_log(LogPosition::start_of(term));
         }
     }
 
     /// Makes this replica the only voter, with whatever it has. Returns false if it is installing a snapshot.
-    pub(crate) fn take_over(&mut self, takeover: &Takeover) -> bool {
+    pub(crate) fn take_over(&mut self, takeover: &ForcedMembership) -> bool {
         // The voters whose agreement a remedy was waiting for are given up, so it is committed with the takeover.
         let remedy = self.health.bugs.remedy_entry();
         let is_done = !self.installing && self.consensus.take_over(remedy, takeover);

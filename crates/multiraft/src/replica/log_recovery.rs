@@ -1,8 +1,8 @@
 //! Log recovery: a replica that may have lost a part of its log asks the others, and gets its entries back.
 //!
 //! Until enough voters have answered, it ignores Raft. Then it votes only for logs that have all that it may have
-//! confirmed, and a leader fills it in. [`Evidence`] has these rules and their reasons. This module asks, answers, and
-//! does what the rules say.
+//! confirmed, and a leader fills it in. [`RecoveryEvidence`] has these rules and their reasons. This module asks,
+//! answers, and does what the rules say.
 //!
 //! There may be no leader, because all logs have holes. So each answer also brings entries, from the log or its
 //! fragments:
@@ -12,14 +12,14 @@
 //! C  _ 2 3 4 _
 //! ```
 
-use z4_consensus::{Evidence, LogReport, LogReports, Position, Verdict};
-use z4_types::{Entry, Index, PlantedBug, Term};
-use z4_wal::{Fragment, Remains};
+use z4_consensus::{LogPosition, LogReport, LogReports, RecoveryEvidence, RecoveryVerdict};
+use z4_types::{Index, LogEntry, PlantedBug, Term};
+use z4_wal::{LogFragment, SalvagedShardLog};
 
 use super::Replica;
 use super::health::{ADVICE, IncidentKind};
 use crate::machine::StateMachine;
-use crate::part::Healing;
+use crate::part::HealingMessage;
 
 /// An answer has entries until they have this many bytes.
 const ANSWER_BYTES: usize = 512 << 10;
@@ -28,12 +28,12 @@ const INQUIRY_TICKS: u32 = 3;
 /// How long to wait for replicas that we take for no voters. They may know better.
 const STRAGGLER_TICKS: u32 = 15;
 /// No log is this up to date.
-const UNREACHABLE: Position = Position::start_of(Term(u64::MAX));
+const UNREACHABLE: LogPosition = LogPosition::start_of(Term(u64::MAX));
 
 /// See the documentation of the module.
 #[derive(Default)]
 pub(super) struct LogRecovery {
-    remains: Remains,
+    remains: SalvagedShardLog,
     reports: LogReports,
     /// True once enough voters have answered. Until then the replica ignores Raft messages.
     pub(super) is_informed: bool,
@@ -53,8 +53,8 @@ impl LogRecovery {
     }
 
     /// Returns entries of a fragment that follow `at`.
-    fn after(&self, at: Position) -> Option<Vec<Entry>> {
-        self.remains.fragments.iter().rev().find_map(|Fragment { term_before, entries }| {
+    fn after(&self, at: LogPosition) -> Option<Vec<LogEntry>> {
+        self.remains.fragments.iter().rev().find_map(|LogFragment { term_before, entries }| {
             let skipped = at.index.next().0.checked_sub(entries[0].index.0)? as usize;
             let (before, after) = entries.split_at_checked(skipped)?;
             let term_at = before.last().map_or(*term_before, |entry| entry.term);
@@ -64,7 +64,7 @@ impl LogRecovery {
 
             // The first entry always fits, however large it is.
             let mut bytes = 0;
-            let fits = |entry: &&Entry| {
+            let fits = |entry: &&LogEntry| {
                 let has_room = bytes < ANSWER_BYTES;
                 bytes += entry.data.len();
                 has_room
@@ -76,7 +76,7 @@ impl LogRecovery {
 
 impl<M: StateMachine> Replica<M> {
     /// Puts the replica in doubt. `remains` is what is left of its log.
-    pub(super) fn begin_log_recovery(&mut self, remains: Remains) {
+    pub(super) fn begin_log_recovery(&mut self, remains: SalvagedShardLog) {
         self.consensus.abstain(remains.hard_state.term);
         self.consensus.set_least_log(UNREACHABLE);
         self.health.log_recovery = Some(Box::new(LogRecovery { remains, ..LogRecovery::default() }));
@@ -97,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
             }
             None => {
                 self.health.report(IncidentKind::Damaged, format!("{why}; they are copied again"));
-                self.begin_log_recovery(Remains::default());
+                self.begin_log_recovery(SalvagedShardLog::default());
             }
         }
     }
@@ -118,7 +118,7 @@ impl<M: StateMachine> Replica<M> {
         LogReport {
             term: node.term(),
             end: node.end(),
-            reach: ends.map(Position::of).fold(node.end(), Ord::max),
+            reach: ends.map(LogPosition::of).fold(node.end(), Ord::max),
             commit: node.commit().max(remains.map_or(Index(0), |remains| remains.hard_state.commit)),
             members: node.membership().clone(),
             // A repair rewinds the rows, but not the members.
@@ -130,27 +130,33 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Answers a replica whose log goes up to `end`, and is known to be committed up to `committed`.
-    pub(super) fn answer_inquiry(&mut self, from: u64, end: Position, committed: Position, is_new: bool) {
+    pub(super) fn answer_inquiry(
+        &mut self,
+        from: u64,
+        end: LogPosition,
+        committed: LogPosition,
+        is_new: bool,
+    ) {
         // Otherwise we would count entries that the asker has lost, and never send them again.
         if is_new && self.consensus.is_leader() {
             self.consensus.distrust(from);
         }
 
-        let helps = |entries: &Vec<Entry>| entries.last().is_some_and(|last| Position::of(last) > end);
-        let after = |at: Position| {
+        let helps = |entries: &Vec<LogEntry>| entries.last().is_some_and(|last| LogPosition::of(last) > end);
+        let after = |at: LogPosition| {
             let logged = self.consensus.entries_after(at, ANSWER_BYTES as u64).filter(helps);
             let entries = logged.or_else(|| self.health.log_recovery.as_ref()?.after(at).filter(helps))?;
-            Some(Fragment { term_before: at.term, entries })
+            Some(LogFragment { term_before: at.term, entries })
         };
 
         // A leader sends the entries anyway. The asker's end may be from a deposed leader, and then our entries
         // continue only the committed part of its log.
         let has_leader = self.consensus.leader() != 0;
         let fragment = if has_leader { None } else { after(end).or_else(|| after(committed)) };
-        self.health.send(from, Healing::Log(Box::new(self.log_report()), fragment));
+        self.health.send(from, HealingMessage::Log(Box::new(self.log_report()), fragment));
     }
 
-    pub(super) fn hear_log(&mut self, from: u64, report: LogReport, fragment: Option<Fragment>) {
+    pub(super) fn hear_log(&mut self, from: u64, report: LogReport, fragment: Option<LogFragment>) {
         let Some(recovery) = &mut self.health.log_recovery else { return };
         let has_grown = fragment.is_some_and(|each| self.consensus.adopt(each.term_before, &each.entries));
         recovery.reports.add(from, report, has_grown);
@@ -166,7 +172,11 @@ impl<M: StateMachine> Replica<M> {
         let is_new = self.health.log_recovery.as_ref().is_some_and(|recovery| !recovery.is_informed);
         self.health.send(
             of,
-            Healing::Inquiry { end: self.consensus.end(), committed: self.consensus.committed(), is_new },
+            HealingMessage::Inquiry {
+                end: self.consensus.end(),
+                committed: self.consensus.committed(),
+                is_new,
+            },
         );
     }
 
@@ -189,7 +199,7 @@ impl<M: StateMachine> Replica<M> {
     fn judge_log(&mut self) {
         let own = self.log_report();
         let Some(recovery) = &mut self.health.log_recovery else { return };
-        let evidence = Evidence::new(self.consensus.replica(), &own, &recovery.reports);
+        let evidence = RecoveryEvidence::new(self.consensus.replica(), &own, &recovery.reports);
 
         // This is decided once. We cannot have forgotten what is written later, and would never catch up with it.
         if !recovery.is_informed {
@@ -201,8 +211,8 @@ impl<M: StateMachine> Replica<M> {
 
         let commit = recovery.remains.hard_state.commit;
         match evidence.verdict(self.consensus.lacks_log()) {
-            Verdict::Recovered => self.end_log_recovery(commit),
-            Verdict::RecoveredUpTo(best) => {
+            RecoveryVerdict::Recovered => self.end_log_recovery(commit),
+            RecoveryVerdict::RecoveredUpTo(best) => {
                 let text = format!(
                     "most voters have lost the end of their logs; if they had entries after {}, those are lost",
                     best.index
@@ -210,15 +220,15 @@ impl<M: StateMachine> Replica<M> {
                 self.health.report(IncidentKind::Lost, text);
                 self.end_log_recovery(commit);
             }
-            Verdict::SettleFor(best) => self.consensus.set_least_log(best),
-            Verdict::LostAfter(best) if recovery.lost.is_none() => {
+            RecoveryVerdict::SettleFor(best) => self.consensus.set_least_log(best),
+            RecoveryVerdict::LostAfter(best) if recovery.lost.is_none() => {
                 let at = best.index.next();
                 let why =
                     format!("the log is damaged, and no replica has its entries from {at} on; {ADVICE}");
                 recovery.lost = Some((best.index, why.clone()));
                 self.health.report(IncidentKind::Lost, why);
             }
-            Verdict::Wait | Verdict::LostAfter(_) => {}
+            RecoveryVerdict::Wait | RecoveryVerdict::LostAfter(_) => {}
         }
     }
 

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
-use z4_consensus::Position;
+use z4_consensus::LogPosition;
 use z4_store::ShardStore;
-use z4_types::{CaughtFault, Entry, Index};
+use z4_types::{CaughtFault, Index, LogEntry};
 
 use crate::containment::{ApplyError, Remedy, diagnose, enact, is_bug, is_remedy};
 use crate::machine::StateMachine;
@@ -21,20 +21,20 @@ pub(super) struct Remedies(Vec<LoggedRemedy>);
 
 #[derive(Debug, Clone)]
 struct LoggedRemedy {
-    at: Position,
+    at: LogPosition,
     remedy: Arc<Remedy>,
     is_committed: bool,
 }
 
 impl Remedies {
     /// Finds the remedies in a log that is known to be committed up to `commit`.
-    pub(super) fn in_log(entries: &[Entry], commit: Index) -> Self {
+    pub(super) fn in_log(entries: &[LogEntry], commit: Index) -> Self {
         Self(entries.iter().filter_map(|entry| LoggedRemedy::of(entry, entry.index <= commit)).collect())
     }
 
     /// Notes that an entry is committed.
     #[inline]
-    pub(super) fn note_committed(&mut self, entry: &Entry) {
+    pub(super) fn note_committed(&mut self, entry: &LogEntry) {
         // The log has reached an uncertain remedy, or has gone on in a later term without it.
         self.0.retain(|known| {
             known.is_committed || entry.index < known.at.index && entry.term <= known.at.term
@@ -71,7 +71,7 @@ impl Remedies {
         &self,
         machine: &mut M,
         store: &mut ShardStore,
-        entry: &Entry,
+        entry: &LogEntry,
         is_leading: bool,
     ) -> Result<(), ApplyError> {
         if entry.data.is_empty() {
@@ -108,8 +108,8 @@ impl Remedies {
 }
 
 impl LoggedRemedy {
-    fn of(entry: &Entry, is_committed: bool) -> Option<Self> {
+    fn of(entry: &LogEntry, is_committed: bool) -> Option<Self> {
         let remedy = is_remedy(entry).then(|| Remedy::decode(entry))?;
-        Some(Self { at: Position::of(entry), remedy: Arc::new(remedy.ok()?), is_committed })
+        Some(Self { at: LogPosition::of(entry), remedy: Arc::new(remedy.ok()?), is_committed })
     }
 }

@@ -23,18 +23,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use z4_consensus::Position;
-use z4_store::{Keys, Patch, Row, View};
-use z4_types::{CaughtFault, Fault, Index, Kind, Term};
+use z4_consensus::LogPosition;
+use z4_store::{KeyRange, ReadView, RepairPatch, Row};
+use z4_types::{CaughtFault, ErrorKind, Index, ReplicaFault, Term};
 
 use super::Replica;
 use super::health::{ADVICE, IncidentKind};
 use crate::containment::is_bug;
 use crate::digests::Digests;
 use crate::machine::StateMachine;
-use crate::part::Healing;
-use crate::snapshot::{RepairDone, RepairWork};
-pub use salvage::{SalvageOrder, SalvageStatus};
+use crate::part::HealingMessage;
+use crate::snapshot::{RepairDone, RepairJob};
+pub use salvage::{SalvageRequest, SalvageStatus};
 
 /// How long to wait for lower offers when there is one.
 const OFFERS_TICKS: u32 = 8;
@@ -54,7 +54,7 @@ const READ_BYTES: u64 = 16 << 20;
 pub(super) struct Repair {
     damage: String,
     /// The keys that could not be read at the last look.
-    gaps: Vec<Keys>,
+    gaps: Vec<KeyRange>,
     /// The first entry that cannot be applied. The greatest index if the rows are needed for something else.
     stuck: Option<Index>,
     /// Whether the machine could not read its rows, so that it can apply no commands at all.
@@ -83,7 +83,7 @@ struct Round {
     target: Option<Index>,
     /// No meeting up to this index has helped.
     tried: Index,
-    patch: Option<Patch>,
+    patch: Option<RepairPatch>,
     /// Chooses among the donors.
     turn: usize,
     /// The donors that cannot read the first gap either.
@@ -94,12 +94,12 @@ struct Round {
 }
 
 /// A checkpoint that is kept for another replica.
-pub(super) struct Loan {
-    view: Arc<View>,
+pub(super) struct PinnedCheckpoint {
+    view: Arc<ReadView>,
     ticks: u32,
 }
 
-impl Loan {
+impl PinnedCheckpoint {
     /// Returns whether it is still needed.
     pub(super) fn tick(&mut self) -> bool {
         self.ticks += 1;
@@ -169,8 +169,8 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// Returns any other fault.
-    pub(crate) fn survive(&mut self, fault: Fault, at: Option<Index>) -> Result<(), Fault> {
-        if fault.kind != Kind::Corrupt || !self.finds_damage() {
+    pub(crate) fn survive(&mut self, fault: ReplicaFault, at: Option<Index>) -> Result<(), ReplicaFault> {
+        if fault.kind != ErrorKind::Corrupt || !self.finds_damage() {
             return Err(fault);
         }
 
@@ -184,13 +184,13 @@ impl<M: StateMachine> Replica<M> {
 
         // The engine hands out each entry only once, so we read them from the log again. If that fails, only a snapshot
         // helps.
-        let mut at = Position { term: self.store.meta().term, index: self.store.meta().applied };
+        let mut at = LogPosition { term: self.store.meta().term, index: self.store.meta().applied };
         let mut again = Vec::new();
         while at.index < applied
             && let Some(entries) = self.consensus.entries_after(at, READ_BYTES)
             && let Some(last) = entries.last()
         {
-            at = Position::of(last);
+            at = LogPosition::of(last);
             again.extend(entries.into_iter().filter(|entry| entry.index <= applied));
         }
         self.health.bugs.rewind();
@@ -206,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the rows cannot be understood.
-    pub fn load_machine(&mut self) -> Result<(), Fault> {
+    pub fn load_machine(&mut self) -> Result<(), ReplicaFault> {
         self.load_bug_log();
         let Err(failure) = CaughtFault::catch(|| self.machine.reload(&self.store)) else { return Ok(()) };
         if is_bug(&failure.fault, &self.store) && self.machine.containable().is_some() {
@@ -216,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
 
         let fault = failure.fault;
         match self.repair() {
-            Some(repair) if fault.kind == Kind::Corrupt => repair.is_unloaded = true,
+            Some(repair) if fault.kind == ErrorKind::Corrupt => repair.is_unloaded = true,
             _ => return Err(fault),
         }
         self.get_stuck(if self.is_threaded() { self.store.meta().applied.next() } else { Index(u64::MAX) });
@@ -231,7 +231,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn tick_repair(&mut self, others: usize) -> Result<(), Fault> {
+    pub(super) fn tick_repair(&mut self, others: usize) -> Result<(), ReplicaFault> {
         let Some(repair) = self.health.repair.as_deref_mut().filter(|repair| !repair.is_working) else {
             return Ok(());
         };
@@ -265,7 +265,7 @@ impl<M: StateMachine> Replica<M> {
                 self.consensus.request_snapshot();
             }
         } else {
-            self.begin_work(RepairWork::Survey);
+            self.begin_work(RepairJob::Survey);
         }
         Ok(())
     }
@@ -321,7 +321,7 @@ impl<M: StateMachine> Replica<M> {
             // After a failure we begin with another section, so that one without a good copy does not block the rest.
             Some(target) if target == applied && round.patch.is_none() => {
                 let turn = *failures as usize;
-                self.begin_work(RepairWork::Salvage(turn));
+                self.begin_work(RepairJob::Salvage(turn));
             }
 
             // This donor is gone, or cannot read the rows either.
@@ -333,7 +333,7 @@ impl<M: StateMachine> Replica<M> {
         }
 
         // Asking again also makes the donors keep their checkpoints.
-        self.health.send(None, Healing::Ask { least, most });
+        self.health.send(None, HealingMessage::Ask { least, most });
     }
 
     fn fail_round(&mut self) {
@@ -362,7 +362,7 @@ impl<M: StateMachine> Replica<M> {
         self.consensus.is_only_voter() && self.consensus.membership().learners.is_empty()
     }
 
-    fn begin_work(&mut self, work: RepairWork) {
+    fn begin_work(&mut self, work: RepairJob) {
         if let Some(repair) = &mut self.health.repair {
             repair.is_working = true;
             self.health.effects.work.push(work);
@@ -373,7 +373,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// # Errors
     /// If the rows of a salvage cannot be understood.
-    pub(crate) fn repair_done(&mut self, done: RepairDone) -> Result<(), Fault> {
+    pub(crate) fn repair_done(&mut self, done: RepairDone) -> Result<(), ReplicaFault> {
         match done {
             RepairDone::Read(to, rows) => self.health.send(to, rows),
             RepairDone::Replaced => return self.salvaged(),
@@ -421,19 +421,19 @@ impl<M: StateMachine> Replica<M> {
     fn fetch(&mut self) {
         let Some(round) = self.round() else { return };
         if let Some(patch) = round.patch.take_if(|patch| patch.gap().is_none()) {
-            return self.begin_work(RepairWork::Write(patch));
+            return self.begin_work(RepairJob::Write(patch));
         }
         let donors: Vec<_> = round.offers.iter().filter(|(_, index)| Some(**index) == round.target).collect();
         if let Some(turn) = round.turn.checked_rem(donors.len())
-            && let Some(gap) = round.patch.as_ref().and_then(Patch::gap)
+            && let Some(gap) = round.patch.as_ref().and_then(RepairPatch::gap)
         {
             let (&donor, &index) = donors[turn];
-            let fetch = Healing::Fetch(index, gap.clone());
+            let fetch = HealingMessage::Fetch(index, gap.clone());
             self.health.send(donor, fetch);
         }
     }
 
-    pub(super) fn hear_rows(&mut self, from: u64, digest: u64, keys: Keys, rows: Vec<Row>) {
+    pub(super) fn hear_rows(&mut self, from: u64, digest: u64, keys: KeyRange, rows: Vec<Row>) {
         // An answer can be late, repeated, or from a replica that differs. The digest shows that it is of our state.
         if let Some(Round { patch: Some(patch), quiet, unable, .. }) = self.round()
             && patch.meta().digest == digest
@@ -453,21 +453,21 @@ impl<M: StateMachine> Replica<M> {
     /// Offers a checkpoint at one of the `wanted` indexes, or sees to it that there will be one.
     pub(super) fn lend(&mut self, to: u64, wanted: RangeInclusive<Index>) {
         // We stay with an earlier offer, because the asker may be on its way to that index.
-        let fits = |view: &Arc<View>| wanted.contains(&view.meta().applied);
+        let fits = |view: &Arc<ReadView>| wanted.contains(&view.meta().applied);
         let lent = self.health.loans.remove(&to).map(|loan| loan.view).filter(fits);
         if let Some(view) = lent.or_else(|| Some(Arc::new(self.store.checkpointed())).filter(fits)) {
-            self.health.send(to, Healing::Offer(view.meta().applied));
-            self.health.loans.insert(to, Loan { view, ticks: 0 });
+            self.health.send(to, HealingMessage::Offer(view.meta().applied));
+            self.health.loans.insert(to, PinnedCheckpoint { view, ticks: 0 });
         } else if self.store.meta().applied > *wanted.end() {
-            self.health.send(to, Healing::Offer(Index(0)));
+            self.health.send(to, HealingMessage::Offer(Index(0)));
         } else {
             self.health.effects.wants_checkpoint |= wanted.contains(&self.store.meta().applied);
         }
     }
 
-    pub(super) fn read_loan(&mut self, to: u64, index: Index, keys: Keys) {
+    pub(super) fn read_loan(&mut self, to: u64, index: Index, keys: KeyRange) {
         if let Some(loan) = self.health.loans.get(&to).filter(|loan| loan.view.meta().applied == index) {
-            self.health.effects.work.push(RepairWork::Read(to, Arc::clone(&loan.view), keys));
+            self.health.effects.work.push(RepairJob::Read(to, Arc::clone(&loan.view), keys));
         }
     }
 }

@@ -6,19 +6,19 @@
 
 use std::ops::{Deref, DerefMut};
 
-use z4_types::Time;
+use z4_types::ShardTime;
 
 use crate::machine::StateMachine;
 
 type Call<M> = Box<dyn FnOnce(&mut M) + Send>;
 
 /// Holds a state machine. Dereferencing it panics while the machine is lent.
-pub(crate) enum Slot<M> {
+pub(crate) enum MachineSlot<M> {
     Here(M),
-    Lent { time: Time, calls: Vec<Call<M>> },
+    Lent { time: ShardTime, calls: Vec<Call<M>> },
 }
 
-impl<M: StateMachine> Slot<M> {
+impl<M: StateMachine> MachineSlot<M> {
     /// Calls the machine now, or when it is back.
     #[inline]
     pub(crate) fn tell(&mut self, call: impl FnOnce(&mut M) + Send + 'static) {
@@ -29,7 +29,7 @@ impl<M: StateMachine> Slot<M> {
     }
 
     /// Returns the time of the last entry that is known to be applied.
-    pub(crate) fn time(&self) -> Time {
+    pub(crate) fn time(&self) -> ShardTime {
         match self {
             Self::Here(machine) => machine.time(),
             Self::Lent { time, .. } => *time,
@@ -52,7 +52,7 @@ impl<M: StateMachine> Slot<M> {
     }
 }
 
-impl<M> Deref for Slot<M> {
+impl<M> Deref for MachineSlot<M> {
     type Target = M;
 
     fn deref(&self) -> &M {
@@ -61,7 +61,7 @@ impl<M> Deref for Slot<M> {
     }
 }
 
-impl<M> DerefMut for Slot<M> {
+impl<M> DerefMut for MachineSlot<M> {
     fn deref_mut(&mut self) -> &mut M {
         let Self::Here(machine) = self else { panic!("the machine is lent") };
         machine

@@ -14,9 +14,9 @@ pub struct ReplicaStatus {
     /// Damage that is not repaired yet, or a difference from other replicas.
     pub trouble: Option<String>,
     /// How far the replica can take part.
-    pub condition: Condition,
+    pub condition: ReplicaCondition,
     /// The summary of its committed log.
-    pub history: z4_store::History,
+    pub history: z4_store::TermHistory,
     /// The term of the last entry of the log.
     pub last_term: Term,
     /// The shard that the replica belongs to.
@@ -51,7 +51,7 @@ pub struct ReplicaStatus {
 
 /// What damage means for a replica, from the worst to the best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Condition {
+pub enum ReplicaCondition {
     /// It needs rows that it cannot read, or has no remedy for an entry that fails.
     Stuck,
     /// It has stopped, because it differs from another replica.
@@ -75,7 +75,7 @@ impl ReplicaStatus {
 
 /// What the controller needs to know before it changes the members of a shard.
 #[derive(Debug, Clone)]
-pub struct Members {
+pub struct MembershipStatus {
     /// The id of the replica on this host.
     pub replica: u64,
     /// Whether the replica on this host is the leader.
@@ -99,12 +99,14 @@ pub struct Members {
 }
 
 impl<M: StateMachine> Replica<M> {
-    fn condition(&self) -> Condition {
+    fn condition(&self) -> ReplicaCondition {
         match () {
-            () if self.is_stuck() || self.health.bugs.lacks_remedy() => Condition::Stuck,
-            () if self.health.is_silent() => Condition::Differs,
-            () if self.health.is_in_doubt() || self.health.bugs.trouble().is_some() => Condition::InDoubt,
-            () => Condition::Working,
+            () if self.is_stuck() || self.health.bugs.lacks_remedy() => ReplicaCondition::Stuck,
+            () if self.health.is_silent() => ReplicaCondition::Differs,
+            () if self.health.is_in_doubt() || self.health.bugs.trouble().is_some() => {
+                ReplicaCondition::InDoubt
+            }
+            () => ReplicaCondition::Working,
         }
     }
 
@@ -134,9 +136,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns what the controller needs to know about the members.
-    pub(crate) fn members(&self) -> Members {
+    pub(crate) fn members(&self) -> MembershipStatus {
         let term = self.consensus.term();
-        Members {
+        MembershipStatus {
             replica: self.consensus.replica(),
             leading: self.leading,
             leader: self.consensus.leader(),

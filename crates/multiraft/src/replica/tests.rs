@@ -3,11 +3,11 @@
 mod salvage;
 mod shard;
 
-use z4_consensus::{Position, Takeover};
-use z4_types::{Fault, HostId, Index, Kind, Renewal, Term};
+use z4_consensus::{ForcedMembership, LogPosition};
+use z4_types::{CounterFloor, ErrorKind, HostId, Index, ReplicaFault, Term};
 
 use super::IncidentKind::{Damaged, Lost, Repaired};
-use crate::part::Healing;
+use crate::part::HealingMessage;
 use shard::{Host, Shard, log};
 
 /// Offsets in the file of the rows, in different blocks.
@@ -71,7 +71,9 @@ fn a_half_applied_entry_is_undone_and_the_log_is_applied_again() {
     let host = &mut shard.hosts[1];
     host.rot(EARLY);
     host.replica.store.put(b"half", b"");
-    host.replica.survive(Fault::corrupt("a row"), Some(Index(3))).expect("damage is no reason to stop");
+    host.replica
+        .survive(ReplicaFault::corrupt("a row"), Some(Index(3)))
+        .expect("damage is no reason to stop");
     assert_eq!(host.applied(), Index(1));
     assert!(host.replica.is_paused());
 
@@ -86,9 +88,11 @@ fn a_half_applied_entry_is_undone_and_the_log_is_applied_again() {
 #[test]
 fn a_fault_that_damage_does_not_explain_is_passed_on() {
     let mut host = Host::open(1, Vec::new(), None);
-    assert!(host.replica.survive(Fault::corrupt("an entry"), None).is_err());
+    assert!(host.replica.survive(ReplicaFault::corrupt("an entry"), None).is_err());
     host.rot(EARLY);
-    assert!(host.replica.survive(Fault { kind: Kind::Internal, what: "a bug".into() }, None).is_err());
+    assert!(
+        host.replica.survive(ReplicaFault { kind: ErrorKind::Internal, what: "a bug".into() }, None).is_err()
+    );
 }
 
 #[test]
@@ -100,9 +104,9 @@ fn a_donor_offers_a_checkpoint_or_writes_one_or_says_that_it_is_too_late() {
         donor.lend(2, Index(least)..=Index(most));
         (donor.health.effects.messages.pop().map(|(_, what)| what), donor.health.effects.wants_checkpoint)
     };
-    assert_eq!(ask(1, 9), (Some(Healing::Offer(Index(1))), false));
+    assert_eq!(ask(1, 9), (Some(HealingMessage::Offer(Index(1))), false));
     assert_eq!(ask(2, 5), (None, true));
-    assert_eq!(ask(2, 4), (Some(Healing::Offer(Index(0))), false));
+    assert_eq!(ask(2, 4), (Some(HealingMessage::Offer(Index(0))), false));
     assert_eq!(ask(6, 9), (None, false));
 }
 
@@ -112,7 +116,7 @@ fn logs_with_different_holes_are_put_together() {
     shard.pass(100);
     assert!(shard.leader().is_some());
     for host in &shard.hosts {
-        let first = Position { term: Term(1), index: Index(1) };
+        let first = LogPosition { term: Term(1), index: Index(1) };
         assert!(
             host.replica
                 .consensus
@@ -134,8 +138,11 @@ fn a_committed_entry_without_a_copy_stops_the_shard_until_a_rescue() {
         assert_eq!(host.replica.health.stop().map(|(after, _)| *after), Some(Index(3)));
     }
 
-    let takeover =
-        Takeover { voter: 1, learners: Vec::new(), renewal: Renewal { floor: 1, is_restore: false } };
+    let takeover = ForcedMembership {
+        voter: 1,
+        learners: Vec::new(),
+        renewal: CounterFloor { floor: 1, is_restore: false },
+    };
     assert!(shard.hosts[0].replica.take_over(&takeover));
     shard.pass(50);
     assert_eq!(shard.leader(), Some(0));
@@ -174,7 +181,7 @@ fn a_fork_stops_both_sides_unless_the_other_copy_has_no_vote() {
         host
     };
     let mut shard = Shard { hosts: vec![committed(1, "one"), committed(2, "other")] };
-    let theirs = Healing::History(shard.hosts[1].replica.health.history.clone());
+    let theirs = HealingMessage::History(shard.hosts[1].replica.health.history.clone());
 
     let replica = &mut shard.hosts[0].replica;
     replica.hear_healing(9, &HostId("learner".into()), theirs.clone());
@@ -188,7 +195,7 @@ fn a_fork_stops_both_sides_unless_the_other_copy_has_no_vote() {
         host.replica.hear_healing(
             3,
             &HostId("damaged".into()),
-            Healing::Ask { least: Index(1), most: Index(1) },
+            HealingMessage::Ask { least: Index(1), most: Index(1) },
         );
         assert!(host.replica.health.loans.is_empty(), "a copy that may be wrong is given to nobody");
     }

@@ -15,15 +15,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use z4_store::SnapshotReader;
-use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
+use z4_types::{EntryKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 use super::Replica;
-use super::agreement::{Agreement, Heard, Verdict};
-use crate::machine::{Refused, StateMachine};
-use crate::part::Part;
-use crate::replicated::{Answers, Replicated, Unasked};
+use super::agreement::{DigestAgreement, DivergenceVerdict, PeerDigest};
+use crate::machine::{RefusalReason, StateMachine};
+use crate::part::FramePart;
+use crate::replicated::{QueryCallback, QueryError, ReplicatedMachine};
 use crate::worker::{
-    Done, Factory, Loaded, MachineDone, MachineJob, MachineSetup, Readers, Round, RoundDone, Watchdog,
+    JobOutput, LoadedMachine, MachineFactory, MachineJob, MachineJobResult, MachineSetup, Readers, Round,
+    RoundDone, Watchdog,
 };
 
 /// A round gets entries until they have this many bytes, and at most so many entries.
@@ -51,12 +52,12 @@ const OPEN_TICKS_MAX: u32 = 6_000;
 const HAND_OVER_TICKS: u32 = 10;
 
 /// What a replica knows about its machine. See the documentation of the module.
-pub(super) struct Threaded<M> {
+pub(super) struct ThreadedMachine<M> {
     setup: Arc<MachineSetup>,
     /// Finds the part of `M` that deals with callers.
-    callers: fn(&mut M) -> &mut Replicated,
+    callers: fn(&mut M) -> &mut ReplicatedMachine,
     /// The machine, while no job has it.
-    loaded: Option<Box<Loaded>>,
+    loaded: Option<Box<LoadedMachine>>,
     /// Whether the next round creates the machine anew. If a round is running, its results are then out of date.
     opens: bool,
     running: Option<Running>,
@@ -65,7 +66,7 @@ pub(super) struct Threaded<M> {
     readers: Readers,
     /// Whether the next round saves the state for a snapshot.
     saves: bool,
-    agreement: Agreement,
+    agreement: DigestAgreement,
     /// At which entry and why the replica has stopped. Unless `has_failed` is set, it goes on when the machine does.
     stop: Option<(Index, String)>,
     has_failed: bool,
@@ -80,23 +81,24 @@ pub(super) struct Threaded<M> {
 struct Running {
     watchdog: Watchdog,
     /// Who waits for the answers to its questions. Empty if they were told that there will be none.
-    replies: Vec<Answers>,
+    replies: Vec<QueryCallback>,
     saves: bool,
 }
 
 impl<M: StateMachine> Replica<M> {
     /// Lets the machine of this replica run in jobs ([`crate::Driver::machine_jobs`]). `callers` must return the
-    /// [`Replicated::threaded`] that the replica was opened with.
+    /// [`ReplicatedMachine::threaded`] that the replica was opened with.
     #[must_use]
-    pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut Replicated) -> Self {
-        let missing = if let Factory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
+    pub fn threaded(mut self, setup: MachineSetup, callers: fn(&mut M) -> &mut ReplicatedMachine) -> Self {
+        let missing =
+            if let MachineFactory::Missing(why) = &setup.factory { Some(why.clone()) } else { None };
         // A new shard begins with entry 1.
-        let mut agreement = Agreement::new(self.consensus.last() > Index(1));
+        let mut agreement = DigestAgreement::new(self.consensus.last() > Index(1));
         if self.store.meta().applied > Index(0) {
             // The replica may have differed before the restart, and the next entry may be days away.
             agreement.applied(self.store.meta().applied, self.store.digest());
         }
-        self.threaded = Some(Box::new(Threaded {
+        self.threaded = Some(Box::new(ThreadedMachine {
             setup: Arc::new(setup),
             callers,
             loaded: None,
@@ -119,7 +121,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns a round, if the machine is free and there is something to do. Entries wait unless `has_memory`.
-    pub(crate) fn next_round(&mut self, now: Time, has_memory: bool) -> Option<MachineJob> {
+    pub(crate) fn next_round(&mut self, now: ShardTime, has_memory: bool) -> Option<MachineJob> {
         let (limit, is_stuck) = (self.apply_limit(), self.is_stuck());
         let this = self.threaded.as_mut().filter(|_| !is_stuck)?;
         let callers = (this.callers)(&mut self.machine);
@@ -133,7 +135,7 @@ impl<M: StateMachine> Replica<M> {
             return None;
         }
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+        let fits = |entry: &&LogEntry| {
             bytes += entry.data.len();
             entry.index <= limit && has_memory && bytes - entry.data.len() < ROUND_BYTES
         };
@@ -161,13 +163,13 @@ impl<M: StateMachine> Replica<M> {
     /// Returns a snapshot if one has become ready.
     pub(crate) fn job_done(
         &mut self,
-        result: MachineDone,
+        result: MachineJobResult,
         (wall, mono_ns): (Millis, u64),
-        watch: impl FnMut(ShardId, &Entry, u64),
+        watch: impl FnMut(ShardId, &LogEntry, u64),
         jobs: &mut Vec<MachineJob>,
-    ) -> Result<Option<SnapshotReader>, Fault> {
+    ) -> Result<Option<SnapshotReader>, ReplicaFault> {
         let Some(this) = &mut self.threaded else { return Ok(None) };
-        let Done::Round(mut done) = result.done else { return Ok(this.readers.done(result)) };
+        let JobOutput::Round(mut done) = result.done else { return Ok(this.readers.done(result)) };
         let Some(running) = this.running.take_if(|running| running.watchdog.watches(&result.progress)) else {
             // It belongs to an earlier replica of this shard.
             jobs.push(MachineJob::dispose_removed(self.shard, done));
@@ -175,7 +177,10 @@ impl<M: StateMachine> Replica<M> {
         };
         this.loaded = done.round.loaded.take();
         if this.has_failed || this.opens || self.installing {
-            running.replies.into_iter().for_each(|reply| reply(Err(Unasked::Refused(Refused::NotLeader))));
+            running
+                .replies
+                .into_iter()
+                .for_each(|reply| reply(Err(QueryError::Refused(RefusalReason::NotLeader))));
             jobs.push(MachineJob::dispose(self.shard, done, None));
         } else {
             let has_applied = !done.applied.is_empty();
@@ -193,9 +198,9 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         done: RoundDone,
         running: Running,
-        mut watch: impl FnMut(ShardId, &Entry, u64),
+        mut watch: impl FnMut(ShardId, &LogEntry, u64),
         jobs: &mut Vec<MachineJob>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let RoundDone { round, applied, answers, shown, report, saved, failure } = done;
 
         // The entries that were applied count, even if the machine has failed at a later one.
@@ -223,13 +228,13 @@ impl<M: StateMachine> Replica<M> {
         // Dropping what the machine has made can run the user's code, so that is a job too.
         if let Some(why) = failure {
             for reply in running.replies {
-                reply(Err(Unasked::Refused(Refused::Stopped)));
+                reply(Err(QueryError::Refused(RefusalReason::Stopped)));
             }
             jobs.push(MachineJob::dispose(self.shard, (answers, this.loaded.take()), None));
             if self.store.is_damaged() {
                 // If the damage was not the cause, the machine fails again after the repair.
                 this.opens = true;
-                this.refuse(&mut self.machine, Refused::NotLeader);
+                this.refuse(&mut self.machine, RefusalReason::NotLeader);
                 self.get_stuck(self.store.meta().applied.next());
             } else {
                 self.fail(Index(running.watchdog.progress.index.load(Relaxed)), why);
@@ -246,7 +251,7 @@ impl<M: StateMachine> Replica<M> {
                 (Ok(found), Some(reply)) => {
                     jobs.extend(this.readers.answer(&mut self.store, shown, found, asked.caller(), reply)?)
                 }
-                (Err(why), Some(reply)) => reply(Err(Unasked::Failed(why))),
+                (Err(why), Some(reply)) => reply(Err(QueryError::Failed(why))),
                 (found, None) => jobs.push(MachineJob::dispose(self.shard, found, None)),
             }
         }
@@ -258,7 +263,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Called at every tick while [`Replica::machine_needs_ticks`]. Returns messages for other replicas.
-    pub(crate) fn tick_machine(&mut self) -> Vec<Part> {
+    pub(crate) fn tick_machine(&mut self) -> Vec<FramePart> {
         let Some(this) = &mut self.threaded else { return Vec::new() };
         this.readers.tick();
         let (applied, (entry, ticks)) = (self.store.meta().applied, this.waited);
@@ -271,7 +276,7 @@ impl<M: StateMachine> Replica<M> {
         let (from, digest, members) =
             (self.consensus.replica(), self.store.digest(), self.consensus.membership());
         let others = members.voters.iter().chain(&members.learners).filter(|to| sends && **to != from);
-        others.map(|&to| Part::Compare { to, from, index: applied, digest, is_backed }).collect()
+        others.map(|&to| FramePart::Compare { to, from, index: applied, digest, is_backed }).collect()
     }
 
     /// Acts on differences between the replicas. Returns whether to send our digest now.
@@ -288,13 +293,13 @@ impl<M: StateMachine> Replica<M> {
             drop(node.propose_nothing());
         }
         let Some((verdict, index)) = verdict else { return sends };
-        this.awaits_copy = verdict == Verdict::Copy;
+        this.awaits_copy = verdict == DivergenceVerdict::Copy;
         let why = match verdict {
-            Verdict::Copy => {
+            DivergenceVerdict::Copy => {
                 "its state has differed from that of other replicas since before the restart; it is being \
                 replaced with a copy of the leader's"
             }
-            Verdict::Stop => {
+            DivergenceVerdict::Stop => {
                 "its digest differs from that of other replicas, so the state machine is not deterministic or \
                 the hosts run different versions of it; fix that and restart the host, which then copies the leader's state"
             }
@@ -305,7 +310,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Stops the replica while its machine hangs.
     fn watch_round(&mut self) {
-        let Some(Threaded { running: Some(running), stop, .. }) = self.threaded.as_deref_mut() else {
+        let Some(ThreadedMachine { running: Some(running), stop, .. }) = self.threaded.as_deref_mut() else {
             return;
         };
         running.watchdog.tick();
@@ -323,7 +328,7 @@ impl<M: StateMachine> Replica<M> {
         let why = format!("the state machine hangs: {call} has not returned for {time}");
         if let Some(at) = caller {
             // This caller must not try the next replica, which would hang as well.
-            running.replies.remove(at)(Err(Unasked::Failed(why.clone())));
+            running.replies.remove(at)(Err(QueryError::Failed(why.clone())));
         }
         let index = Index(progress.index.load(Relaxed));
         self.stop_at(index, why);
@@ -339,7 +344,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(this) = &mut self.threaded else { return };
         tracing::error!(shard = %self.shard, entry = %index, "a replica has stopped: {why}");
         (this.stop, this.stopped_ticks, this.saves) = (Some((index, why)), 0, false);
-        this.refuse(&mut self.machine, Refused::Stopped);
+        this.refuse(&mut self.machine, RefusalReason::Stopped);
         (this.callers)(&mut self.machine).dismiss_watchers(self.store.meta().applied);
         self.follow_role();
         self.give_up_leading();
@@ -377,12 +382,15 @@ impl<M: StateMachine> Replica<M> {
     /// Returns a job that drops the machine. If the replica `is_removed`, the job also deletes its files.
     pub(crate) fn close_machine(&mut self, is_removed: bool) -> Option<MachineJob> {
         let this = self.threaded.as_mut()?;
-        this.refuse(&mut self.machine, if is_removed { Refused::NotLeader } else { Refused::Stopping });
+        this.refuse(
+            &mut self.machine,
+            if is_removed { RefusalReason::NotLeader } else { RefusalReason::Stopping },
+        );
         Some(MachineJob::dispose(self.shard, this.loaded.take(), is_removed.then(|| Arc::clone(&this.setup))))
     }
 
     /// Notes the digest of another replica.
-    pub(crate) fn hear_digest(&mut self, from: u64, theirs: Heard) {
+    pub(crate) fn hear_digest(&mut self, from: u64, theirs: PeerDigest) {
         if let Some(this) = &mut self.threaded {
             this.agreement.heard(from, theirs);
         }
@@ -408,7 +416,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(crate) fn has_own_files(&self) -> bool {
-        self.threaded.as_ref().is_some_and(|this| matches!(this.setup.factory, Factory::Files(_)))
+        self.threaded.as_ref().is_some_and(|this| matches!(this.setup.factory, MachineFactory::Files(_)))
     }
 
     /// Returns at which entry and why the replica has stopped, if it has.
@@ -430,13 +438,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether the replica takes no part in Raft at the moment.
     pub(crate) fn is_silent(&self) -> bool {
-        let is_out = |this: &Threaded<M>| this.stop.is_some() && !this.awaits_copy;
+        let is_out = |this: &ThreadedMachine<M>| this.stop.is_some() && !this.awaits_copy;
         self.health.is_silent() || self.threaded.as_deref().is_some_and(is_out) && !self.consensus.is_leader()
     }
 
     /// Returns whether the replica drops `part`: because it is silent, or has too many entries already.
-    pub(crate) fn ignores(&self, part: &Part) -> bool {
-        let is_append = matches!(part, Part::Message(message) if !message.is_urgent());
+    pub(crate) fn ignores(&self, part: &FramePart) -> bool {
+        let is_append = matches!(part, FramePart::Message(message) if !message.is_urgent());
         let backlog = self.committed_bytes + self.committed.len() * ENTRY_OVERHEAD;
         // To ask for a snapshot, a paused replica needs an entry of the leader's term.
         let is_full = match self.is_paused() {
@@ -450,13 +458,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns why the replica takes no more reads, if so.
-    pub(super) fn refuses_reads(&self) -> Option<Refused> {
+    pub(super) fn refuses_reads(&self) -> Option<RefusalReason> {
         if self.stopped().is_some() {
-            return Some(Refused::Stopped);
+            return Some(RefusalReason::Stopped);
         }
         self.threaded.as_ref()?;
         let waiting: usize = self.confirmed_reads.iter().map(|(.., reads)| reads.len()).sum();
-        (waiting >= READS_MAX).then_some(Refused::Overloaded)
+        (waiting >= READS_MAX).then_some(RefusalReason::Overloaded)
     }
 
     /// Returns for how many ticks work has waited for the machine, if that is long and the replica has not stopped.
@@ -472,7 +480,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Returns whether the machine is open and healthy, and has applied the entry `index`.
     pub(crate) fn has_passed(&self, index: Index) -> bool {
-        let is_well = |this: &Threaded<M>| this.stop.is_none() && this.has_run;
+        let is_well = |this: &ThreadedMachine<M>| this.stop.is_none() && this.has_run;
         self.store.meta().applied >= index && self.threaded.as_deref().is_none_or(is_well)
     }
 
@@ -486,10 +494,10 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-impl<M> Threaded<M> {
+impl<M> ThreadedMachine<M> {
     /// Notes that a snapshot has replaced the rows with those at `index`.
     pub(super) fn replaced(&mut self, index: Index, digest: u64) {
-        (self.opens, self.agreement) = (true, Agreement::new(self.agreement.is_inherited));
+        (self.opens, self.agreement) = (true, DigestAgreement::new(self.agreement.is_inherited));
         if std::mem::take(&mut self.awaits_copy) {
             (self.stop, self.has_failed) = (None, false);
         }
@@ -497,10 +505,10 @@ impl<M> Threaded<M> {
     }
 
     /// Refuses all questions, wherever they wait.
-    fn refuse(&mut self, machine: &mut M, why: Refused) {
+    fn refuse(&mut self, machine: &mut M, why: RefusalReason) {
         (self.callers)(machine).questions.refuse(why);
         let replies = self.running.iter_mut().flat_map(|running| running.replies.drain(..));
-        replies.for_each(|reply| reply(Err(Unasked::Refused(why))));
+        replies.for_each(|reply| reply(Err(QueryError::Refused(why))));
         self.readers.refuse(why);
     }
 }

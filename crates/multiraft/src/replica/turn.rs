@@ -13,36 +13,36 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use z4_store::{ShardStore, with_urgent_reads};
-use z4_types::{Entry, EntryKind, Fault, Kind, Millis, ShardId, Time};
+use z4_types::{EntryKind, ErrorKind, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 use super::remedies::Remedies;
 use super::{APPLIED_BYTES_MAX, Replica};
 use crate::containment::ApplyError;
-use crate::driver::DigestWatch;
-use crate::machine::{Applied, Read, Refused, StateMachine, refuse};
+use crate::driver::DigestObserver;
+use crate::machine::{AppliedState, LinearizableRead, RefusalReason, StateMachine, refuse};
 
 /// A turn gets at most this many entries. A leader has no more in flight.
 const ENTRIES_MAX: usize = z4_types::limits::PROPOSALS_INFLIGHT_MAX;
 
 /// Work of one shard that can run on any thread. See [`crate::Driver::next_turn`].
-pub struct Turn<M> {
+pub struct ShardWork<M> {
     pub(crate) machine: M,
     store: ShardStore,
-    now: Time,
+    now: ShardTime,
     is_leading: bool,
-    reads: Vec<Read<M>>,
-    entries: Vec<Entry>,
+    reads: Vec<LinearizableRead<M>>,
+    entries: Vec<LogEntry>,
     remedies: Remedies,
     /// The digest after each entry that was applied.
     digests: Vec<u64>,
-    read_faults: Vec<Fault>,
+    read_faults: Vec<ReplicaFault>,
     /// Why the next entry could not be applied.
     error: Option<ApplyError>,
     /// Before the turn: whether it is expected to take long. Whoever runs it sets whether it did.
     pub is_long: bool,
 }
 
-impl<M: StateMachine> Turn<M> {
+impl<M: StateMachine> ShardWork<M> {
     /// Returns the shard whose turn it is.
     #[must_use]
     pub fn shard(&self) -> ShardId {
@@ -55,13 +55,13 @@ impl<M: StateMachine> Turn<M> {
         let what = "a state machine panicked; see its message above";
         self.error = match with_urgent_reads(|| catch_unwind(AssertUnwindSafe(|| self.try_run(is_late)))) {
             Ok(result) => result.err(),
-            Err(_) => Some(Fault { kind: Kind::Internal, what: what.into() }.into()),
+            Err(_) => Some(ReplicaFault { kind: ErrorKind::Internal, what: what.into() }.into()),
         };
     }
 
     fn try_run(&mut self, is_late: &dyn Fn() -> bool) -> Result<(), ApplyError> {
         for read in self.reads.drain(..) {
-            let shown = Applied { machine: &mut self.machine, store: &mut self.store, now: self.now };
+            let shown = AppliedState { machine: &mut self.machine, store: &mut self.store, now: self.now };
             self.read_faults.extend(read(Ok(shown)).err());
         }
 
@@ -97,7 +97,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns a turn, if there is anything to do. Entries wait unless `has_memory`.
-    pub(crate) fn begin_turn(&mut self, now: Time, has_memory: bool) -> Option<Turn<M>> {
+    pub(crate) fn begin_turn(&mut self, now: ShardTime, has_memory: bool) -> Option<ShardWork<M>> {
         let mut reads = Vec::new();
         if self.is_readable() {
             reads.append(&mut self.stale_reads);
@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
             return None;
         }
 
-        Some(Turn {
+        Some(ShardWork {
             machine: self.machine.lend(),
             store: self.store.lend(),
             now,
@@ -141,13 +141,13 @@ impl<M: StateMachine> Replica<M> {
     /// Takes back the machine and the rows, and notes what `turn` has applied.
     pub(crate) fn end_turn(
         &mut self,
-        turn: Turn<M>,
+        turn: ShardWork<M>,
         (wall, mono_ns): (Millis, u64),
-        watch: &mut Option<DigestWatch>,
-    ) -> Result<(), Fault> {
+        watch: &mut Option<DigestObserver>,
+    ) -> Result<(), ReplicaFault> {
         // A machine that has failed halfway may not be fit for the calls that have waited.
         if let Some(ApplyError::Fault(fault)) = &turn.error
-            && fault.kind != Kind::Corrupt
+            && fault.kind != ErrorKind::Corrupt
         {
             return Err(fault.clone());
         }
@@ -181,13 +181,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Answers or refuses the stale reads that no turn will take.
-    pub(crate) fn serve_stale_reads(&mut self, now: Time) -> Result<(), Fault> {
+    pub(crate) fn serve_stale_reads(&mut self, now: ShardTime) -> Result<(), ReplicaFault> {
         let is_for_turn = self.is_readable() && (self.takes_turns() || self.is_lent());
         if is_for_turn {
             return Ok(());
         }
 
-        let why = if self.stopped().is_some() { Refused::Stopped } else { Refused::NoSuchShard };
+        let why = if self.stopped().is_some() { RefusalReason::Stopped } else { RefusalReason::NoSuchShard };
         for read in std::mem::take(&mut self.stale_reads) {
             match self.applied(now) {
                 Some(shown) => read(Ok(shown)).or_else(|fault| self.survive_read(fault))?,

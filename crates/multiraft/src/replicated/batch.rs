@@ -7,8 +7,8 @@
 //! In a packed list, each item is its length (four bytes, little-endian) followed by its bytes.
 
 use bytes::{Buf as _, Bytes};
-use z4_machine::Outcome;
-use z4_types::Fault;
+use z4_machine::ApplyOutcome;
+use z4_types::ReplicaFault;
 
 /// Packs a list of byte strings into one.
 pub fn pack<T: AsRef<[u8]>>(items: impl IntoIterator<Item = T>) -> Bytes {
@@ -31,17 +31,17 @@ pub fn unpack(mut packed: Bytes) -> Option<Vec<Bytes>> {
 /// Runs each command of a batch with `apply`. Returns the packed answers, and the events of all commands.
 pub(super) fn apply(
     batch: &Bytes,
-    mut apply: impl FnMut(&Bytes) -> Result<Outcome, Fault>,
-) -> Result<Outcome, Fault> {
+    mut apply: impl FnMut(&Bytes) -> Result<ApplyOutcome, ReplicaFault>,
+) -> Result<ApplyOutcome, ReplicaFault> {
     let commands =
-        unpack(batch.clone()).ok_or_else(|| Fault::corrupt("a batch of commands cannot be read"))?;
+        unpack(batch.clone()).ok_or_else(|| ReplicaFault::corrupt("a batch of commands cannot be read"))?;
     let (mut answers, mut events) = (Vec::new(), Vec::new());
     for command in &commands {
         let outcome = apply(command)?;
         push(&mut answers, &outcome.answer);
         events.extend(outcome.events);
     }
-    Ok(Outcome { answer: answers.into(), events })
+    Ok(ApplyOutcome { answer: answers.into(), events })
 }
 
 fn push(packed: &mut Vec<u8>, item: &[u8]) {

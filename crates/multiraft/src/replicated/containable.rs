@@ -6,32 +6,32 @@ use std::collections::BTreeSet;
 
 use z4_machine::bug_log::FailedWork;
 use z4_store::ShardStore;
-use z4_types::{Entry, Fault, Time};
+use z4_types::{LogEntry, ReplicaFault, ShardTime};
 
-use super::Replicated;
-use super::entry::Commands;
+use super::ReplicatedMachine;
+use super::entry::EntryCommands;
 use super::executor::scope_of;
-use crate::containment::Containable;
+use crate::containment::BugContainment;
 
 const INLINE: &str = "only inline machines are containable";
 
-impl Containable for Replicated {
-    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), Fault> {
+impl BugContainment for ReplicatedMachine {
+    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault> {
         self.read_rows(store)?;
         let (_, executor) = self.inline.as_mut().expect(INLINE);
         executor.rejected.clone_from(rejected);
         Ok(())
     }
 
-    fn dry_run(&mut self, store: &mut ShardStore, entry: &Entry) -> Result<(), Fault> {
+    fn dry_run(&mut self, store: &mut ShardStore, entry: &LogEntry) -> Result<(), ReplicaFault> {
         // Answers are computed only as far as a follower would.
         let (machine, executor) = self.inline.as_mut().expect(INLINE);
         executor.run(&mut **machine, store, entry, false).map(drop)
     }
 
-    fn outline(&self, entry: &Entry) -> Result<(Time, u32), Fault> {
-        let commands = Commands::read(&entry.data)?;
-        let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
+    fn outline(&self, entry: &LogEntry) -> Result<(ShardTime, u32), ReplicaFault> {
+        let commands = EntryCommands::read(&entry.data)?;
+        let time = ShardTime::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         Ok((time, commands.count() as u32))
     }
 
@@ -40,9 +40,9 @@ impl Containable for Replicated {
         executor.running
     }
 
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork> {
+    fn culprit(&self, entry: &LogEntry, command: Option<u32>) -> Option<FailedWork> {
         let position = command? as usize;
-        let command = Commands::read(&entry.data).ok()?.nth(position)?.ok()?.command;
+        let command = EntryCommands::read(&entry.data).ok()?.nth(position)?.ok()?.command;
         let (machine, _) = self.inline.as_ref().expect(INLINE);
         let operation = machine.operation_names()?(&command).to_owned();
         let proposed = self.inflight.front().filter(|_| self.is_awaited(entry));

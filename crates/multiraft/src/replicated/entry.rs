@@ -4,7 +4,7 @@
 //! - Any bytes can be read without a panic. Commands are slices of the entry, so reading it allocates nothing.
 
 use bytes::{Buf as _, Bytes};
-use z4_types::{ClusterVersion, Fault, Millis, RequestId, Time};
+use z4_types::{ClusterVersion, Millis, ReplicaFault, RequestId, ShardTime};
 
 /// How many bytes the header of an entry has: two versions, the elapsed time, and how far the wall clock is ahead of
 /// it.
@@ -18,7 +18,7 @@ const BATCH: u8 = 2;
 pub(super) struct EntryBuilder(Vec<u8>);
 
 impl EntryBuilder {
-    pub(super) fn new(time: Time, (cluster, machine): (ClusterVersion, u32)) -> Self {
+    pub(super) fn new(time: ShardTime, (cluster, machine): (ClusterVersion, u32)) -> Self {
         let mut out = Vec::with_capacity(1_024);
         out.push(cluster.number());
         out.extend_from_slice(&machine.to_le_bytes());
@@ -57,7 +57,7 @@ impl EntryBuilder {
 
 /// A command in an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Logged {
+pub struct LoggedCommand {
     /// The request id of the proposal.
     pub request: Option<RequestId>,
     /// Whether `command` is a list of commands. See [`unpack`](super::unpack).
@@ -68,33 +68,33 @@ pub struct Logged {
 
 /// Iterates over the commands of an entry.
 #[derive(Debug, Clone)]
-pub struct Commands {
+pub struct EntryCommands {
     /// When the entry was proposed.
-    pub time: Time,
+    pub time: ShardTime,
     /// The version of the machine that the leader has allowed.
     pub version: u32,
     rest: Bytes,
 }
 
-impl Commands {
+impl EntryCommands {
     /// Reads the header of an entry.
     ///
     /// # Errors
     /// `Corrupt` if the bytes are not an entry of a version that this program knows.
-    pub fn read(entry: &Bytes) -> Result<Self, Fault> {
+    pub fn read(entry: &Bytes) -> Result<Self, ReplicaFault> {
         let mut rest = entry.clone();
         if rest.try_get_u8().ok().and_then(ClusterVersion::new).is_none() || rest.len() < HEAD_BYTES - 1 {
             return Err(malformed());
         }
         let version = rest.get_u32_le();
-        let time = Time::new(Millis(rest.get_u64_le()), rest.get_i64_le());
+        let time = ShardTime::new(Millis(rest.get_u64_le()), rest.get_i64_le());
         if time.elapsed.max(time.wall) > Millis::MAX_NAMEABLE {
             return Err(malformed());
         }
         Ok(Self { time, version, rest })
     }
 
-    fn command(&mut self) -> Option<Logged> {
+    fn command(&mut self) -> Option<LoggedCommand> {
         let length = self.rest.try_get_u32_le().ok()? as usize;
         let flags = self.rest.try_get_u8().ok()?;
         let request = match flags & !BATCH {
@@ -103,12 +103,12 @@ impl Commands {
             _ => return None,
         };
         let command = (length <= self.rest.len()).then(|| self.rest.split_to(length))?;
-        Some(Logged { request, is_batch: flags & BATCH != 0, command })
+        Some(LoggedCommand { request, is_batch: flags & BATCH != 0, command })
     }
 }
 
-impl Iterator for Commands {
-    type Item = Result<Logged, Fault>;
+impl Iterator for EntryCommands {
+    type Item = Result<LoggedCommand, ReplicaFault>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -122,8 +122,8 @@ impl Iterator for Commands {
     }
 }
 
-fn malformed() -> Fault {
-    Fault::corrupt("an entry cannot be read; was it written by a newer version?")
+fn malformed() -> ReplicaFault {
+    ReplicaFault::corrupt("an entry cannot be read; was it written by a newer version?")
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn an_entry_has_its_golden_bytes_and_reads_back() {
-        let time = Time::new(Millis(0x0102), -1);
+        let time = ShardTime::new(Millis(0x0102), -1);
         let mut entry = EntryBuilder::new(time, (ClusterVersion::FIRST, 9));
         entry.push(None, false, b"ab");
         entry.push(Some(RequestId(3)), true, b"");
@@ -145,29 +145,29 @@ mod tests {
             0, 0, 0, 0, 3, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         ];
         assert_eq!(entry[..], golden);
-        let commands = Commands::read(&entry).expect("reads");
+        let commands = EntryCommands::read(&entry).expect("reads");
         assert_eq!(commands.time, time);
         let commands: Result<Vec<_>, _> = commands.collect();
-        let single = Logged { request: None, is_batch: false, command: "ab".into() };
-        let batch = Logged { request: Some(RequestId(3)), is_batch: true, command: Bytes::new() };
+        let single = LoggedCommand { request: None, is_batch: false, command: "ab".into() };
+        let batch = LoggedCommand { request: Some(RequestId(3)), is_batch: true, command: Bytes::new() };
         assert_eq!(commands, Ok(vec![single, batch]));
     }
 
     #[test]
     fn whatever_the_bytes_reading_ends() {
-        let mut entry = EntryBuilder::new(Time::default(), Default::default());
+        let mut entry = EntryBuilder::new(ShardTime::default(), Default::default());
         entry.push(Some(RequestId(7)), false, b"command");
         entry.push(None, false, b"x");
         let entry = entry.finish();
         for cut in 0..entry.len() {
-            let commands = Commands::read(&entry.slice(..cut));
+            let commands = EntryCommands::read(&entry.slice(..cut));
             let whole = commands.map_or(0, |commands| commands.filter(Result::is_ok).count());
             assert!(whole < 2, "cut at {cut}");
         }
         for at in 0..entry.len() {
             let mut bytes = entry.to_vec();
             bytes[at] ^= 0xff;
-            if let Ok(commands) = Commands::read(&bytes.into()) {
+            if let Ok(commands) = EntryCommands::read(&bytes.into()) {
                 assert!(commands.count() <= 3);
             }
         }

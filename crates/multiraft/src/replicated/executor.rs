@@ -1,4 +1,5 @@
-//! Runs the commands of one entry on a state machine: the part of [`Replicated`](super::Replicated) that changes rows.
+//! Runs the commands of one entry on a state machine: the part of [`ReplicatedMachine`](super::ReplicatedMachine) that
+//! changes rows.
 //!
 //! It knows nothing about callers. So it can run on the driver's thread, or travel with a user's machine to another
 //! one.
@@ -11,21 +12,21 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::bug_log::{BugLog, Quarantine, WorkScope};
-use z4_machine::{Apply, At};
+use z4_machine::{LogPosition, RowMachine};
 use z4_store::ShardStore;
-use z4_types::{Entry, Fault, Millis, Renewal, Time};
+use z4_types::{CounterFloor, LogEntry, Millis, ReplicaFault, ShardTime};
 
-use super::entry::{Commands, Logged};
+use super::entry::{EntryCommands, LoggedCommand};
 use super::requests::{Request, Requests};
 use super::rows::{MachineRows, SHARED};
-use super::{Answer, Unanswered, batch, history};
+use super::{MachineResponse, ProposalError, batch, history};
 use crate::containment::read_bug_log;
 
 /// The key of the row with the time of the last entry.
 const TIME: [u8; 2] = [SHARED, b't'];
-/// The key of the row with [`At::floor`].
+/// The key of the row with [`LogPosition::floor`].
 const FLOOR: [u8; 2] = [SHARED, b'f'];
-/// The key of the row with [`At::version`], if that is not 1.
+/// The key of the row with [`LogPosition::version`], if that is not 1.
 const VERSION: [u8; 2] = [SHARED, b'v'];
 
 /// What is kept in memory between two entries, besides the machine itself.
@@ -33,7 +34,7 @@ const VERSION: [u8; 2] = [SHARED, b'v'];
 pub(crate) struct Executor {
     requests: Requests,
     /// The time of the last entry.
-    pub(crate) time: Time,
+    pub(crate) time: ShardTime,
     floor: u64,
     version: u32,
     bug_log: BugLog,
@@ -46,10 +47,10 @@ pub(crate) struct Executor {
 }
 
 /// The results of the commands of one entry.
-pub(crate) struct Executed {
-    pub(super) time: Time,
+pub(crate) struct ExecutedEntry {
+    pub(super) time: ShardTime,
     /// The answers to the commands, in order. Empty if nobody waits for them.
-    pub(super) answers: Vec<Result<Answer, Unanswered>>,
+    pub(super) answers: Vec<Result<MachineResponse, ProposalError>>,
     pub(super) events: Vec<Bytes>,
     /// Whether the first command has left the rows as they were. The command of an alarm is always the first.
     pub(super) first_changed_nothing: bool,
@@ -57,7 +58,7 @@ pub(crate) struct Executed {
 
 impl Executor {
     /// Reads the request ids and the time from the rows, and lets `machine` read its own.
-    pub(crate) fn load(machine: &mut dyn Apply, store: &ShardStore) -> Result<Self, Fault> {
+    pub(crate) fn load(machine: &mut dyn RowMachine, store: &ShardStore) -> Result<Self, ReplicaFault> {
         let this = Self {
             requests: Requests::load(store)?,
             time: stored_time(store)?,
@@ -78,14 +79,14 @@ impl Executor {
     /// Runs the commands of `entry`. `is_awaited` says whether callers may be waiting for the answers.
     pub(crate) fn run(
         &mut self,
-        machine: &mut dyn Apply,
+        machine: &mut dyn RowMachine,
         store: &mut ShardStore,
-        entry: &Entry,
+        entry: &LogEntry,
         is_awaited: bool,
-    ) -> Result<Executed, Fault> {
-        let commands = Commands::read(&entry.data)?;
+    ) -> Result<ExecutedEntry, ReplicaFault> {
+        let commands = EntryCommands::read(&entry.data)?;
         // Elapsed time never goes back, even if a new leader knew it less exactly than the one before.
-        let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
+        let time = ShardTime::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         self.time = time;
         self.quarantine = self.bug_log.quarantine(time.elapsed);
 
@@ -94,7 +95,7 @@ impl Executor {
             self.version = commands.version;
             store.put(&VERSION, &u64::from(self.version).to_le_bytes());
         }
-        let at = At {
+        let at = LogPosition {
             index: entry.index,
             term: entry.term,
             time,
@@ -110,7 +111,7 @@ impl Executor {
         for (position, command) in (0..).zip(commands) {
             self.running = Some(position);
             let answer = if self.rejected.remove(&position) {
-                Err(Unanswered::Rejected)
+                Err(ProposalError::Rejected)
             } else {
                 self.command(machine, store, at, command?, &mut events)?
             };
@@ -135,16 +136,16 @@ impl Executor {
                 *event = Bytes::copy_from_slice(event);
             }
         }
-        Ok(Executed { time, answers, events, first_changed_nothing: after_first == Some(before) })
+        Ok(ExecutedEntry { time, answers, events, first_changed_nothing: after_first == Some(before) })
     }
 
     /// Applies the entry with which a rescue or a restore begins.
     pub(crate) fn renew(
         &mut self,
-        machine: &mut dyn Apply,
+        machine: &mut dyn RowMachine,
         store: &mut ShardStore,
-        renewal: Renewal,
-    ) -> Result<(), Fault> {
+        renewal: CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         self.floor = self.floor.max(renewal.floor);
         store.put(&FLOOR, &self.floor.to_le_bytes());
         machine.renew(&mut MachineRows(store), renewal)
@@ -153,12 +154,12 @@ impl Executor {
     /// Runs one command or batch, unless its request id is known.
     fn command(
         &mut self,
-        machine: &mut dyn Apply,
+        machine: &mut dyn RowMachine,
         store: &mut ShardStore,
-        at: At,
-        Logged { request, is_batch, command }: Logged,
+        at: LogPosition,
+        LoggedCommand { request, is_batch, command }: LoggedCommand,
         events: &mut Vec<Bytes>,
-    ) -> Result<Result<Answer, Unanswered>, Fault> {
+    ) -> Result<Result<MachineResponse, ProposalError>, ReplicaFault> {
         let request = request.map(|id| Request::new(id, is_batch, &command));
         if let Some(request) = request
             && let Some(known) = self.requests.find(store, request)?
@@ -166,17 +167,17 @@ impl Executor {
             return Ok(known);
         }
         if !self.quarantine.is_empty() && self.quarantine.covers(scope_of(&command)) {
-            return Ok(Err(Unanswered::Rejected));
+            return Ok(Err(ProposalError::Rejected));
         }
 
-        let at = At { answered: at.answered || request.is_some(), ..at };
+        let at = LogPosition { answered: at.answered || request.is_some(), ..at };
         let mut run = |command: &Bytes| machine.apply(&mut MachineRows(&mut *store), &at, command);
         let outcome = if is_batch { batch::apply(&command, run)? } else { run(&command)? };
         if let Some(request) = request {
             self.requests.remember(request, at.index, at.time.elapsed, &outcome.answer, is_batch);
         }
         events.extend(outcome.events);
-        Ok(Ok(Answer { index: at.index, bytes: outcome.answer }))
+        Ok(Ok(MachineResponse { index: at.index, bytes: outcome.answer }))
     }
 }
 
@@ -186,19 +187,19 @@ pub(super) fn scope_of(command: &[u8]) -> WorkScope {
 }
 
 /// Returns the time of the last entry that was applied to the rows.
-pub(super) fn stored_time(store: &ShardStore) -> Result<Time, Fault> {
-    let Some(row) = store.get(&TIME)? else { return Ok(Time::default()) };
+pub(super) fn stored_time(store: &ShardStore) -> Result<ShardTime, ReplicaFault> {
+    let Some(row) = store.get(&TIME)? else { return Ok(ShardTime::default()) };
     let ([elapsed, ahead], []) = row.as_chunks() else {
-        return Err(Fault::corrupt("the time of a shard cannot be read"));
+        return Err(ReplicaFault::corrupt("the time of a shard cannot be read"));
     };
-    Ok(Time::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
+    Ok(ShardTime::new(Millis(u64::from_le_bytes(*elapsed)), i64::from_le_bytes(*ahead)))
 }
 
 /// Returns the number in a row, or 0 if there is no such row.
-fn stored_number(store: &ShardStore, key: &[u8]) -> Result<u64, Fault> {
+fn stored_number(store: &ShardStore, key: &[u8]) -> Result<u64, ReplicaFault> {
     let Some(row) = store.get(key)? else { return Ok(0) };
     row[..]
         .try_into()
         .map(u64::from_le_bytes)
-        .map_err(|_| Fault::corrupt("a number of a shard cannot be read"))
+        .map_err(|_| ReplicaFault::corrupt("a number of a shard cannot be read"))
 }

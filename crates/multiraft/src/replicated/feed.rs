@@ -31,7 +31,7 @@ const EVENT_OVERHEAD: usize = 64;
 
 /// What a watcher is told.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum News {
+pub enum FeedUpdate {
     /// The events of one entry.
     Events {
         /// The index of the log entry.
@@ -46,7 +46,7 @@ pub enum News {
 
 /// The last events of a shard on this host. See the documentation of the module.
 #[derive(Debug)]
-pub struct Feed(Mutex<List>);
+pub struct EventFeed(Mutex<List>);
 
 #[derive(Debug)]
 struct List {
@@ -61,16 +61,16 @@ struct List {
     is_closed: bool,
 }
 
-/// The position of a watcher in a [`Feed`].
+/// The position of a watcher in an [`EventFeed`].
 #[derive(Debug)]
 pub struct FeedCursor {
-    feed: Arc<Feed>,
+    feed: Arc<EventFeed>,
     watcher: u64,
     /// The last entry whose events the watcher has received.
     heard: Option<Index>,
 }
 
-impl Feed {
+impl EventFeed {
     /// Returns the feed of a replica that has applied the entries up to `applied`.
     pub(super) fn new(applied: Index) -> Self {
         Self(Mutex::new(List {
@@ -139,17 +139,17 @@ fn wake(mut list: MutexGuard<'_, List>) {
 impl FeedCursor {
     /// Returns the next news, or None if the feed has ended. If there is nothing new, the task of `context` is woken
     /// later.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<News>> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<FeedUpdate>> {
         let mut list = self.feed.list();
         // A watcher that was on another host can be ahead of this replica. It then waits.
         let Some(heard) = self.heard.filter(|heard| *heard >= list.floor) else {
             self.heard = Some(list.applied);
-            return Poll::Ready(Some(News::Missed(list.applied)));
+            return Poll::Ready(Some(FeedUpdate::Missed(list.applied)));
         };
         let next = list.entries.partition_point(|(index, ..)| *index <= heard);
         if let Some((index, events, _)) = list.entries.get(next) {
             self.heard = Some(*index);
-            return Poll::Ready(Some(News::Events { index: *index, events: Arc::clone(events) }));
+            return Poll::Ready(Some(FeedUpdate::Events { index: *index, events: Arc::clone(events) }));
         }
         if list.is_closed {
             return Poll::Ready(None);
@@ -174,27 +174,30 @@ impl Drop for FeedCursor {
 mod tests {
     use super::*;
 
-    fn next(cursor: &mut FeedCursor) -> Option<News> {
+    fn next(cursor: &mut FeedCursor) -> Option<FeedUpdate> {
         match cursor.poll_next(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(news) => Some(news.expect("not closed")),
             Poll::Pending => None,
         }
     }
 
-    fn events(index: u64, events: &[&'static str]) -> News {
-        News::Events { index: Index(index), events: events.iter().map(|event| (*event).into()).collect() }
+    fn events(index: u64, events: &[&'static str]) -> FeedUpdate {
+        FeedUpdate::Events {
+            index: Index(index),
+            events: events.iter().map(|event| (*event).into()).collect(),
+        }
     }
 
-    fn add(feed: &Feed, index: u64, events: &[&'static str]) {
+    fn add(feed: &EventFeed, index: u64, events: &[&'static str]) {
         feed.applied(Index(index), events.iter().map(|event| (*event).into()).collect());
     }
 
     #[test]
     fn a_new_watcher_is_told_to_read_the_state_and_then_gets_every_event_once() {
-        let feed = Arc::new(Feed::new(Index(5)));
+        let feed = Arc::new(EventFeed::new(Index(5)));
         add(&feed, 6, &["old"]);
         let mut cursor = feed.watch(None);
-        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(News::Missed(Index(6))), None]);
+        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(FeedUpdate::Missed(Index(6))), None]);
         add(&feed, 7, &["a", "b"]);
         add(&feed, 8, &[]);
         add(&feed, 9, &["c"]);
@@ -214,17 +217,20 @@ mod tests {
 
     #[test]
     fn a_slow_watcher_or_one_whose_replica_got_a_snapshot_is_told_what_it_missed() {
-        let feed = Arc::new(Feed::new(Index(1)));
+        let feed = Arc::new(EventFeed::new(Index(1)));
         let mut cursor = feed.watch(Some(Index(1)));
         for index in 2..=40 {
             feed.applied(Index(index), vec![vec![0; KEPT_BYTES_MAX / 10].into()]);
         }
         assert!(feed.list().bytes <= KEPT_BYTES_MAX);
-        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(News::Missed(Index(40))), None]);
+        assert_eq!([next(&mut cursor), next(&mut cursor)], [Some(FeedUpdate::Missed(Index(40))), None]);
         feed.applied(Index(41), vec![vec![0; 3 * KEPT_BYTES_MAX].into()]);
-        assert!(matches!(next(&mut cursor), Some(News::Events { index: Index(41), .. })), "however large");
+        assert!(
+            matches!(next(&mut cursor), Some(FeedUpdate::Events { index: Index(41), .. })),
+            "however large"
+        );
         feed.jumped(Index(90));
-        assert_eq!(next(&mut cursor), Some(News::Missed(Index(90))));
+        assert_eq!(next(&mut cursor), Some(FeedUpdate::Missed(Index(90))));
         add(&feed, 91, &["last"]);
         feed.close();
         assert_eq!(next(&mut cursor), Some(events(91, &["last"])));

@@ -1,9 +1,9 @@
 //! The latest events of a shard, kept in rows, so that a watcher can continue on any replica.
 //!
-//! The [`Feed`](super::Feed) has the events that this process has applied. That is not enough for a watcher that must
-//! see every change: after a restart the feed is empty, and a replica that was moved starts from a snapshot and has
-//! never applied the old entries. So the events are also written to rows. Rows are the same on all replicas, survive
-//! restarts, and are part of snapshots.
+//! The [`EventFeed`](super::EventFeed) has the events that this process has applied. That is not enough for a watcher
+//! that must see every change: after a restart the feed is empty, and a replica that was moved starts from a snapshot
+//! and has never applied the old entries. So the events are also written to rows. Rows are the same on all replicas,
+//! survive restarts, and are part of snapshots.
 //!
 //! ```text
 //! deleted │ entry 811: a, b │ entry 814: c │ entry 815: d, e │       one row for each entry that has events
@@ -14,10 +14,10 @@
 
 use bytes::{Buf as _, Bytes};
 use z4_store::ShardStore;
-use z4_types::{Fault, Index};
+use z4_types::{Index, ReplicaFault};
 
 use super::batch::{pack, unpack};
-use super::feed::News;
+use super::feed::FeedUpdate;
 use super::rows::SHARED;
 
 /// The prefix of the keys of all rows with events.
@@ -36,7 +36,7 @@ const ROW_OVERHEAD: u64 = 32;
 const PAGE_BYTES: u64 = KEPT_BYTES_MAX / 128;
 
 /// Adds the events of an entry, and deletes the oldest ones if there are too many.
-pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> Result<(), Fault> {
+pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> Result<(), ReplicaFault> {
     if events.is_empty() {
         return Ok(());
     }
@@ -61,16 +61,16 @@ pub(super) fn append(store: &mut ShardStore, index: Index, events: &[Bytes]) -> 
 }
 
 /// Returns the events of some entries that follow `after`, oldest first. If the next ones are no longer kept, returns
-/// only [`News::Missed`] with the last entry whose events were deleted.
-pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<News>, Fault> {
+/// only [`FeedUpdate::Missed`] with the last entry whose events were deleted.
+pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<FeedUpdate>, ReplicaFault> {
     let (floor, _) = extent(store)?;
     if after < floor {
-        return Ok(vec![News::Missed(floor)]);
+        return Ok(vec![FeedUpdate::Missed(floor)]);
     }
     let (mut page, mut bytes) = (Vec::new(), 0);
     store.scan(&key(Index(after.0.saturating_add(1))), &END, &mut |key, row| {
         let read = index_of(key).zip(unpack(Bytes::copy_from_slice(row)));
-        page.push(read.map(|(index, events)| News::Events { index, events: events.into() }));
+        page.push(read.map(|(index, events)| FeedUpdate::Events { index, events: events.into() }));
         bytes += weight(row);
         bytes < PAGE_BYTES
     })?;
@@ -78,7 +78,7 @@ pub(super) fn read(store: &ShardStore, after: Index) -> Result<Vec<News>, Fault>
 }
 
 /// Returns the floor, and the size of all rows after it.
-fn extent(store: &ShardStore) -> Result<(Index, u64), Fault> {
+fn extent(store: &ShardStore) -> Result<(Index, u64), ReplicaFault> {
     match store.get(&EXTENT)?.as_deref() {
         None => Ok((Index(0), 0)),
         Some(mut row) if row.len() == 16 => Ok((Index(row.get_u64_le()), row.get_u64_le())),
@@ -101,6 +101,6 @@ fn index_of(key: &[u8]) -> Option<Index> {
     Some(Index(u64::from_be_bytes(key.get(KEYS.len()..)?.try_into().ok()?)))
 }
 
-fn malformed() -> Fault {
-    Fault::corrupt("a row with events of a shard cannot be read")
+fn malformed() -> ReplicaFault {
+    ReplicaFault::corrupt("a row with events of a shard cannot be read")
 }

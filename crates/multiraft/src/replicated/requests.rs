@@ -28,15 +28,15 @@ use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_store::ShardStore;
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, Fault, Index, Millis, PlantedBug, RequestId};
+use z4_types::{DurationMs, Index, Millis, PlantedBug, ReplicaFault, RequestId};
 
 use super::rows::SHARED;
-use super::{Answer, Unanswered};
+use super::{MachineResponse, ProposalError};
 
 /// The prefix of the keys of all rows with request ids.
 const KEYS: [u8; 2] = [SHARED, b'r'];
 /// How long a request id is remembered, in elapsed time.
-const KEPT: Duration = Duration(REQUEST_WINDOW_MS);
+const KEPT: DurationMs = DurationMs(REQUEST_WINDOW_MS);
 /// How many request ids are remembered. If there are more, the oldest are forgotten early. This many take about 40
 /// MiB of memory.
 const IDS_MAX: usize = if cfg!(test) { 1_000 } else { 1 << 20 };
@@ -52,7 +52,7 @@ const ROW_BYTES_MAX: usize = 24 << 20;
 /// Written instead of the length of an answer that was too long to be kept.
 const NOT_KEPT: u32 = u32::MAX;
 /// No request id is forgotten before this age. `z4-host` repeats a proposal for less than this time.
-const KEPT_MIN: Duration = Duration(20_000);
+const KEPT_MIN: DurationMs = DurationMs(20_000);
 /// How many old request ids a log entry can forget, besides two for each that it adds. So no entry has to forget a
 /// whole burst.
 const FORGOTTEN_MIN: usize = 64;
@@ -83,7 +83,7 @@ pub(super) struct Requests {
 
 impl Requests {
     /// Reads the remembered request ids from the rows of the shard.
-    pub(super) fn load(store: &ShardStore) -> Result<Self, Fault> {
+    pub(super) fn load(store: &ShardStore) -> Result<Self, ReplicaFault> {
         let (mut requests, mut malformed) = (Self::default(), false);
         store.scan(&KEYS, &[KEYS[0], KEYS[1] + 1], &mut |key, row| {
             let index = key[KEYS.len()..].try_into().map(|index| Index(u64::from_be_bytes(index)));
@@ -97,7 +97,11 @@ impl Requests {
             requests.bytes += row.len();
             true
         })?;
-        if malformed { Err(Fault::corrupt("a row of request ids cannot be read")) } else { Ok(requests) }
+        if malformed {
+            Err(ReplicaFault::corrupt("a row of request ids cannot be read"))
+        } else {
+            Ok(requests)
+        }
     }
 
     /// Returns the answer to a request, if its id is remembered.
@@ -105,7 +109,7 @@ impl Requests {
         &self,
         store: &ShardStore,
         request: Request,
-    ) -> Result<Option<Result<Answer, Unanswered>>, Fault> {
+    ) -> Result<Option<Result<MachineResponse, ProposalError>>, ReplicaFault> {
         let id = request.id;
         let Some(index) = self.entries.get(&id) else { return Ok(None) };
         let is_open = !self.open.is_empty() && self.rows.back().is_none_or(|(last, ..)| last < index);
@@ -114,9 +118,9 @@ impl Requests {
         } else {
             store.get(&key(*index))?.and_then(|row| answer(&row, request))
         };
-        let found =
-            found.ok_or_else(|| Fault::corrupt(format!("the answer to request {:x} is missing", id.0)))?;
-        Ok(Some(found.map(|bytes| Answer { index: *index, bytes })))
+        let found = found
+            .ok_or_else(|| ReplicaFault::corrupt(format!("the answer to request {:x} is missing", id.0)))?;
+        Ok(Some(found.map(|bytes| MachineResponse { index: *index, bytes })))
     }
 
     /// Remembers the answer to a request in the entry that is being applied.
@@ -149,7 +153,7 @@ impl Requests {
         store: &mut ShardStore,
         index: Index,
         now: Millis,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut left = FORGOTTEN_MIN;
         if !self.open.is_empty() {
             store.insert(&key(index), &self.open);
@@ -184,10 +188,10 @@ impl Requests {
     }
 
     /// Returns the age at which request ids can be forgotten.
-    fn kept(&self) -> Duration {
+    fn kept(&self) -> DurationMs {
         match self.is_full() {
             true => KEPT_MIN,
-            false if PlantedBug::RequestForgotten.is_on() => Duration(2_000),
+            false if PlantedBug::RequestForgotten.is_on() => DurationMs(2_000),
             false => KEPT,
         }
     }
@@ -201,10 +205,10 @@ fn key(index: Index) -> [u8; 10] {
 }
 
 /// Returns the answer to a request from a row, or None if its id is not in the row.
-fn answer(row: &[u8], request: Request) -> Option<Result<Bytes, Unanswered>> {
+fn answer(row: &[u8], request: Request) -> Option<Result<Bytes, ProposalError>> {
     Some(match answers(row).find(|(each, _)| each.id == request.id)? {
-        (first, _) if first != request => Err(Unanswered::IdReused),
-        (_, answer) => answer.map(Bytes::copy_from_slice).ok_or(Unanswered::AnswerNotKept),
+        (first, _) if first != request => Err(ProposalError::IdReused),
+        (_, answer) => answer.map(Bytes::copy_from_slice).ok_or(ProposalError::AnswerNotKept),
     })
 }
 
@@ -234,6 +238,6 @@ mod tests {
         let request = |id| Request::new(RequestId(id), true, b"");
         (0..40).for_each(|id| requests.remember(request(id), Index(2), Millis(0), &long, true));
         assert!(requests.open.len() < z4_types::limits::FRAME_BYTES_MAX);
-        assert_eq!(answer(&requests.open, request(39)), Some(Err(Unanswered::AnswerNotKept)));
+        assert_eq!(answer(&requests.open, request(39)), Some(Err(ProposalError::AnswerNotKept)));
     }
 }

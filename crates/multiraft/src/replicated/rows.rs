@@ -6,9 +6,9 @@
 
 use std::borrow::Cow;
 
-use z4_machine::{Read, Store, Visit};
-use z4_store::{ShardStore, View};
-use z4_types::Fault;
+use z4_machine::{RowReader, RowStore, RowVisitor};
+use z4_store::{ReadView, ShardStore};
+use z4_types::ReplicaFault;
 
 /// The first byte of the keys of rows that do not belong to the state machine, such as those with request ids.
 pub(super) const SHARED: u8 = 0;
@@ -40,12 +40,17 @@ fn with_key<T>(key: &[u8], use_it: impl FnOnce(&[u8]) -> T) -> T {
 
 macro_rules! read {
     ($source:ty) => {
-        impl Read for MachineRows<$source> {
-            fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+        impl RowReader for MachineRows<$source> {
+            fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
                 Ok(with_key(key, |key| self.0.get(key))?)
             }
 
-            fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+            fn scan(
+                &self,
+                from: &[u8],
+                to: Option<&[u8]>,
+                visit: &mut RowVisitor<'_>,
+            ) -> Result<(), ReplicaFault> {
                 let visit = &mut |key: &[u8], value: &[u8]| visit(&key[1..], value);
                 with_key(from, |from| match to {
                     Some(to) => with_key(to, |to| self.0.scan(from, to, visit)),
@@ -54,7 +59,11 @@ macro_rules! read {
                 Ok(())
             }
 
-            fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+            fn get_many(
+                &self,
+                keys: &[&[u8]],
+                found: &mut dyn FnMut(usize, &[u8]),
+            ) -> Result<(), ReplicaFault> {
                 let keys: Vec<Vec<u8>> = keys.iter().map(|key| machine_key(key)).collect();
                 let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
                 Ok(self.0.get_many(&keys, found)?)
@@ -65,9 +74,9 @@ macro_rules! read {
 
 read!(&ShardStore);
 read!(&mut ShardStore);
-read!(&View);
+read!(&ReadView);
 
-impl Store for MachineRows<&mut ShardStore> {
+impl RowStore for MachineRows<&mut ShardStore> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         with_key(key, |key| self.0.insert(key, value));
     }

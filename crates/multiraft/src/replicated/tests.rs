@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use z4_env::RealDisk;
-use z4_machine::{At, Outcome, Read, Store as _};
+use z4_machine::{ApplyOutcome, LogPosition, RowReader, RowStore as _};
 use z4_types::EntryKind;
 
 use super::*;
@@ -14,13 +14,13 @@ struct Sum;
 /// When the state machine adds a number without a caller.
 const DUE: Millis = Millis(60_000);
 
-impl Apply for Sum {
+impl RowMachine for Sum {
     fn apply(
         &mut self,
-        rows: &mut dyn z4_machine::Store,
-        at: &At,
+        rows: &mut dyn z4_machine::RowStore,
+        at: &LogPosition,
         command: &Bytes,
-    ) -> Result<Outcome, Fault> {
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let number = match &command[..] {
             b"due" if at.time.elapsed < DUE || rows.get(b"done")?.is_some() => return Ok("not due".into()),
             b"due" => {
@@ -33,33 +33,37 @@ impl Apply for Sum {
         let sum = sum(rows)? + number;
         rows.put(b"sum", &sum.to_le_bytes());
         let text = Bytes::from(sum.to_string());
-        Ok(Outcome::from(text.clone()).with_event(text))
+        Ok(ApplyOutcome::from(text.clone()).with_event(text))
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(sum(rows)?.to_string().into())
     }
 
-    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(
+        &self,
+        rows: &dyn RowReader,
+        lead: &LeaderTime,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         let is_done = rows.get(b"done")?.is_some();
         // Clients get a second to find a new leader.
-        let at = DUE.max(lead.since + Duration(1_000));
-        Ok((!is_done).then(|| Alarm { at, command: "due".into(), grows: true }))
+        let at = DUE.max(lead.since + DurationMs(1_000));
+        Ok((!is_done).then(|| ScheduledCommand { at, command: "due".into(), grows: true }))
     }
 }
 
-fn sum(rows: &dyn Read) -> Result<u64, Fault> {
+fn sum(rows: &dyn RowReader) -> Result<u64, ReplicaFault> {
     Ok(rows.get(b"sum")?.map_or(0, |row| u64::from_le_bytes((*row).try_into().expect("eight bytes"))))
 }
 
-type Answers = Arc<Mutex<Vec<Result<Bytes, Unanswered>>>>;
+type Answers = Arc<Mutex<Vec<Result<Bytes, ProposalError>>>>;
 
 struct Shard {
-    half: Replicated,
+    half: ReplicatedMachine,
     store: ShardStore,
     last: Index,
     term: Term,
-    now: Time,
+    now: ShardTime,
     answers: Answers,
     _dir: TempDir,
 }
@@ -70,9 +74,9 @@ impl Shard {
         let store = z4_store::Store::open(Arc::new(RealDisk), z4_store::Config::new(dir.path()));
         let mut store = store.expect("opens").shard(ShardId(1)).expect("opens");
         store.set_applied(Index(1), Term(1));
-        let mut half = Replicated::open(Box::new(Sum), &store).expect("opens");
+        let mut half = ReplicatedMachine::open(Box::new(Sum), &store).expect("opens");
         half.lead();
-        let now = Time::new(Millis(10_000), 500);
+        let now = ShardTime::new(Millis(10_000), 500);
         Self { half, store, last: Index(1), term: Term(2), now, answers: Answers::default(), _dir: dir }
     }
 
@@ -83,7 +87,7 @@ impl Shard {
             command: command.into(),
             grows: command != "0",
             request: request.map(RequestId),
-            mode: Mode::default(),
+            mode: ProposalMode::default(),
             reply: Box::new(move |answer| {
                 let mut answers = answers.lock();
                 answers.push(answer.map(|answer| answer.bytes));
@@ -92,14 +96,14 @@ impl Shard {
     }
 
     /// Proposes an entry if there is something to propose.
-    fn entry(&mut self) -> Option<Entry> {
+    fn entry(&mut self) -> Option<LogEntry> {
         let data = self.half.entry(&self.store, self.now).expect("no fault")?;
         let index = self.last.next();
         self.half.proposed(index, self.term);
-        Some(Entry { index, term: self.term, kind: EntryKind::Normal, data })
+        Some(LogEntry { index, term: self.term, kind: EntryKind::Normal, data })
     }
 
-    fn apply(&mut self, entry: &Entry) {
+    fn apply(&mut self, entry: &LogEntry) {
         self.half.apply(&mut self.store, entry, true).expect("no fault");
         self.store.set_applied(entry.index, entry.term);
         self.last = entry.index;
@@ -117,17 +121,17 @@ impl Shard {
     }
 
     fn pass(&mut self, ms: u64) {
-        self.now = Time::new(self.now.elapsed + Duration(ms), 500);
+        self.now = ShardTime::new(self.now.elapsed + DurationMs(ms), 500);
     }
 
     /// Restarts the process. The rows are the same, and the term is new.
     fn restart(&mut self) {
-        self.half = Replicated::open(Box::new(Sum), &self.store).expect("opens");
+        self.half = ReplicatedMachine::open(Box::new(Sum), &self.store).expect("opens");
         self.term = self.term.next();
         self.half.lead();
     }
 
-    fn answers(&mut self) -> Vec<Result<Bytes, Unanswered>> {
+    fn answers(&mut self) -> Vec<Result<Bytes, ProposalError>> {
         std::mem::take(&mut *self.answers.lock())
     }
 
@@ -136,7 +140,7 @@ impl Shard {
     }
 }
 
-fn done(texts: &[&'static str]) -> Vec<Result<Bytes, Unanswered>> {
+fn done(texts: &[&'static str]) -> Vec<Result<Bytes, ProposalError>> {
     texts.iter().map(|text| Ok((*text).into())).collect()
 }
 
@@ -173,7 +177,7 @@ fn a_repeat_has_no_effect_and_gets_the_first_answer_also_after_a_restart() {
     }
     shard.run();
     let mut expected = done(&["5", "6"]);
-    expected.push(Err(Unanswered::AnswerNotKept));
+    expected.push(Err(ProposalError::AnswerNotKept));
     expected.extend(done(&["7"]));
     assert_eq!(shard.answers(), expected);
     // After ten minutes the ids are forgotten, a few with each entry.
@@ -200,7 +204,7 @@ fn new_requests_are_refused_before_young_ones_are_forgotten() {
     }
     let (done, refused): (Vec<_>, Vec<_>) = shard.answers().into_iter().partition(Result::is_ok);
     assert_eq!((done.len(), refused.len()), (1_000, 1_000));
-    assert_eq!(refused[0], Err(Unanswered::Refused(Refused::Overloaded)));
+    assert_eq!(refused[0], Err(ProposalError::Refused(RefusalReason::Overloaded)));
     shard.pass(20_000);
     assert_eq!(
         shard.run(),
@@ -232,7 +236,10 @@ fn when_leadership_is_lost_callers_learn_whether_their_command_may_have_been_don
     let lost = shard.entry().expect("an entry");
     shard.propose("2", Some(2));
     shard.half.follow();
-    assert_eq!(shard.answers(), [Err(Unanswered::Unknown), Err(Unanswered::Refused(Refused::NotLeader))]);
+    assert_eq!(
+        shard.answers(),
+        [Err(ProposalError::Unknown), Err(ProposalError::Refused(RefusalReason::NotLeader))]
+    );
     // The next leader has the entry, and commits it.
     shard.apply(&lost);
     shard.term = shard.term.next();
@@ -246,13 +253,13 @@ fn when_leadership_is_lost_callers_learn_whether_their_command_may_have_been_don
 #[test]
 fn a_full_disk_refuses_commands_that_take_space_also_those_of_the_machine_itself() {
     let mut shard = Shard::new();
-    shard.half.admit(Admission::FreeingOnly);
+    shard.half.admit(WriteAdmission::FreeingOnly);
     shard.propose("1", None);
     shard.propose("0", None);
     shard.pass(DUE.0);
     assert_eq!(shard.run(), 1);
-    assert_eq!(shard.answers(), [Err(Unanswered::Refused(Refused::DiskFull)), Ok("0".into())]);
-    shard.half.admit(Admission::All);
+    assert_eq!(shard.answers(), [Err(ProposalError::Refused(RefusalReason::DiskFull)), Ok("0".into())]);
+    shard.half.admit(WriteAdmission::All);
     shard.pass(1_000);
     assert_eq!(shard.run(), 1);
     assert_eq!(shard.sum(), "1000");
@@ -300,22 +307,27 @@ fn after_a_stall_waiting_commands_come_before_the_alarm_and_clients_get_their_ti
 /// A state machine that always asks for the same command, which changes nothing.
 struct Nag;
 
-impl Apply for Nag {
-    fn apply(&mut self, _: &mut dyn z4_machine::Store, _: &At, _: &Bytes) -> Result<Outcome, Fault> {
-        Ok(Outcome::default())
+impl RowMachine for Nag {
+    fn apply(
+        &mut self,
+        _: &mut dyn z4_machine::RowStore,
+        _: &LogPosition,
+        _: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
+        Ok(ApplyOutcome::default())
     }
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(Bytes::new())
     }
-    fn alarm(&self, _: &dyn Read, _: &Lead) -> Result<Option<Alarm>, Fault> {
-        Ok(Some(Alarm { at: Millis(0), command: "now".into(), grows: false }))
+    fn alarm(&self, _: &dyn RowReader, _: &LeaderTime) -> Result<Option<ScheduledCommand>, ReplicaFault> {
+        Ok(Some(ScheduledCommand { at: Millis(0), command: "now".into(), grows: false }))
     }
 }
 
 #[test]
 fn a_machine_that_wants_the_same_for_ever_does_not_fill_the_log() {
     let mut shard = Shard::new();
-    shard.half = Replicated::open(Box::new(Nag), &shard.store).expect("opens");
+    shard.half = ReplicatedMachine::open(Box::new(Nag), &shard.store).expect("opens");
     shard.half.lead();
     let mut entries = 0;
     for _ in 0..1_000 {
@@ -338,10 +350,10 @@ fn watchers_get_every_event_and_are_told_about_snapshots() {
     shard.propose("1", Some(1));
     shard.run();
     let events = ["1", "3"].map(Bytes::from).into_iter().collect();
-    assert_eq!(next(), Some(News::Events { index: Index(2), events }), "a repeat has no events");
+    assert_eq!(next(), Some(FeedUpdate::Events { index: Index(2), events }), "a repeat has no events");
     shard.store.set_applied(Index(50), Term(9));
     shard.half.reload(&shard.store).expect("reads");
-    assert_eq!(next(), Some(News::Missed(Index(50))));
+    assert_eq!(next(), Some(FeedUpdate::Missed(Index(50))));
 }
 
 #[test]
@@ -368,7 +380,7 @@ fn a_machine_sees_its_own_rows_and_no_others() {
     let view = shard.store.view().expect("a view");
     assert_eq!(MachineRows(&view).get(b"sum").expect("reads").map(|row| row.len()), Some(8));
     assert_eq!(
-        Replicated::open(Box::new(Sum), &shard.store).expect("ours are as they were").time(),
+        ReplicatedMachine::open(Box::new(Sum), &shard.store).expect("ours are as they were").time(),
         shard.now
     );
 }
@@ -376,7 +388,7 @@ fn a_machine_sees_its_own_rows_and_no_others() {
 #[test]
 fn an_entry_that_cannot_be_read_stops_the_replica() {
     let mut shard = Shard::new();
-    let entry = Entry { index: Index(2), term: Term(2), kind: EntryKind::Normal, data: "?".into() };
+    let entry = LogEntry { index: Index(2), term: Term(2), kind: EntryKind::Normal, data: "?".into() };
     let fault = shard.half.apply(&mut shard.store, &entry, false).expect_err("it is skipped by nobody");
-    assert_eq!(fault.kind, Kind::Corrupt);
+    assert_eq!(fault.kind, ErrorKind::Corrupt);
 }

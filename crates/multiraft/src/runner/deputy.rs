@@ -36,15 +36,15 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use z4_env::{CpuClock, DiskWaits};
-use z4_types::{Fault, Kind};
-use z4_wal::Batch;
+use z4_env::{CpuClock, DiskWaitTime};
+use z4_types::{ErrorKind, ReplicaFault};
+use z4_wal::WriteBatch;
 
 use super::{DriverMessage, Shell};
 use crate::machine::StateMachine;
-use crate::replica::Turn;
+use crate::replica::ShardWork;
 use crate::threads::{log_fault, write_and_sync};
-use crate::worker::{Done, MachineJob};
+use crate::worker::{JobOutput, MachineJob};
 
 /// How often the deputy looks at the driver's thread. It acts on a turn that it sees twice.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -70,7 +70,7 @@ struct Signals {
     is_asleep: AtomicBool,
     has_ended: AtomicBool,
     /// Set when the deputy has run the loop: with what result, and the CPU time of the driver's thread before.
-    acted: Mutex<Option<(Result<(), Fault>, u64)>>,
+    acted: Mutex<Option<(Result<(), ReplicaFault>, u64)>>,
 }
 
 /// The thread that runs the loop at the moment.
@@ -83,16 +83,16 @@ struct Looper<'l, 's, M: StateMachine> {
 }
 
 /// Runs the driver until it has stopped or failed.
-pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Fault> {
+pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), ReplicaFault> {
     let signals = &Signals::default();
-    let waits = DiskWaits::of_this_thread();
+    let waits = DiskWaitTime::of_this_thread();
     let cpu = CpuClock::of_this_thread();
     std::thread::scope(|scope| {
         let deputy = std::thread::Builder::new()
             .name("z4-deputy".into())
             .spawn_scoped(scope, move || stand_by(shell, signals, cpu, &waits))
-            .map_err(|error| Fault {
-                kind: Kind::Internal,
+            .map_err(|error| ReplicaFault {
+                kind: ErrorKind::Internal,
                 what: format!("a thread cannot be started: {error}"),
             })?;
 
@@ -104,9 +104,12 @@ pub(super) fn run<M: StateMachine>(shell: &Mutex<Shell<'_, M>>) -> Result<(), Fa
 }
 
 /// Even after a panic, callers must be answered and the host must learn that we have ended.
-fn catch<T>(run: impl FnOnce() -> Result<T, Fault>) -> Result<T, Fault> {
+fn catch<T>(run: impl FnOnce() -> Result<T, ReplicaFault>) -> Result<T, ReplicaFault> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
-        Err(Fault { kind: Kind::Internal, what: "the driver panicked; see its message above".into() })
+        Err(ReplicaFault {
+            kind: ErrorKind::Internal,
+            what: "the driver panicked; see its message above".into(),
+        })
     })
 }
 
@@ -116,7 +119,7 @@ fn is_long(computed_ns: u64, waited_ns: u64) -> bool {
 
 /// Returns how long `work` has waited for reads.
 fn waited_ns(work: impl FnOnce()) -> u64 {
-    let waits = DiskWaits::of_this_thread();
+    let waits = DiskWaitTime::of_this_thread();
     let before_ns = waits.total_ns();
     work();
     waits.total_ns() - before_ns
@@ -127,7 +130,7 @@ fn stand_by<M: StateMachine>(
     shell: &Mutex<Shell<'_, M>>,
     signals: &Signals,
     cpu: CpuClock,
-    waits: &DiskWaits,
+    waits: &DiskWaitTime,
 ) {
     let mut seen = 0;
     let mut seen_at_ns = 0;
@@ -191,7 +194,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
     }
 
     /// The loop of the driver's thread.
-    fn run(&mut self) -> Result<(), Fault> {
+    fn run(&mut self) -> Result<(), ReplicaFault> {
         // A shard with a single voter has a leader after the first pass. So requests that are already waiting find
         // one.
         self.passes()?;
@@ -209,7 +212,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
     }
 
     /// The loop of the deputy.
-    fn run_during(&mut self, turn: u64) -> Result<(), Fault> {
+    fn run_during(&mut self, turn: u64) -> Result<(), ReplicaFault> {
         loop {
             self.step()?;
             if self.signals.turn.load(SeqCst) != turn {
@@ -220,7 +223,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
     }
 
     /// Reads the inbox, and does what follows from it. Returns whether nothing is in progress.
-    fn step(&mut self) -> Result<bool, Fault> {
+    fn step(&mut self) -> Result<bool, ReplicaFault> {
         self.note_held();
         self.shell.shared.inbox.drain_into(&mut self.messages);
         for message in self.messages.drain(..) {
@@ -242,7 +245,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
 
     /// Runs passes until there is nothing more to do, a batch is being written, or it is time to read messages.
     /// Returns whether nothing is in progress.
-    fn passes(&mut self) -> Result<bool, Fault> {
+    fn passes(&mut self) -> Result<bool, ReplicaFault> {
         let shared = self.shell.shared;
         loop {
             let batch = self.shell.prepare()?;
@@ -286,7 +289,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         }
     }
 
-    fn write_here(&mut self, batch: Batch) -> Result<(), Fault> {
+    fn write_here(&mut self, batch: WriteBatch) -> Result<(), ReplicaFault> {
         let Some((deputy, log)) = self.deputy.zip(self.shell.idle_log()) else {
             return self.shell.write(batch);
         };
@@ -306,17 +309,17 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         match written {
             Ok(()) => self.shell.persisted(),
             // The log's thread knows how to wait for space.
-            Err(error) if error.kind() == Kind::Overloaded => self.shell.write(batch),
+            Err(error) if error.kind() == ErrorKind::Overloaded => self.shell.write(batch),
             Err(error) => Err(log_fault(&error)),
         }
     }
 
     fn run_here(
         &mut self,
-        mut turn: Turn<M>,
+        mut turn: ShardWork<M>,
         deputy: &Thread,
         is_late: &dyn Fn() -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let (waited_ns, relieved_ns) = self.unlocked(deputy, || waited_ns(|| turn.run(is_late)))?;
         turn.is_long = relieved_ns.is_some() || is_long(0, waited_ns);
         if let Some(used_ns) = relieved_ns {
@@ -326,7 +329,11 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
     }
 
     /// Does `work` while the deputy may take over. If it has, this also returns the CPU time of the work.
-    fn unlocked<T>(&mut self, deputy: &Thread, work: impl FnOnce() -> T) -> Result<(T, Option<u64>), Fault> {
+    fn unlocked<T>(
+        &mut self,
+        deputy: &Thread,
+        work: impl FnOnce() -> T,
+    ) -> Result<(T, Option<u64>), ReplicaFault> {
         let shared = self.shell.shared;
         let signals = self.signals;
         let done = MutexGuard::unlocked(&mut self.shell, || {
@@ -351,7 +358,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
         Ok((done, Some(self.shell.held_since_ns.saturating_sub(began_ns))))
     }
 
-    fn run_in_pool(&self, mut turn: Turn<M>) {
+    fn run_in_pool(&self, mut turn: ShardWork<M>) {
         let shared = self.shell.shared.clone();
         let job = MachineJob::new(turn.shard(), &Arc::default(), move |_| {
             let cpu = CpuClock::of_this_thread();
@@ -365,7 +372,7 @@ impl<'l, 's, M: StateMachine> Looper<'l, 's, M> {
                 shared.metrics.long_turns.record_ns(used_ns);
             }
             drop(shared.inbox.push(DriverMessage::TurnDone(Box::new(turn))));
-            Done::Nothing
+            JobOutput::Nothing
         });
         self.shell.pool.run(vec![job]);
     }

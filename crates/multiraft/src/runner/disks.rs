@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_types::Fault;
+use z4_types::ReplicaFault;
 
 use super::{Log, Shell, nanoseconds};
-use crate::disk_space::{Fullness, Holding};
+use crate::disk_space::{DiskFullness, StorageUsage};
 use crate::machine::StateMachine;
 use crate::threads::{self, LogJob};
 
@@ -30,7 +30,7 @@ impl<M: StateMachine> Shell<'_, M> {
         let metrics = &self.shared.metrics;
         self.room.look(
             &disks,
-            &Holding {
+            &StorageUsage {
                 log_room: metrics.log_room_bytes.load(Relaxed),
                 in_memory: self.driver.unwritten_bytes() as u64,
             },
@@ -43,15 +43,16 @@ impl<M: StateMachine> Shell<'_, M> {
     }
 
     /// Lets the log remove the files that it has not needed since the last time, unless that was just done.
-    pub(super) fn shrink_log(&mut self) -> Result<(), Fault> {
+    pub(super) fn shrink_log(&mut self) -> Result<(), ReplicaFault> {
         let now = self.shared.clock.monotonic_ns();
-        let every =
-            if self.room.fullness() == Fullness::Ample && !self.shared.metrics.is_log_damaged.load(Relaxed) {
-                // This also does the log's part of a vacuum.
-                nanoseconds(self.config.vacuum_interval).clamp(SHRINK_FULL_NS, SHRINK_NS)
-            } else {
-                SHRINK_FULL_NS
-            };
+        let every = if self.room.fullness() == DiskFullness::Ample
+            && !self.shared.metrics.is_log_damaged.load(Relaxed)
+        {
+            // This also does the log's part of a vacuum.
+            nanoseconds(self.config.vacuum_interval).clamp(SHRINK_FULL_NS, SHRINK_NS)
+        } else {
+            SHRINK_FULL_NS
+        };
         if now < self.log_shrunk_ns + every {
             return Ok(());
         }
@@ -77,7 +78,7 @@ impl<M: StateMachine> Shell<'_, M> {
         };
         let said_ns = &mut self.fullness_said_ns[fullness as usize];
         let due = said_ns.is_none_or(|said| now >= said + SAY_AGAIN_NS);
-        if due && (changed || fullness >= Fullness::Full) {
+        if due && (changed || fullness >= DiskFullness::Full) {
             *said_ns = Some(now);
             tracing::warn!(left_mib, "{warning}");
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{RunnerConfig, Shell};
 use crate::IncidentKind;
-use crate::disk_space::Fullness;
+use crate::disk_space::DiskFullness;
 use crate::machine::StateMachine;
 
 /// How often metrics are updated.
@@ -48,7 +48,7 @@ impl<M: StateMachine> Shell<'_, M> {
         metrics.damage_found.store(self.driver.incidents(IncidentKind::Damaged), Relaxed);
         metrics.damage_repaired.store(self.driver.incidents(IncidentKind::Repaired), Relaxed);
         let fullness = self.room.fullness();
-        if fullness >= Fullness::Full && now >= self.low_checkpoint_ns {
+        if fullness >= DiskFullness::Full && now >= self.low_checkpoint_ns {
             self.low_checkpoint_ns = now + LOW_CHECKPOINT_NS;
             self.driver.want_checkpoint();
         }
@@ -58,7 +58,7 @@ impl<M: StateMachine> Shell<'_, M> {
 
     /// Asks for new log files, unless the disk is nearly full. The log can work without them.
     pub(super) fn want_spares(&self) {
-        if self.room.fullness() < Fullness::Full {
+        if self.room.fullness() < DiskFullness::Full {
             let _ = self.spares.send(());
         }
     }

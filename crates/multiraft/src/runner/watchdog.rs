@@ -13,13 +13,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use z4_env::{Frame, Net, ThreadState};
+use z4_env::{Frame, PeerNetwork, ThreadState};
 use z4_store::Store;
 use z4_types::ShardId;
 
 use super::LogMode;
-use crate::host_health::{Cause, HealthBoard, HealthReport, Impairment};
-use crate::part::Part;
+use crate::host_health::{HealthReport, HostHealthTable, HostImpairment, ImpairmentCause};
+use crate::part::FramePart;
 
 /// The time between two checks.
 const CHECK_MS: u32 = 100;
@@ -38,9 +38,9 @@ pub(super) struct Progress {
 /// See the documentation of the module.
 pub(super) struct Watchdog {
     pub(super) progress: Arc<Progress>,
-    pub(super) health: Arc<HealthBoard>,
+    pub(super) health: Arc<HostHealthTable>,
     pub(super) store: Store,
-    pub(super) net: Arc<Mutex<Box<dyn Net>>>,
+    pub(super) net: Arc<Mutex<Box<dyn PeerNetwork>>>,
     pub(super) log_mode: LogMode,
 }
 
@@ -94,11 +94,12 @@ impl Watchdog {
 
     fn report(&self, delay_ms: u32) {
         let successors = self.health.verdicts.read().successors.clone();
-        let impairment = Impairment { cause: Cause::Driver, delay_ms, is_outlier: !successors.is_empty() };
+        let impairment =
+            HostImpairment { cause: ImpairmentCause::Driver, delay_ms, is_outlier: !successors.is_empty() };
         let is_new = self.health.hang.write().replace(impairment).is_none();
 
         let mut body = Vec::new();
-        Part::Health(HealthReport { impairment: Some(impairment), ..HealthReport::default() })
+        FramePart::Health(HealthReport { impairment: Some(impairment), ..HealthReport::default() })
             .encode(ShardId(0), &mut body);
         for host in &successors {
             self.net.lock().send(host, Frame { urgent: true, body: body.clone() });

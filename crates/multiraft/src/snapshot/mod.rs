@@ -12,7 +12,7 @@
 //! ```
 //! The follower asks for chunks, and the leader only answers. The follower knows what it has, so no other rule is
 //! needed for chunks that are lost or arrive in another order. Reading, staging and installing are jobs for a thread
-//! of their own ([`SnapshotWork`]). The types here only decide what comes next. The number of a stream depends only
+//! of their own ([`SnapshotJob`]). The types here only decide what comes next. The number of a stream depends only
 //! on its content, so a follower can continue a stream even if the leader had to start it again.
 //!
 //! # Invariants
@@ -28,12 +28,12 @@ mod send;
 mod work;
 
 pub(crate) use repair::RepairDone;
-pub use repair::RepairWork;
+pub use repair::RepairJob;
 
-pub(crate) use receive::{Received, Receiving};
-pub(crate) use send::Sending;
-pub(crate) use work::{Appended, Outcome};
-pub use work::{SnapshotDone, SnapshotWork};
+pub(crate) use receive::{ReceiveAction, SnapshotReceiver};
+pub(crate) use send::SnapshotSender;
+pub(crate) use work::{Outcome, StagingState};
+pub use work::{SnapshotJob, SnapshotJobResult};
 
 /// How many chunks are sent before the follower has confirmed them. With 256 KiB each and a round trip of 2 ms, this
 /// allows 1 GB/s.

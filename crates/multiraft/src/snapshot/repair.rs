@@ -2,38 +2,38 @@
 
 use std::sync::Arc;
 
-use z4_store::{Error, Keys, Patch, Staged, Store, View};
-use z4_types::{Kind, ShardId};
+use z4_store::{Error, KeyRange, ReadView, RepairPatch, StagedSnapshot, Store};
+use z4_types::{ErrorKind, ShardId};
 
-use crate::part::Healing;
+use crate::part::HealingMessage;
 
 /// A message has rows until they have this many bytes.
 const ROWS_BYTES: usize = 256 << 10;
 
 /// A disk job of a repair.
-pub enum RepairWork {
+pub enum RepairJob {
     /// Find the keys that cannot be read. If there are none, as with damage in a filter, repair a section at once.
     Survey,
     /// Read what is left of the damaged section whose turn it is.
     Salvage(usize),
     /// Replace a damaged section.
-    Write(Patch),
+    Write(RepairPatch),
     /// Replace all rows by those of a salvage.
-    Replace(Staged),
+    Replace(StagedSnapshot),
     /// Read rows for this other replica.
-    Read(u64, Arc<View>, Keys),
+    Read(u64, Arc<ReadView>, KeyRange),
 }
 
 pub(crate) enum RepairDone {
-    Surveyed(Vec<Keys>),
-    Salvaged(Option<Patch>),
+    Surveyed(Vec<KeyRange>),
+    Salvaged(Option<RepairPatch>),
     Written,
     Replaced,
     NotReplaced,
-    Read(u64, Healing),
+    Read(u64, HealingMessage),
 }
 
-impl RepairWork {
+impl RepairJob {
     pub(crate) fn run(self, shard: ShardId, store: &Store) -> Result<RepairDone, Error> {
         Ok(match self {
             Self::Survey => {
@@ -46,12 +46,12 @@ impl RepairWork {
             Self::Salvage(turn) => RepairDone::Salvaged(store.salvage(shard, turn)),
             Self::Write(patch) => match store.patch(patch) {
                 // On a full disk the damage stays, so the repair goes on.
-                Err(error) if error.kind() != Kind::Overloaded => return Err(error),
+                Err(error) if error.kind() != ErrorKind::Overloaded => return Err(error),
                 _ => RepairDone::Written,
             },
             Self::Replace(staged) => match store.install(&staged) {
                 Ok(_) => RepairDone::Replaced,
-                Err(error) if error.kind() == Kind::Overloaded => {
+                Err(error) if error.kind() == ErrorKind::Overloaded => {
                     staged.discard();
                     RepairDone::NotReplaced
                 }
@@ -61,7 +61,7 @@ impl RepairWork {
                 let (rows, until) = view.intact(&keys, ROWS_BYTES);
                 RepairDone::Read(
                     to,
-                    Healing::Rows { digest: view.meta().digest, keys: keys.start..until, rows },
+                    HealingMessage::Rows { digest: view.meta().digest, keys: keys.start..until, rows },
                 )
             }
         })

@@ -5,11 +5,11 @@ use z4_consensus::Message;
 use z4_store::SnapshotReader;
 use z4_types::ShardId;
 
-use super::{AGAIN_TICKS, GIVE_UP_TICKS, INSTALL_TICKS_MAX, SnapshotWork, WINDOW_CHUNKS};
-use crate::part::Part;
+use super::{AGAIN_TICKS, GIVE_UP_TICKS, INSTALL_TICKS_MAX, SnapshotJob, WINDOW_CHUNKS};
+use crate::part::FramePart;
 
 /// A snapshot that is being sent. The parent module explains how.
-pub(crate) struct Sending {
+pub(crate) struct SnapshotSender {
     stream: u64,
     /// About how large the rows are.
     bytes: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Sending {
     installing_ticks: u32,
 }
 
-impl Sending {
+impl SnapshotSender {
     /// Prepares to send a snapshot. Its receiver has not asked for any of it yet. `offer` contains the index of the
     /// reader's view.
     pub(crate) fn new(offer: Message, reader: SnapshotReader) -> Self {
@@ -59,8 +59,8 @@ impl Sending {
     }
 
     /// Returns the message that offers the snapshot to its receiver.
-    pub(crate) fn offer(&self) -> Part {
-        Part::Offer { stream: self.stream, bytes: self.bytes, message: self.offer.clone() }
+    pub(crate) fn offer(&self) -> FramePart {
+        FramePart::Offer { stream: self.stream, bytes: self.bytes, message: self.offer.clone() }
     }
 
     /// Takes a request of the receiver, and returns what to read for it.
@@ -70,7 +70,7 @@ impl Sending {
         stream: u64,
         next: u32,
         again: bool,
-    ) -> Option<SnapshotWork> {
+    ) -> Option<SnapshotJob> {
         if stream != self.stream {
             return None;
         }
@@ -89,26 +89,26 @@ impl Sending {
         shard: ShardId,
         reader: SnapshotReader,
         at_end: bool,
-    ) -> Option<SnapshotWork> {
+    ) -> Option<SnapshotJob> {
         self.next = reader.next_number();
         self.at_end = at_end;
         self.reader = Some(reader);
         self.read(shard)
     }
 
-    fn read(&mut self, shard: ShardId) -> Option<SnapshotWork> {
+    fn read(&mut self, shard: ShardId) -> Option<SnapshotJob> {
         let next = self.rewind.unwrap_or(self.next);
         if self.at_end && self.rewind.is_none() || next >= self.until {
             return None;
         }
         let reader = self.reader.take()?;
         let (seek, count) = (self.rewind.take(), self.until - next);
-        Some(SnapshotWork::Read { shard, to: self.to(), reader, seek, count })
+        Some(SnapshotJob::Read { shard, to: self.to(), reader, seek, count })
     }
 
     /// Called at every tick. Returns false if the snapshot must be given up, and a message to send, if one is due.
     /// `answers` says whether the receiver answers heartbeats.
-    pub(crate) fn tick(&mut self, answers: bool) -> (bool, Option<Part>) {
+    pub(crate) fn tick(&mut self, answers: bool) -> (bool, Option<FramePart>) {
         if self.at_end && !answers {
             // It is silent while it installs the rows. If we gave up, its first word afterwards would get it a new
             // snapshot.
@@ -122,7 +122,7 @@ impl Sending {
     }
 
     /// Returns the message that sends this chunk.
-    pub(crate) fn chunk(&self, bytes: Vec<u8>) -> Part {
-        Part::Chunk { to: self.to(), bytes: Bytes::from(bytes) }
+    pub(crate) fn chunk(&self, bytes: Vec<u8>) -> FramePart {
+        FramePart::Chunk { to: self.to(), bytes: Bytes::from(bytes) }
     }
 }

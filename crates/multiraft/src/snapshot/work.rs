@@ -4,13 +4,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use z4_store::{Error, SnapshotReader, Staged, Staging, Store};
-use z4_types::{Index, Kind, ShardId};
+use z4_store::{Error, IncomingSnapshot, SnapshotReader, StagedSnapshot, Store};
+use z4_types::{ErrorKind, Index, ShardId};
 
 use crate::metrics::Metrics;
 
 /// A disk job for a snapshot or a removed replica. It needs the database or a staging file.
-pub enum SnapshotWork {
+pub enum SnapshotJob {
     /// Read up to `count` chunks for another replica.
     #[expect(missing_docs, reason = "the line above says them")]
     Read { shard: ShardId, to: u64, reader: SnapshotReader, seek: Option<u32>, count: u32 },
@@ -19,19 +19,19 @@ pub enum SnapshotWork {
     Stage { shard: ShardId, stream: u64 },
     /// Write chunks to the staging file.
     #[expect(missing_docs, reason = "the line above says them")]
-    Append { staging: Staging, chunks: Vec<Bytes> },
+    Append { staging: IncomingSnapshot, chunks: Vec<Bytes> },
     /// Replace the rows of a shard by those in a staging file.
-    Install(Staged),
+    Install(StagedSnapshot),
     /// Delete a staging file that is not needed any more.
-    Discard(Staged),
+    Discard(StagedSnapshot),
     /// Delete the rows of a replica that was removed from this host. The log has forgotten it already.
     Delete(ShardId),
     /// Do a step of a repair.
-    Repair(ShardId, super::RepairWork),
+    Repair(ShardId, super::RepairJob),
 }
 
 /// The result of a job, for [`crate::Driver::snapshot_done`].
-pub struct SnapshotDone(pub(crate) Outcome);
+pub struct SnapshotJobResult(pub(crate) Outcome);
 
 pub(crate) enum Outcome {
     Read {
@@ -49,7 +49,7 @@ pub(crate) enum Outcome {
     Staged {
         shard: ShardId,
         stream: u64,
-        appended: Appended,
+        appended: StagingState,
     },
     /// The staging file could not be opened.
     NotStaged {
@@ -63,7 +63,7 @@ pub(crate) enum Outcome {
         rows: u64,
     },
     /// The snapshot was not installed, because the disk is full. Try again later.
-    NotInstalled(Staged),
+    NotInstalled(StagedSnapshot),
     Deleted(ShardId),
     /// The rows were not deleted, because the disk is full. Try again later.
     NotDeleted(ShardId),
@@ -73,17 +73,17 @@ pub(crate) enum Outcome {
 }
 
 /// The state of a staging file after it was written.
-pub(crate) enum Appended {
+pub(crate) enum StagingState {
     /// All rows are on disk.
-    Complete(Staged),
+    Complete(StagedSnapshot),
     /// The snapshot has more chunks. If `again` is set, a chunk was damaged or missing, and everything from there
     /// on must be sent again.
-    More { staging: Staging, again: bool },
+    More { staging: IncomingSnapshot, again: bool },
     /// The disk is full. The staging file is empty again.
-    Full { staging: Staging },
+    Full { staging: IncomingSnapshot },
 }
 
-impl SnapshotDone {
+impl SnapshotJobResult {
     /// Adds to the metrics what was read for other hosts, and the snapshots that were installed.
     pub(crate) fn count(&self, metrics: &Metrics) {
         match &self.0 {
@@ -100,7 +100,7 @@ impl SnapshotDone {
     }
 }
 
-impl SnapshotWork {
+impl SnapshotJob {
     /// Adds to the metrics what was received from other hosts.
     pub(crate) fn count(&self, metrics: &Metrics) {
         if let Self::Append { chunks, .. } = self {
@@ -111,12 +111,12 @@ impl SnapshotWork {
 
     /// Runs the job. This can take long.
     #[must_use]
-    pub fn run(self, store: &Store) -> SnapshotDone {
-        SnapshotDone(match self {
+    pub fn run(self, store: &Store) -> SnapshotJobResult {
+        SnapshotJobResult(match self {
             Self::Read { shard, to, reader, seek, count } => read(store, shard, to, reader, seek, count),
             Self::Stage { shard, stream } => match store.stage(shard, stream) {
                 Ok(staging) => finish(shard, stream, staging, true),
-                Err(error) if error.kind() == Kind::Overloaded => Outcome::NotStaged { shard, stream },
+                Err(error) if error.kind() == ErrorKind::Overloaded => Outcome::NotStaged { shard, stream },
                 Err(error) => Outcome::Failed(error),
             },
             Self::Append { staging, chunks } => append(staging, &chunks),
@@ -124,7 +124,7 @@ impl SnapshotWork {
                 Ok(meta) => {
                     Outcome::Installed { shard: staged.shard(), applied: meta.applied, rows: staged.rows() }
                 }
-                Err(error) if error.kind() == Kind::Overloaded => Outcome::NotInstalled(staged),
+                Err(error) if error.kind() == ErrorKind::Overloaded => Outcome::NotInstalled(staged),
                 Err(error) => Outcome::Failed(error),
             },
             Self::Repair(shard, work) => {
@@ -136,7 +136,7 @@ impl SnapshotWork {
             }
             Self::Delete(shard) => match store.delete_shard(shard) {
                 Ok(()) => Outcome::Deleted(shard),
-                Err(error) if error.kind() == Kind::Overloaded => Outcome::NotDeleted(shard),
+                Err(error) if error.kind() == ErrorKind::Overloaded => Outcome::NotDeleted(shard),
                 Err(error) => Outcome::Failed(error),
             },
         })
@@ -173,22 +173,24 @@ fn read(
     match all() {
         Ok(()) => Outcome::Read { shard, to, reader, chunks, at_end },
         Err(error) => match Error::kind(&error) {
-            Kind::Corrupt | Kind::Unavailable | Kind::Invalid => Outcome::NotRead { shard, to },
+            ErrorKind::Corrupt | ErrorKind::Unavailable | ErrorKind::Invalid => {
+                Outcome::NotRead { shard, to }
+            }
             _ => Outcome::Failed(error),
         },
     }
 }
 
-fn append(mut staging: Staging, chunks: &[Bytes]) -> Outcome {
+fn append(mut staging: IncomingSnapshot, chunks: &[Bytes]) -> Outcome {
     let (shard, stream) = (staging.shard(), staging.stream());
     for chunk in chunks {
         match staging.append(chunk) {
             Ok(()) => {}
             Err(error) => match error.kind() {
-                Kind::Overloaded => {
-                    return Outcome::Staged { shard, stream, appended: Appended::Full { staging } };
+                ErrorKind::Overloaded => {
+                    return Outcome::Staged { shard, stream, appended: StagingState::Full { staging } };
                 }
-                Kind::Invalid | Kind::Unsupported => {
+                ErrorKind::Invalid | ErrorKind::Unsupported => {
                     tracing::warn!(%error, "a chunk of a snapshot was rejected");
                     return finish(shard, stream, staging, true);
                 }
@@ -199,12 +201,12 @@ fn append(mut staging: Staging, chunks: &[Bytes]) -> Outcome {
     finish(shard, stream, staging, false)
 }
 
-fn finish(shard: ShardId, stream: u64, staging: Staging, again: bool) -> Outcome {
+fn finish(shard: ShardId, stream: u64, staging: IncomingSnapshot, again: bool) -> Outcome {
     if !staging.is_complete() {
-        return Outcome::Staged { shard, stream, appended: Appended::More { staging, again } };
+        return Outcome::Staged { shard, stream, appended: StagingState::More { staging, again } };
     }
     match staging.finish() {
-        Ok(staged) => Outcome::Staged { shard, stream, appended: Appended::Complete(staged) },
+        Ok(staged) => Outcome::Staged { shard, stream, appended: StagingState::Complete(staged) },
         Err(error) => Outcome::Failed(error),
     }
 }

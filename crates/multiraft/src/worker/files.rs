@@ -22,10 +22,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes};
 use z4_env::DirLock;
-use z4_machine::{Alarm, Apply, At, Files, Lead, Outcome, Read, Store, StreamQuery};
-use z4_types::{Duration, Fault, Index, Kind, Millis, ShardId, Time};
+use z4_machine::{
+    ApplyOutcome, FileMachine, LeaderTime, LogPosition, RowMachine, RowReader, RowStore, ScheduledCommand,
+    StreamQuery,
+};
+use z4_types::{DurationMs, ErrorKind, Index, Millis, ReplicaFault, ShardId, ShardTime};
 
-use super::guard::{Counted, Progress};
+use super::guard::{Progress, ProgressReader};
 use super::outcomes::Outcomes;
 use crate::replicated::{pack, unpack};
 
@@ -37,13 +40,13 @@ const LAST_SYNC: &[u8] = b"s";
 /// rows exist, so they are part of the data format.
 const SYNC_BYTES: u64 = 4 << 20;
 /// The files are synced after an entry that comes this long after the last sync.
-const SYNC_AGE: Duration = Duration(5_000);
+const SYNC_AGE: DurationMs = DurationMs(5_000);
 /// The bytes that are counted for a command, an answer or an event besides its length.
 const ITEM_OVERHEAD: u64 = 16;
 
 /// A machine with its own files, as a machine with rows. See the documentation of the module.
 pub(super) struct OwnFiles {
-    machine: Box<dyn Files>,
+    machine: Box<dyn FileMachine>,
     dir: PathBuf,
     /// The index of the machine's last sync.
     pub(super) synced: Index,
@@ -58,7 +61,7 @@ pub(super) struct OwnFiles {
 impl OwnFiles {
     /// Opens the files of a replica whose rows are at `applied`. If those came in a snapshot, replaces the files too.
     pub(super) fn open(
-        mut machine: Box<dyn Files>,
+        mut machine: Box<dyn FileMachine>,
         store: &z4_store::Store,
         dir: &Path,
         (shard, applied): (ShardId, Index),
@@ -71,7 +74,7 @@ impl OwnFiles {
             disk.remove_dir_all(&own)?;
             disk.create_dir_all(&own)?;
             machine.open(&own)?;
-            machine.load(&mut BufReader::new(Counted(state, progress)))?;
+            machine.load(&mut BufReader::new(ProgressReader(state, progress)))?;
             machine.sync(applied)?;
             applied
         } else {
@@ -89,17 +92,17 @@ impl OwnFiles {
     }
 
     /// Returns the state at `applied` as a stream, or None while the files are ahead of that.
-    pub(super) fn save(&mut self, applied: Index) -> Result<Option<Box<dyn io::Read + Send>>, Fault> {
+    pub(super) fn save(&mut self, applied: Index) -> Result<Option<Box<dyn io::Read + Send>>, ReplicaFault> {
         self.sync(applied)?;
         (self.synced == applied).then(|| self.machine.save()).transpose().map_err(fault_in(&self.dir))
     }
 
     /// Notes that a checkpoint has reached `durable`.
-    pub(super) fn release(&mut self, durable: Index) -> Result<(), Fault> {
+    pub(super) fn release(&mut self, durable: Index) -> Result<(), ReplicaFault> {
         self.outcomes.release(durable).map_err(fault_in(&self.dir))
     }
 
-    fn sync(&mut self, index: Index) -> Result<(), Fault> {
+    fn sync(&mut self, index: Index) -> Result<(), ReplicaFault> {
         if self.synced < index {
             self.outcomes
                 .write(index)
@@ -114,8 +117,8 @@ impl OwnFiles {
     fn once(
         &mut self,
         index: Index,
-        call: impl FnOnce(&mut dyn Files) -> io::Result<Outcome>,
-    ) -> Result<Outcome, Fault> {
+        call: impl FnOnce(&mut dyn FileMachine) -> io::Result<ApplyOutcome>,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let outcome = if index <= self.synced {
             self.outcomes.next(index)
         } else {
@@ -125,8 +128,13 @@ impl OwnFiles {
     }
 }
 
-impl Apply for OwnFiles {
-    fn apply(&mut self, _: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for OwnFiles {
+    fn apply(
+        &mut self,
+        _: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let outcome = self.once(at.index, |machine| machine.apply(at, command))?;
         let items = [command, &outcome.answer].into_iter().chain(&outcome.events);
         self.bytes += items.map(|item| item.len() as u64 + ITEM_OVERHEAD).sum::<u64>();
@@ -134,7 +142,7 @@ impl Apply for OwnFiles {
         Ok(outcome)
     }
 
-    fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
+    fn end_entry(&mut self, rows: &mut dyn RowStore, at: &LogPosition) -> Result<(), ReplicaFault> {
         // Once the machine's digest is in a row, it is part of the digest of the shard.
         let digest = self.once(at.index, |machine| Ok(machine.digest().to_le_bytes().to_vec().into()))?;
         let commands = pack(std::mem::take(&mut self.commands));
@@ -155,18 +163,18 @@ impl Apply for OwnFiles {
         Ok(())
     }
 
-    fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         self.machine.query(now, question).map_err(fault_in(&self.dir))
     }
 
-    fn stream_query(&self, now: Time, question: &Bytes) -> Option<StreamQuery> {
+    fn stream_query(&self, now: ShardTime, question: &Bytes) -> Option<StreamQuery> {
         self.machine.stream_query(now, question)
     }
 
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         let [promised, ..] = last_sync(rows)?;
         if self.synced.0 < promised {
-            return Err(Fault::corrupt(format!(
+            return Err(ReplicaFault::corrupt(format!(
                 "its files end at entry {}, but were synced at entry {promised}; delete this replica, so that it is \
                  copied again ({})",
                 self.synced,
@@ -187,21 +195,21 @@ impl Apply for OwnFiles {
         Ok(())
     }
 
-    fn alarm(&self, _: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(&self, _: &dyn RowReader, lead: &LeaderTime) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         Ok(self.machine.alarm(lead))
     }
 }
 
 /// Returns a function that adds the directory to an error.
-pub(super) fn fault_in(dir: &Path) -> impl Fn(io::Error) -> Fault {
-    move |error| Fault { kind: Kind::Internal, what: format!("{error} ({})", dir.display()) }
+pub(super) fn fault_in(dir: &Path) -> impl Fn(io::Error) -> ReplicaFault {
+    move |error| ReplicaFault { kind: ErrorKind::Internal, what: format!("{error} ({})", dir.display()) }
 }
 
 fn key(index: Index) -> Vec<u8> {
     [&[COMMANDS][..], &index.0.to_be_bytes()].concat()
 }
 
-fn last_sync(rows: &dyn Read) -> Result<[u64; 3], Fault> {
+fn last_sync(rows: &dyn RowReader) -> Result<[u64; 3], ReplicaFault> {
     match rows.get(LAST_SYNC)?.as_deref() {
         None => Ok([0; 3]),
         Some(mut row) if row.len() == 24 => Ok([(); 3].map(|()| row.get_u64_le())),
@@ -209,11 +217,11 @@ fn last_sync(rows: &dyn Read) -> Result<[u64; 3], Fault> {
     }
 }
 
-fn read_commands(mut row: &[u8]) -> Option<(At, Vec<Bytes>)> {
-    let (at, _digest) = (At::take(&mut row, true)?, row.try_get_u64_le().ok()?);
+fn read_commands(mut row: &[u8]) -> Option<(LogPosition, Vec<Bytes>)> {
+    let (at, _digest) = (LogPosition::take(&mut row, true)?, row.try_get_u64_le().ok()?);
     Some((at, unpack(Bytes::copy_from_slice(row))?))
 }
 
-fn malformed() -> Fault {
-    Fault::corrupt("its rows cannot be read; did this shard have a machine of another style before?")
+fn malformed() -> ReplicaFault {
+    ReplicaFault::corrupt("its rows cannot be read; did this shard have a machine of another style before?")
 }

@@ -8,8 +8,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use z4_machine::{Read, Store, Visit};
-use z4_types::{Fault, panic_message};
+use z4_machine::{RowReader, RowStore, RowVisitor};
+use z4_types::{ReplicaFault, panic_message};
 
 /// A scan copies at most this many rows at a time. It starts with one, because many scans want no more.
 const PAGE_ROWS_MAX: usize = 256;
@@ -19,7 +19,7 @@ const PAGE_BYTES: usize = 256 << 10;
 const MESSAGE_CHARS_MAX: usize = 300;
 
 /// Runs a user's code. Returns what has happened in words, if it fails or panics.
-pub(super) fn catch<T>(call: impl FnOnce() -> Result<T, Fault>) -> Result<T, String> {
+pub(super) fn catch<T>(call: impl FnOnce() -> Result<T, ReplicaFault>) -> Result<T, String> {
     let text = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(fault)) => format!("the state machine failed: {}", fault.what),
@@ -83,9 +83,9 @@ impl Watchdog {
 }
 
 /// A stream whose reads count as progress.
-pub(super) struct Counted<'a, R>(pub(super) R, pub(super) &'a Progress);
+pub(super) struct ProgressReader<'a, R>(pub(super) R, pub(super) &'a Progress);
 
-impl<R: io::Read> io::Read for Counted<'_, R> {
+impl<R: io::Read> io::Read for ProgressReader<'_, R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.1.step();
         self.0.read(into)
@@ -94,14 +94,14 @@ impl<R: io::Read> io::Read for Counted<'_, R> {
 
 /// Rows that are copied before a user's function sees them. If that function hung with a cursor of the base open, the
 /// base could not reuse its pages, and the file would grow with the writes of all other shards.
-pub(super) struct Copied<R>(pub(super) R);
+pub(super) struct CopiedRows<R>(pub(super) R);
 
-impl<R: Deref<Target: Read>> Read for Copied<R> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl<R: Deref<Target: RowReader>> RowReader for CopiedRows<R> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.0.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         let (mut from, mut rows_max) = (from.to_vec(), 1);
         loop {
             let (mut page, mut bytes, mut is_full) = (Vec::new(), Vec::new(), false);
@@ -119,7 +119,7 @@ impl<R: Deref<Target: Read>> Read for Copied<R> {
         }
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         for (number, keys) in keys.chunks(PAGE_ROWS_MAX).enumerate() {
             let mut page = Vec::new();
             self.0.get_many(keys, &mut |at, value| page.push((at, value.to_vec())))?;
@@ -130,17 +130,17 @@ impl<R: Deref<Target: Read>> Read for Copied<R> {
 }
 
 /// The rows that a call can change, and the progress of its job.
-pub(super) struct Writable<'a>(pub(super) &'a mut dyn Store, pub(super) &'a Progress);
+pub(super) struct WritableRows<'a>(pub(super) &'a mut dyn RowStore, pub(super) &'a Progress);
 
-impl<'a> Deref for Writable<'a> {
-    type Target = dyn Store + 'a;
+impl<'a> Deref for WritableRows<'a> {
+    type Target = dyn RowStore + 'a;
 
     fn deref(&self) -> &Self::Target {
         self.0
     }
 }
 
-impl Store for Copied<Writable<'_>> {
+impl RowStore for CopiedRows<WritableRows<'_>> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         // If the key did exist, a later delete would bring the old row back on some hosts, and no digest would show it.
         self.put(key, value);
@@ -156,7 +156,7 @@ impl Store for Copied<Writable<'_>> {
     }
 
     fn expect_long_call(&mut self) {
-        let Writable(_, progress) = self.0;
+        let WritableRows(_, progress) = self.0;
         progress.long_call.store(progress.calls.load(Relaxed), Relaxed);
     }
 }
@@ -182,7 +182,7 @@ mod tests {
         // This store panics at such an insert.
         let mut rows = MemoryStore::new();
         rows.put(b"key", b"old");
-        Copied(Writable(&mut rows, &Progress::default())).insert(b"key", b"new");
+        CopiedRows(WritableRows(&mut rows, &Progress::default())).insert(b"key", b"new");
         assert_eq!(rows.get(b"key").expect("reads").as_deref(), Some(&b"new"[..]));
     }
 
@@ -192,7 +192,7 @@ mod tests {
         for asks in [false, true, false] {
             watchdog.progress.step();
             if asks {
-                Copied(Writable(&mut MemoryStore::new(), &watchdog.progress)).expect_long_call();
+                CopiedRows(WritableRows(&mut MemoryStore::new(), &watchdog.progress)).expect_long_call();
             }
             watchdog.tick();
             assert_eq!(watchdog.expects_long_call(), asks);
@@ -211,11 +211,11 @@ mod tests {
                 seen.push(key.to_vec());
                 seen.len() < wanted
             };
-            Copied(&rows).scan(&[], None, &mut visit).expect("reads");
+            CopiedRows(&rows).scan(&[], None, &mut visit).expect("reads");
             assert_eq!(seen, keys[..wanted.min(600)]);
         }
         let (keys, mut right) = (keys.iter().map(Vec::as_slice).collect::<Vec<_>>(), 0);
-        Copied(&rows)
+        CopiedRows(&rows)
             .get_many(&keys, &mut |at, value| right += usize::from(at == value.len()))
             .expect("reads");
         assert_eq!(right, 600);

@@ -7,24 +7,27 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
-use z4_machine::{Alarm, Apply, At, Files, Lead, LongQuery, Outcome, Read, Store, StreamQuery};
-use z4_store::{Attachment, Draft, ShardStore};
-use z4_types::{Entry, EntryKind, Fault, Index, Millis, ShardId, Time};
+use z4_machine::{
+    ApplyOutcome, FileMachine, LeaderTime, LogPosition, LongQuery, RowMachine, RowReader, RowStore,
+    ScheduledCommand, StreamQuery,
+};
+use z4_store::{DraftRows, ShardStore, SnapshotAttachment};
+use z4_types::{EntryKind, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime};
 
 use super::files::{OwnFiles, fault_in};
-use super::guard::{Copied, Progress, Writable, catch};
-use crate::replicated::{Asked, Executed, Executor, MachineRows, Report, StreamSink};
+use super::guard::{CopiedRows, Progress, WritableRows, catch};
+use crate::replicated::{ExecutedEntry, Executor, MachineReport, MachineRows, QueryRequest, StreamSink};
 
 /// A round ends after the entry that brings its changes to this many bytes. The driver cannot count them before.
 const CHANGED_BYTES_MAX: usize = 8 << 20;
 
 /// Creates the state machine of a shard. It is called when a replica starts, and again after each snapshot.
 #[derive(Clone)]
-pub enum Factory {
+pub enum MachineFactory {
     /// The machine keeps its state in rows or in memory.
-    Rows(Arc<dyn Fn(ShardId) -> Box<dyn Apply> + Send + Sync>),
+    Rows(Arc<dyn Fn(ShardId) -> Box<dyn RowMachine> + Send + Sync>),
     /// The machine has its own files.
-    Files(Arc<dyn Fn(ShardId) -> Box<dyn Files> + Send + Sync>),
+    Files(Arc<dyn Fn(ShardId) -> Box<dyn FileMachine> + Send + Sync>),
     /// The program has no machine for the shard. The replica stays stopped, and gives this reason.
     Missing(String),
 }
@@ -32,7 +35,7 @@ pub enum Factory {
 /// What a replica needs to run a user's state machine.
 pub struct MachineSetup {
     /// Creates the machine.
-    pub factory: Factory,
+    pub factory: MachineFactory,
     /// The store of the host.
     pub store: z4_store::Store,
     /// The directory of this replica. It is only created for a machine with its own files.
@@ -46,21 +49,21 @@ pub struct MachineJob {
     work: Work,
 }
 
-type Work = Box<dyn FnOnce(&Arc<Progress>) -> Done + Send>;
+type Work = Box<dyn FnOnce(&Arc<Progress>) -> JobOutput + Send>;
 
 /// The result of a job, for [`crate::Driver::machine_done`].
-pub struct MachineDone {
+pub struct MachineJobResult {
     pub(crate) shard: ShardId,
     pub(crate) progress: Arc<Progress>,
-    pub(crate) done: Done,
+    pub(crate) done: JobOutput,
 }
 
-pub(crate) enum Done {
+pub(crate) enum JobOutput {
     Round(Box<RoundDone>),
     /// The answers to questions that take long.
     Answers(Result<Vec<Bytes>, String>),
     /// The state of a machine with its own files, for a snapshot.
-    Saved(Result<Attachment, String>),
+    Saved(Result<SnapshotAttachment, String>),
     Nothing,
 }
 
@@ -68,7 +71,7 @@ impl MachineJob {
     pub(crate) fn new(
         shard: ShardId,
         progress: &Arc<Progress>,
-        work: impl FnOnce(&Arc<Progress>) -> Done + Send + 'static,
+        work: impl FnOnce(&Arc<Progress>) -> JobOutput + Send + 'static,
     ) -> Self {
         Self { shard, progress: Arc::clone(progress), work: Box::new(work) }
     }
@@ -87,13 +90,13 @@ impl MachineJob {
             if let Err(error) = dropped {
                 tracing::warn!(%shard, error, "a state machine could not be closed");
             }
-            if let Some(setup) = removed.filter(|setup| !matches!(setup.factory, Factory::Rows(_)))
+            if let Some(setup) = removed.filter(|setup| !matches!(setup.factory, MachineFactory::Rows(_)))
                 && let Err(error) = setup.store.disk().remove_dir_all(&setup.dir)
                 && error.kind() != io::ErrorKind::NotFound
             {
                 tracing::warn!(%shard, %error, "the files of a removed replica stay until the next start");
             }
-            Done::Nothing
+            JobOutput::Nothing
         })
     }
 
@@ -111,13 +114,13 @@ impl MachineJob {
 
     /// Runs the job. Panics of the machine are caught.
     #[must_use]
-    pub fn run(self) -> MachineDone {
-        MachineDone { shard: self.shard, done: (self.work)(&self.progress), progress: self.progress }
+    pub fn run(self) -> MachineJobResult {
+        MachineJobResult { shard: self.shard, done: (self.work)(&self.progress), progress: self.progress }
     }
 }
 
 /// A machine that has read its state.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedMachine {
     machine: Guarded,
     executor: Executor,
 }
@@ -125,16 +128,16 @@ pub(crate) struct Loaded {
 /// The main kind of job: everything that a replica has for its machine at one moment.
 pub(crate) struct Round {
     pub(crate) setup: Arc<MachineSetup>,
-    pub(crate) loaded: Option<Box<Loaded>>,
+    pub(crate) loaded: Option<Box<LoadedMachine>>,
     /// Whether to drop `loaded` and create the machine anew.
     pub(crate) opens: bool,
-    pub(crate) draft: Draft,
+    pub(crate) draft: DraftRows,
     /// The last entry in a checkpoint.
     pub(crate) durable: Index,
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<LogEntry>,
     /// The questions of each caller. They are answered after the entries.
-    pub(crate) questions: Vec<Asked>,
-    pub(crate) now: Time,
+    pub(crate) questions: Vec<QueryRequest>,
+    pub(crate) now: ShardTime,
     /// Since when this replica leads, if it does.
     pub(crate) led_since: Option<Millis>,
     /// Whether the state is wanted for a snapshot.
@@ -145,18 +148,18 @@ pub(crate) struct Round {
 pub(crate) struct RoundDone {
     pub(crate) round: Round,
     /// For each entry that was completed: the digest after it, and the results of its commands if it has any.
-    pub(crate) applied: Vec<(u64, Option<Executed>)>,
+    pub(crate) applied: Vec<(u64, Option<ExecutedEntry>)>,
     /// The answers for each caller, and the index of the state that they show.
-    pub(crate) answers: Vec<Result<Found, String>>,
+    pub(crate) answers: Vec<Result<QueryOutput, String>>,
     pub(crate) shown: Index,
-    pub(crate) report: Report,
+    pub(crate) report: MachineReport,
     pub(crate) saved: Option<Box<dyn io::Read + Send>>,
     /// Why the machine cannot go on. Only `applied` is complete then.
     pub(crate) failure: Option<String>,
 }
 
 /// What the machine has returned for one caller.
-pub(crate) enum Found {
+pub(crate) enum QueryOutput {
     Results(Vec<QueryResult>),
     Stream(StreamQuery, Arc<dyn StreamSink>),
 }
@@ -168,43 +171,43 @@ pub(crate) enum QueryResult {
 }
 
 impl Round {
-    pub(crate) fn run(self, progress: &Arc<Progress>) -> Done {
+    pub(crate) fn run(self, progress: &Arc<Progress>) -> JobOutput {
         let mut done = Box::new(RoundDone {
             round: self,
             applied: Vec::new(),
             answers: Vec::new(),
             shown: Index(0),
-            report: Report::default(),
+            report: MachineReport::default(),
             saved: None,
             failure: None,
         });
         done.failure = catch(|| done.fill(progress)).err();
-        Done::Round(done)
+        JobOutput::Round(done)
     }
 
-    fn open(&mut self, progress: &Arc<Progress>) -> Result<(), Fault> {
+    fn open(&mut self, progress: &Arc<Progress>) -> Result<(), ReplicaFault> {
         // The old machine must close its files first.
         drop(self.loaded.take());
         let (MachineSetup { factory, store, dir }, rows) = (&*self.setup, self.draft.rows());
         let style = match factory {
-            Factory::Rows(new) => Style::Rows(new(rows.id())),
-            Factory::Files(new) => {
+            MachineFactory::Rows(new) => Style::Rows(new(rows.id())),
+            MachineFactory::Files(new) => {
                 let opened =
                     OwnFiles::open(new(rows.id()), store, dir, (rows.id(), rows.meta().applied), progress);
                 Style::Files(Box::new(opened.map_err(fault_in(dir))?))
             }
-            Factory::Missing(_) => unreachable!("a stopped replica starts no jobs"),
+            MachineFactory::Missing(_) => unreachable!("a stopped replica starts no jobs"),
         };
         let machine = Guarded { style, progress: Arc::clone(progress), hash: 0 };
         // Stored before it reads its rows, so that a panic does not drop it. A second panic would abort the process.
-        let loaded = self.loaded.insert(Box::new(Loaded { machine, executor: Executor::default() }));
+        let loaded = self.loaded.insert(Box::new(LoadedMachine { machine, executor: Executor::default() }));
         loaded.executor = Executor::load(&mut loaded.machine, rows)?;
         Ok(())
     }
 }
 
 impl RoundDone {
-    fn fill(&mut self, progress: &Arc<Progress>) -> Result<(), Fault> {
+    fn fill(&mut self, progress: &Arc<Progress>) -> Result<(), ReplicaFault> {
         let round = &mut self.round;
         if round.opens {
             round.open(progress)?;
@@ -219,8 +222,8 @@ impl RoundDone {
                 break;
             }
         }
-        let (Loaded { machine, executor }, rows) = (&mut **loaded, MachineRows(&*round.draft.rows()));
-        let now = Time::new(round.now.elapsed.max(executor.time.elapsed), round.now.ahead_ms());
+        let (LoadedMachine { machine, executor }, rows) = (&mut **loaded, MachineRows(&*round.draft.rows()));
+        let now = ShardTime::new(round.now.elapsed.max(executor.time.elapsed), round.now.ahead_ms());
         for (number, asked) in round.questions.iter().enumerate() {
             progress.caller.store(number + 1, Relaxed);
             // A question changes nothing, so the replica goes on. Otherwise one caller could stop all replicas.
@@ -228,7 +231,7 @@ impl RoundDone {
         }
         progress.caller.store(0, Relaxed);
         if let Some(since) = round.led_since {
-            self.report.alarm = machine.alarm(&rows, &Lead { now, since })?;
+            self.report.alarm = machine.alarm(&rows, &LeaderTime { now, since })?;
             self.report.alarm_for = Some((since, now.ahead_ms()));
         }
         self.report.crowded_until = executor.crowded_until();
@@ -243,19 +246,19 @@ impl RoundDone {
     }
 }
 
-impl Loaded {
+impl LoadedMachine {
     fn apply(
         &mut self,
         rows: &mut ShardStore,
-        entry: &Entry,
+        entry: &LogEntry,
         is_awaited: bool,
-    ) -> Result<(u64, Option<Executed>), Fault> {
+    ) -> Result<(u64, Option<ExecutedEntry>), ReplicaFault> {
         let mut executed = None;
         if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
             executed = Some(self.executor.run(&mut self.machine, rows, entry, is_awaited)?);
             rows.add_to_digest(std::mem::take(&mut self.machine.hash));
         }
-        if let Some(takeover) = z4_consensus::Takeover::of(entry) {
+        if let Some(takeover) = z4_consensus::ForcedMembership::of(entry) {
             self.executor.renew(&mut self.machine, rows, takeover.renewal)?;
         }
         rows.set_applied(entry.index, entry.term);
@@ -264,7 +267,7 @@ impl Loaded {
 }
 
 enum Style {
-    Rows(Box<dyn Apply>),
+    Rows(Box<dyn RowMachine>),
     Files(Box<OwnFiles>),
 }
 
@@ -277,7 +280,7 @@ struct Guarded {
 }
 
 impl Guarded {
-    fn call(&self) -> &dyn Apply {
+    fn call(&self) -> &dyn RowMachine {
         self.progress.step();
         match &self.style {
             Style::Rows(machine) => &**machine,
@@ -285,7 +288,7 @@ impl Guarded {
         }
     }
 
-    fn call_mut(&mut self) -> (&mut dyn Apply, &Progress) {
+    fn call_mut(&mut self) -> (&mut dyn RowMachine, &Progress) {
         self.progress.step();
         match &mut self.style {
             Style::Rows(machine) => (&mut **machine, &self.progress),
@@ -293,22 +296,32 @@ impl Guarded {
         }
     }
 
-    fn answer(&self, rows: &dyn Read, now: Time, asked: &Asked) -> Result<Found, Fault> {
+    fn answer(
+        &self,
+        rows: &dyn RowReader,
+        now: ShardTime,
+        asked: &QueryRequest,
+    ) -> Result<QueryOutput, ReplicaFault> {
         Ok(match asked {
-            Asked::Questions(_, Some(caller)) if caller.strong_count() == 0 => {
+            QueryRequest::Questions(_, Some(caller)) if caller.strong_count() == 0 => {
                 return Err(z4_store::Error::CallerGone.into());
             }
-            Asked::Questions(questions, _) => Found::Results(
+            QueryRequest::Questions(questions, _) => QueryOutput::Results(
                 questions.iter().map(|each| self.find(rows, now, each)).collect::<Result<_, _>>()?,
             ),
-            Asked::Stream(question, sink) => match self.call().stream_query(now, question) {
-                Some(query) => Found::Stream(query, Arc::clone(sink)),
-                None => Found::Results(Vec::new()),
+            QueryRequest::Stream(question, sink) => match self.call().stream_query(now, question) {
+                Some(query) => QueryOutput::Stream(query, Arc::clone(sink)),
+                None => QueryOutput::Results(Vec::new()),
             },
         })
     }
 
-    fn find(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<QueryResult, Fault> {
+    fn find(
+        &self,
+        rows: &dyn RowReader,
+        now: ShardTime,
+        question: &Bytes,
+    ) -> Result<QueryResult, ReplicaFault> {
         match self.call().long_query(now, question) {
             Some(read) => Ok(QueryResult::Long(read)),
             None => self.query(rows, now, question).map(QueryResult::Answer),
@@ -316,36 +329,53 @@ impl Guarded {
     }
 }
 
-impl Apply for Guarded {
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Guarded {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let (machine, progress) = self.call_mut();
-        let outcome =
-            machine.apply(&mut Copied(Writable(rows, progress)), &At { answered: true, ..*at }, command)?;
+        let outcome = machine.apply(
+            &mut CopiedRows(WritableRows(rows, progress)),
+            &LogPosition { answered: true, ..*at },
+            command,
+        )?;
         let items = std::iter::once(&outcome.answer).chain(&outcome.events);
         self.hash = items.fold(self.hash, |hash, item| xxh3_64_with_seed(item, hash));
         Ok(outcome)
     }
 
-    fn end_entry(&mut self, rows: &mut dyn Store, at: &At) -> Result<(), Fault> {
+    fn end_entry(&mut self, rows: &mut dyn RowStore, at: &LogPosition) -> Result<(), ReplicaFault> {
         let (machine, progress) = self.call_mut();
-        machine.end_entry(&mut Copied(Writable(rows, progress)), &At { answered: true, ..*at })
+        machine
+            .end_entry(&mut CopiedRows(WritableRows(rows, progress)), &LogPosition { answered: true, ..*at })
     }
 
-    fn query(&self, rows: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
-        self.call().query(&Copied(rows), now, question)
+    fn query(&self, rows: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
+        self.call().query(&CopiedRows(rows), now, question)
     }
 
-    fn renew(&mut self, rows: &mut dyn Store, renewal: z4_types::Renewal) -> Result<(), Fault> {
+    fn renew(
+        &mut self,
+        rows: &mut dyn RowStore,
+        renewal: z4_types::CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         let (machine, progress) = self.call_mut();
-        machine.renew(&mut Copied(Writable(rows, progress)), renewal)
+        machine.renew(&mut CopiedRows(WritableRows(rows, progress)), renewal)
     }
 
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
-        self.call_mut().0.reload(&Copied(rows))
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
+        self.call_mut().0.reload(&CopiedRows(rows))
     }
 
-    fn alarm(&self, rows: &dyn Read, lead: &Lead) -> Result<Option<Alarm>, Fault> {
-        self.call().alarm(&Copied(rows), lead)
+    fn alarm(
+        &self,
+        rows: &dyn RowReader,
+        lead: &LeaderTime,
+    ) -> Result<Option<ScheduledCommand>, ReplicaFault> {
+        self.call().alarm(&CopiedRows(rows), lead)
     }
 
     fn keeps_history(&self) -> bool {

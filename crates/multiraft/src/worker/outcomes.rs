@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 use z4_env::{Disk, OpenMode};
-use z4_machine::Outcome;
+use z4_machine::ApplyOutcome;
 use z4_types::Index;
 
 const VERSION: u8 = 1;
@@ -53,7 +53,7 @@ impl Outcomes {
     }
 
     /// Adds an outcome of the entry `index`.
-    pub(super) fn push(&mut self, index: Index, outcome: &Outcome) {
+    pub(super) fn push(&mut self, index: Index, outcome: &ApplyOutcome) {
         self.unwritten.extend_from_slice(&index.0.to_le_bytes());
         self.unwritten.extend_from_slice(&(outcome.events.len() as u32).to_le_bytes());
         for item in std::iter::once(&outcome.answer).chain(&outcome.events) {
@@ -63,7 +63,7 @@ impl Outcomes {
     }
 
     /// Returns the next outcome that the entry `index` had before the restart.
-    pub(super) fn next(&mut self, index: Index) -> io::Result<Outcome> {
+    pub(super) fn next(&mut self, index: Index) -> io::Result<ApplyOutcome> {
         loop {
             while self.reading.is_empty()
                 && let Some(file) = self.unread.pop_front()
@@ -121,11 +121,14 @@ impl Outcomes {
     }
 }
 
-fn take_record(bytes: &mut Bytes) -> Option<(Index, Outcome)> {
+fn take_record(bytes: &mut Bytes) -> Option<(Index, ApplyOutcome)> {
     let (index, events) = (Index(bytes.try_get_u64_le().ok()?), bytes.try_get_u32_le().ok()?);
     let mut item = || {
         let length = bytes.try_get_u32_le().ok()? as usize;
         (length <= bytes.len()).then(|| bytes.split_to(length))
     };
-    Some((index, Outcome { answer: item()?, events: (0..events).map(|_| item()).collect::<Option<_>>()? }))
+    Some((
+        index,
+        ApplyOutcome { answer: item()?, events: (0..events).map(|_| item()).collect::<Option<_>>()? },
+    ))
 }

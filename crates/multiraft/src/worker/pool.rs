@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use super::job::{MachineDone, MachineJob};
+use super::job::{MachineJob, MachineJobResult};
 
 /// A thread ends when it has had no job for this long.
 const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub(crate) struct Pool {
     state: Mutex<State>,
     has_jobs: Condvar,
     has_ended: Condvar,
-    deliver: Box<dyn Fn(MachineDone) + Send + Sync>,
+    deliver: Box<dyn Fn(MachineJobResult) + Send + Sync>,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct State {
 
 impl Pool {
     /// Returns a pool without threads. `deliver` gets the result of each job.
-    pub(crate) fn new(deliver: impl Fn(MachineDone) + Send + Sync + 'static) -> Arc<Self> {
+    pub(crate) fn new(deliver: impl Fn(MachineJobResult) + Send + Sync + 'static) -> Arc<Self> {
         let (has_jobs, has_ended) = (Condvar::new(), Condvar::new());
         Arc::new(Self { state: Mutex::default(), has_jobs, has_ended, deliver: Box::new(deliver) })
     }

@@ -8,14 +8,14 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::{Arc, Weak};
 
-use z4_machine::{Read, StreamQuery, Visit};
-use z4_store::{ShardStore, SnapshotReader, Store, View};
-use z4_types::{Fault, Index, Kind};
+use z4_machine::{RowReader, RowVisitor, StreamQuery};
+use z4_store::{ReadView, ShardStore, SnapshotReader, Store};
+use z4_types::{ErrorKind, Index, ReplicaFault};
 
-use super::guard::{Copied, Counted, Watchdog, catch};
-use super::job::{Done, Found, MachineDone, MachineJob, QueryResult};
-use crate::machine::Refused;
-use crate::replicated::{Answers, MachineRows, StreamSink, Unasked};
+use super::guard::{CopiedRows, ProgressReader, Watchdog, catch};
+use super::job::{JobOutput, MachineJob, MachineJobResult, QueryOutput, QueryResult};
+use crate::machine::RefusalReason;
+use crate::replicated::{MachineRows, QueryCallback, QueryError, StreamSink};
 
 /// How many of these jobs a replica can have, including those that hang.
 const READERS_MAX: usize = 16;
@@ -27,8 +27,8 @@ const CALL_TICKS_MAX: u32 = 600;
 pub(crate) struct Readers(Vec<(Watchdog, Option<Purpose>)>);
 
 enum Purpose {
-    Query(Arc<View>, Answers),
-    Snapshot(View),
+    Query(Arc<ReadView>, QueryCallback),
+    Snapshot(ReadView),
 }
 
 impl Readers {
@@ -37,13 +37,13 @@ impl Readers {
         &mut self,
         rows: &mut ShardStore,
         shown: Index,
-        found: Found,
+        found: QueryOutput,
         caller: Option<Weak<()>>,
-        reply: Answers,
-    ) -> Result<Option<MachineJob>, Fault> {
+        reply: QueryCallback,
+    ) -> Result<Option<MachineJob>, ReplicaFault> {
         let found = match found {
-            Found::Results(found) => found,
-            Found::Stream(query, sink) => {
+            QueryOutput::Results(found) => found,
+            QueryOutput::Stream(query, sink) => {
                 let job = stream(rows, query, sink)?;
                 reply(Ok((shown, Vec::new())));
                 return Ok(Some(job));
@@ -55,7 +55,7 @@ impl Readers {
             return Ok(None);
         }
         if self.is_full() {
-            reply(Err(Unasked::Refused(Refused::Overloaded)));
+            reply(Err(QueryError::Refused(RefusalReason::Overloaded)));
             return Ok(Some(MachineJob::dispose(rows.id(), found, None)));
         }
         let view = Arc::new(match caller {
@@ -67,9 +67,9 @@ impl Readers {
         let job = MachineJob::new(rows.id(), &watchdog.progress, move |_| {
             let answer = |each| match each {
                 QueryResult::Answer(bytes) => Ok(bytes),
-                QueryResult::Long(read) => read(&Copied(&borrowed)),
+                QueryResult::Long(read) => read(&CopiedRows(&borrowed)),
             };
-            Done::Answers(catch(|| found.into_iter().map(answer).collect()))
+            JobOutput::Answers(catch(|| found.into_iter().map(answer).collect()))
         });
         self.0.push((watchdog, Some(Purpose::Query(view, reply))));
         Ok(Some(job))
@@ -81,27 +81,30 @@ impl Readers {
         rows: &mut ShardStore,
         store: Store,
         state: Box<dyn io::Read + Send>,
-    ) -> Result<MachineJob, Fault> {
+    ) -> Result<MachineJob, ReplicaFault> {
         let watchdog = Watchdog::default();
         let job = MachineJob::new(rows.id(), &watchdog.progress, move |progress| {
-            let fault = |error: io::Error| Fault { kind: Kind::Internal, what: error.to_string() };
-            Done::Saved(catch(|| store.new_attachment(&mut Counted(state, progress)).map_err(fault)))
+            let fault =
+                |error: io::Error| ReplicaFault { kind: ErrorKind::Internal, what: error.to_string() };
+            JobOutput::Saved(catch(|| {
+                store.new_attachment(&mut ProgressReader(state, progress)).map_err(fault)
+            }))
         });
         self.0.push((watchdog, Some(Purpose::Snapshot(rows.view()?))));
         Ok(job)
     }
 
     /// Takes the result of a job. Returns a snapshot if one has become ready.
-    pub(crate) fn done(&mut self, result: MachineDone) -> Option<SnapshotReader> {
+    pub(crate) fn done(&mut self, result: MachineJobResult) -> Option<SnapshotReader> {
         let at = self.0.iter().position(|(watchdog, _)| watchdog.watches(&result.progress))?;
         match (self.0.remove(at).1?, result.done) {
-            (Purpose::Query(view, reply), Done::Answers(answers)) => {
-                reply(answers.map(|answers| (view.meta().applied, answers)).map_err(Unasked::Failed));
+            (Purpose::Query(view, reply), JobOutput::Answers(answers)) => {
+                reply(answers.map(|answers| (view.meta().applied, answers)).map_err(QueryError::Failed));
             }
-            (Purpose::Snapshot(view), Done::Saved(Ok(state))) => {
+            (Purpose::Snapshot(view), JobOutput::Saved(Ok(state))) => {
                 return Some(SnapshotReader::new(view).attach(state));
             }
-            (_, Done::Saved(Err(error))) => {
+            (_, JobOutput::Saved(Err(error))) => {
                 tracing::warn!(shard = %result.shard, error, "a snapshot could not be made and will be tried again");
             }
             _ => unreachable!("a job returns what it was started for"),
@@ -115,16 +118,16 @@ impl Readers {
             watchdog.tick();
             if let Some(Purpose::Query(_, reply)) = purpose.take_if(|_| watchdog.call_ticks >= CALL_TICKS_MAX)
             {
-                reply(Err(Unasked::Failed(too_long().what)));
+                reply(Err(QueryError::Failed(too_long().what)));
             }
         }
     }
 
     /// Gives up all jobs.
-    pub(crate) fn refuse(&mut self, why: Refused) {
+    pub(crate) fn refuse(&mut self, why: RefusalReason) {
         for (_, purpose) in &mut self.0 {
             if let Some(Purpose::Query(_, reply)) = purpose.take() {
-                reply(Err(Unasked::Refused(why)));
+                reply(Err(QueryError::Refused(why)));
             }
         }
     }
@@ -144,34 +147,41 @@ impl Readers {
 }
 
 /// Returns a job that runs `query` on the rows as they are now.
-fn stream(rows: &mut ShardStore, query: StreamQuery, sink: Arc<dyn StreamSink>) -> Result<MachineJob, Fault> {
+fn stream(
+    rows: &mut ShardStore,
+    query: StreamQuery,
+    sink: Arc<dyn StreamSink>,
+) -> Result<MachineJob, ReplicaFault> {
     let view = Arc::new(rows.view()?);
     let borrowed = BorrowedView(Arc::downgrade(&view));
     sink.begin(view);
     Ok(MachineJob::new(rows.id(), &Arc::default(), move |_| {
-        sink.end(catch(|| query(&Copied(&borrowed), &mut |item| sink.send(item))));
-        Done::Nothing
+        sink.end(catch(|| query(&CopiedRows(&borrowed), &mut |item| sink.send(item))));
+        JobOutput::Nothing
     }))
 }
 
 /// A view that the driver can take away.
-struct BorrowedView(Weak<View>);
+struct BorrowedView(Weak<ReadView>);
 
-impl Read for BorrowedView {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for BorrowedView {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         let view = self.0.upgrade().ok_or_else(too_long)?;
         Ok(MachineRows(&*view).get(key)?.map(|value| Cow::Owned(value.into_owned())))
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         MachineRows(&*self.0.upgrade().ok_or_else(too_long)?).scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         MachineRows(&*self.0.upgrade().ok_or_else(too_long)?).get_many(keys, found)
     }
 }
 
-fn too_long() -> Fault {
-    Fault { kind: Kind::Overloaded, what: "the query took more than a minute; ask for less at a time".into() }
+fn too_long() -> ReplicaFault {
+    ReplicaFault {
+        kind: ErrorKind::Overloaded,
+        what: "the query took more than a minute; ask for less at a time".into(),
+    }
 }

@@ -6,7 +6,7 @@ mod machines;
 
 use std::sync::{Arc, Barrier};
 
-use crate::{Admission, Factory, Refused, Unanswered, Unasked};
+use crate::{MachineFactory, ProposalError, QueryError, RefusalReason, WriteAdmission};
 use hosts::{Cluster, SHARD};
 use machines::{Bug, STYLES, files, memory, rows, slow_to_save};
 
@@ -18,14 +18,17 @@ fn a_leader_that_panics_hands_over_and_keeps_nothing_of_the_entry() {
         let before = cluster.status(0);
         let answers = [cluster.send(0, 2, "add"), cluster.send(0, 3, "poison")];
         cluster.pass(3);
-        assert!(answers.iter().all(|answer| answer.try_recv() == Ok(Err(Unanswered::Unknown))));
+        assert!(answers.iter().all(|answer| answer.try_recv() == Ok(Err(ProposalError::Unknown))));
         assert_eq!(
             cluster.stopped(0),
             Some((before.applied.next(), "the state machine panicked: poisoned".into()))
         );
         assert_eq!((cluster.status(0).durable, cluster.status(0).digest), (before.applied, before.digest));
         assert!(cluster.status(1).leading || cluster.status(2).leading, "without an election timeout");
-        assert_eq!(cluster.send(0, 4, "add").try_recv(), Ok(Err(Unanswered::Refused(Refused::Stopped))));
+        assert_eq!(
+            cluster.send(0, 4, "add").try_recv(),
+            Ok(Err(ProposalError::Refused(RefusalReason::Stopped)))
+        );
         assert_eq!(cluster.propose(3, "poison").bytes, "3");
         cluster.restart(0, style(Bug::None));
         cluster.assert_all_count("3");
@@ -57,7 +60,7 @@ fn a_panic_in_a_query_fails_only_that_query() {
     for question in ["poison", "long poison"] {
         assert_eq!(
             cluster.ask(0, question),
-            Err(Unasked::Failed("the state machine panicked: poisoned".into()))
+            Err(QueryError::Failed("the state machine panicked: poisoned".into()))
         );
     }
     assert_eq!(cluster.ask(0, "long"), Ok("1".into()));
@@ -73,10 +76,14 @@ fn a_leader_that_hangs_limits_its_callers_answers_them_all_and_comes_back() {
     assert_eq!(cluster.hosts[0].driver.slow().collect::<Vec<_>>(), [(SHARD, 1)]);
     cluster.checkpoint();
     assert_eq!(cluster.status(0).durable, cluster.status(0).applied);
-    assert_eq!(cluster.ask(0, ""), Err(Unasked::Refused(Refused::Stopped)));
+    assert_eq!(cluster.ask(0, ""), Err(QueryError::Refused(RefusalReason::Stopped)));
     assert!(cluster.stopped(0).expect("has stopped").1.contains("hangs"));
     for (number, answer) in answers.iter().enumerate() {
-        let why = if number < 8 { Unanswered::Unknown } else { Unanswered::Refused(Refused::Overloaded) };
+        let why = if number < 8 {
+            ProposalError::Unknown
+        } else {
+            ProposalError::Refused(RefusalReason::Overloaded)
+        };
         assert_eq!(answer.try_recv(), Ok(Err(why)));
     }
     assert_eq!(cluster.propose(10, "add").bytes, "9");
@@ -115,7 +122,7 @@ fn a_save_of_a_minute_only_delays_callers_if_the_value_is_large_and_is_a_hang_if
         cluster.hosts[0].driver.machine_done(saving.join().expect("no panic")).expect("the host goes on");
         cluster.hosts[0].hangs = false;
         let answer = cluster.until("an answer", |_| answer.try_recv().ok()).map(|applied| applied.bytes);
-        assert_eq!(answer, if is_hang { Err(Unanswered::Unknown) } else { Ok("1".into()) });
+        assert_eq!(answer, if is_hang { Err(ProposalError::Unknown) } else { Ok("1".into()) });
         cluster.assert_all_count("1");
     }
 }
@@ -189,7 +196,7 @@ fn a_request_id_that_comes_with_another_command_is_refused() {
     let mut cluster = Cluster::new([Bug::None; 3].map(rows));
     let first = cluster.propose(1, "add");
     let other = cluster.send(0, 1, "add more");
-    assert_eq!(cluster.until("an answer", |_| other.try_recv().ok()), Err(Unanswered::IdReused));
+    assert_eq!(cluster.until("an answer", |_| other.try_recv().ok()), Err(ProposalError::IdReused));
     assert_eq!(cluster.propose(1, "add"), first);
     cluster.assert_all_count("1");
 }
@@ -199,7 +206,7 @@ fn a_follower_without_disk_space_stays_behind_until_a_snapshot_fits_or_it_is_nee
     let mut cluster = Cluster::new([Bug::None; 3].map(rows));
     let before = cluster.propose(1, "add").index;
     cluster.pass(5);
-    cluster.hosts[2].driver.admit(Admission::BareOnly);
+    cluster.hosts[2].driver.admit(WriteAdmission::BareOnly);
     cluster.hosts[2].driver.admit_snapshots(0);
     cluster.propose(2, &"x".repeat(1 << 20));
     cluster.checkpoint();
@@ -208,7 +215,7 @@ fn a_follower_without_disk_space_stays_behind_until_a_snapshot_fits_or_it_is_nee
     cluster.hosts[2].driver.admit_snapshots(1 << 20);
     cluster.assert_all_count("2");
 
-    cluster.hosts[2].driver.admit_for_others([(SHARD, Admission::BareOnly)].into());
+    cluster.hosts[2].driver.admit_for_others([(SHARD, WriteAdmission::BareOnly)].into());
     cluster.propose(3, "add");
     cluster.assert_all_count("3");
     assert_eq!(cluster.hosts[2].snapshots, 1);
@@ -217,7 +224,7 @@ fn a_follower_without_disk_space_stays_behind_until_a_snapshot_fits_or_it_is_nee
 #[test]
 fn a_snapshot_that_takes_minutes_to_install_is_sent_once() {
     let mut cluster = Cluster::new([Bug::None; 3].map(rows));
-    cluster.restart(2, Factory::Missing("is away".into()));
+    cluster.restart(2, MachineFactory::Missing("is away".into()));
     cluster.propose(0, &"x".repeat(1 << 20));
     cluster.checkpoint();
     cluster.restart(2, rows(Bug::None));
@@ -227,7 +234,7 @@ fn a_snapshot_that_takes_minutes_to_install_is_sent_once() {
         cluster.propose(id, "add");
     }
     let sending = cluster.status(0).progress[2].state;
-    assert_eq!(sending, z4_consensus::Replication::Snapshot, "the leader has not given up");
+    assert_eq!(sending, z4_consensus::ReplicationMode::Snapshot, "the leader has not given up");
     cluster.hosts[2].installs_slowly = false;
     cluster.assert_all_count("5");
     assert_eq!(cluster.hosts[2].snapshots, 1);
@@ -263,7 +270,7 @@ fn own_files_survive_a_missing_kind_and_a_half_loaded_snapshot_and_go_with_their
     let mut cluster = Cluster::new([Bug::None; 3].map(files));
     let dir = cluster.dir.path().join("2/machine");
     cluster.propose(1, "add");
-    cluster.restart(2, Factory::Missing("no such kind".into()));
+    cluster.restart(2, MachineFactory::Missing("no such kind".into()));
     // Too long to be kept for a follower after the checkpoint.
     cluster.propose(2, &"x".repeat(1 << 20));
     cluster.checkpoint();
@@ -290,12 +297,12 @@ fn own_files_survive_a_missing_kind_and_a_half_loaded_snapshot_and_go_with_their
 
 #[test]
 fn the_late_result_of_a_replaced_snapshot_leaves_the_new_one_alone() {
-    use z4_consensus::{Membership, Message, SnapshotMark};
+    use z4_consensus::{Membership, Message, SnapshotMeta};
     use z4_types::{Index, Term};
 
     let mut cluster = Cluster::new([Bug::None; 3].map(rows));
     let driver = &mut cluster.hosts[1].driver;
-    let mark = SnapshotMark { index: Index(1_000), term: Term(9), membership: Membership::of(vec![1, 2, 3]) };
+    let mark = SnapshotMeta { index: Index(1_000), term: Term(9), membership: Membership::of(vec![1, 2, 3]) };
     for stream in [1, 2] {
         driver.offered(SHARD, stream, 0, Message::of_snapshot(2, &mark)).expect("it goes on");
     }

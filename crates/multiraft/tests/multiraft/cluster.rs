@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use z4_consensus::{Change, Membership, ReadBack};
+use z4_consensus::{LogReader, Membership, MembershipChange};
 use z4_env::{Clock, RealDisk};
 use z4_multiraft::{
-    Driver, Fault, Input, LogOrder, Members, Read, Refuse, Refused, Replica, ReplicaConfig, Settings,
-    StateMachine, Turn,
+    Driver, DriverSettings, LinearizableRead, LogInstruction, MembershipStatus, RefusableWrite,
+    RefusalReason, Replica, ReplicaConfig, ReplicaFault, ShardRequest, ShardWork, StateMachine,
 };
 use z4_store::{ShardStore, Store};
-use z4_types::{Entry, HardState, HostId, Index, Millis, ShardId, Term, Time};
+use z4_types::{HardState, HostId, Index, LogEntry, Millis, ShardId, ShardTime, Term};
 use z4_wal::Wal;
 
 mod hibernation;
@@ -24,9 +24,9 @@ const SHARD: ShardId = ShardId(1);
 const TICK_MS: u64 = 100;
 
 #[derive(Default)]
-struct Hands(AtomicU64);
+struct TestClock(AtomicU64);
 
-impl Clock for Hands {
+impl Clock for TestClock {
     fn wall(&self) -> Millis {
         Millis(1_000_000 + self.0.load(Relaxed))
     }
@@ -43,17 +43,17 @@ struct Names {
     /// When it says that it will have its next entry.
     expected: Option<Millis>,
     /// A value that begins with "slow" moves this clock while it is applied.
-    clock: Arc<Hands>,
+    clock: Arc<TestClock>,
 }
 
 struct Name(Bytes);
 
-impl Refuse for Name {
-    fn refuse(self, _: ShardId, _: Refused) {}
+impl RefusableWrite for Name {
+    fn refuse(self, _: ShardId, _: RefusalReason) {}
 }
 
 /// Returns a read that writes the number of values to `seen`, or `u64::MAX` if it is refused.
-fn count(seen: &Arc<AtomicU64>) -> Read<Names> {
+fn count(seen: &Arc<AtomicU64>) -> LinearizableRead<Names> {
     let seen = Arc::clone(seen);
     Box::new(move |shown| {
         seen.store(shown.map_or(u64::MAX, |shown| shown.machine.rows), Relaxed);
@@ -67,11 +67,11 @@ impl StateMachine for Names {
     fn write(&mut self, write: Name) {
         self.waiting.push(write.0);
     }
-    fn entry(&mut self, _: &ShardStore, _: Time) -> Result<Option<Bytes>, Fault> {
+    fn entry(&mut self, _: &ShardStore, _: ShardTime) -> Result<Option<Bytes>, ReplicaFault> {
         Ok(self.waiting.pop())
     }
     fn proposed(&mut self, _: Index, _: Term) {}
-    fn apply(&mut self, store: &mut ShardStore, entry: &Entry, _: bool) -> Result<(), Fault> {
+    fn apply(&mut self, store: &mut ShardStore, entry: &LogEntry, _: bool) -> Result<(), ReplicaFault> {
         if entry.data.starts_with(b"slow") {
             self.clock.0.fetch_add(TICK_MS / 4, Relaxed);
         }
@@ -80,7 +80,7 @@ impl StateMachine for Names {
         self.log.fetch_add(1, Relaxed);
         Ok(())
     }
-    fn reload(&mut self, store: &ShardStore) -> Result<(), Fault> {
+    fn reload(&mut self, store: &ShardStore) -> Result<(), ReplicaFault> {
         self.rows = 0;
         store.scan(b"", &[0xff; 9], &mut |_, _| {
             self.rows += 1;
@@ -93,21 +93,21 @@ impl StateMachine for Names {
         self.waiting.clear();
     }
     fn stop(&mut self) {}
-    fn deadline(&mut self, _: &ShardStore, now: Time) -> Result<Option<Millis>, Fault> {
+    fn deadline(&mut self, _: &ShardStore, now: ShardTime) -> Result<Option<Millis>, ReplicaFault> {
         Ok((!self.waiting.is_empty()).then_some(now.wall).or(self.expected.filter(|at| *at > now.wall)))
     }
     fn may_hibernate(&self) -> bool {
         true
     }
-    fn time(&self) -> Time {
-        Time::default()
+    fn time(&self) -> ShardTime {
+        ShardTime::default()
     }
 }
 
 struct NoReadBack;
 
-impl ReadBack for NoReadBack {
-    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<Entry>> {
+impl LogReader for NoReadBack {
+    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<LogEntry>> {
         None
     }
     fn term(&self, _: ShardId, _: Index) -> Option<Term> {
@@ -124,12 +124,12 @@ struct Host {
     largest_pass: u64,
     /// Whether turns do not come back by themselves.
     is_slow: bool,
-    turn: Option<Turn<Names>>,
+    turn: Option<ShardWork<Names>>,
     _dir: tempfile::TempDir,
 }
 
 struct Cluster {
-    clock: Arc<Hands>,
+    clock: Arc<TestClock>,
     hosts: BTreeMap<u64, Host>,
     down: BTreeSet<u64>,
 }
@@ -142,7 +142,7 @@ impl Cluster {
     /// Returns the hosts 1 to `count`. Replica n is on host n. The replicas in `voters` form the shard, and the
     /// others wait for a snapshot.
     fn new(count: u64, voters: &[u64]) -> Self {
-        let clock = Arc::new(Hands::default());
+        let clock = Arc::new(TestClock::default());
         let mut cluster = Self { clock, hosts: BTreeMap::new(), down: BTreeSet::new() };
         for id in 1..=count {
             let membership =
@@ -191,7 +191,7 @@ impl Cluster {
         self.leader().expect("just seen")
     }
 
-    fn members(&self, id: u64) -> Members {
+    fn members(&self, id: u64) -> MembershipStatus {
         self.hosts[&id].driver.members(SHARD).expect("has a replica")
     }
 
@@ -204,7 +204,7 @@ impl Cluster {
         let leader = self.wait_for_leader();
         for n in 0..count {
             let bytes = Bytes::from(format!("{prefix}{n:06}"));
-            self.host(leader).driver.input(Input::Write(SHARD, Name(bytes)));
+            self.host(leader).driver.input(ShardRequest::Write(SHARD, Name(bytes)));
         }
         let before = self.members(leader).commit;
         self.rounds_until("the names are applied", |cluster| {
@@ -231,7 +231,7 @@ impl Cluster {
 }
 
 impl Host {
-    fn new(clock: &Arc<Hands>, id: u64, membership: &Membership, count: u64) -> Self {
+    fn new(clock: &Arc<TestClock>, id: u64, membership: &Membership, count: u64) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let disk = Arc::new(RealDisk);
         let store = Store::open(disk.clone(), z4_store::Config::new(dir.path())).expect("opens");
@@ -239,7 +239,7 @@ impl Host {
         config.segment_bytes = 64 << 10;
         let formed = u64::from(*membership != Membership::default());
         let (wal, _) = Wal::open(disk, config, &[(SHARD, Index(formed))].into()).expect("opens");
-        let settings = Settings { tick_ns: TICK_MS * 1_000_000, ..Settings::default() };
+        let settings = DriverSettings { tick_ns: TICK_MS * 1_000_000, ..DriverSettings::default() };
         let mut driver = Driver::new(settings, clock.clone(), store.clone());
         let mut shard_store = store.shard(SHARD).expect("opens");
         shard_store.set_conf(membership.encode());
@@ -276,9 +276,9 @@ impl Host {
             mail.extend(self.driver.take_frames());
             for order in self.driver.log_orders() {
                 match order {
-                    LogOrder::Release(shard, index) => self.wal.release(shard, index),
-                    LogOrder::DropAside => unreachable!("no log is damaged here"),
-                    LogOrder::Forget(shard) => self.wal.forget(shard),
+                    LogInstruction::Release(shard, index) => self.wal.release(shard, index),
+                    LogInstruction::DropAside => unreachable!("no log is damaged here"),
+                    LogInstruction::Forget(shard) => self.wal.forget(shard),
                 }
             }
             let mut progress = batch.is_some();
@@ -357,7 +357,7 @@ fn followers_learn_of_a_commit_at_once_or_when_the_next_entry_was_expected() {
         let expected = Millis(cluster.clock.wall().0 + expected_in_ms);
         let driver = &mut cluster.host(leader).driver;
         driver.applied(SHARD).expect("has data").machine.expected = Some(expected);
-        driver.input(Input::Write(SHARD, Name("a".into())));
+        driver.input(ShardRequest::Write(SHARD, Name("a".into())));
         assert_eq!(hosts_with_the_row(&mut cluster), at_once);
         cluster.clock.0.fetch_add(expected_in_ms, Relaxed);
         assert_eq!(hosts_with_the_row(&mut cluster), 3, "the entry has not come");
@@ -368,18 +368,22 @@ fn followers_learn_of_a_commit_at_once_or_when_the_next_entry_was_expected() {
 fn who_joins_late_gets_a_snapshot_and_becomes_a_voter_and_who_leaves_is_forgotten() {
     let mut cluster = Cluster::new(3, &[1]);
     cluster.write("a", 3_000, &[1]);
-    let change = |cluster: &mut Cluster, change: Change, done: &dyn Fn(&Membership) -> bool| {
+    let change = |cluster: &mut Cluster, change: MembershipChange, done: &dyn Fn(&Membership) -> bool| {
         let leader = cluster.wait_for_leader();
         cluster.host(leader).driver.change_members(SHARD, &change).expect("applies");
         cluster.rounds_until("the change is applied everywhere", |cluster| {
             (1..=3).all(|id| done(&cluster.members(id).membership))
         });
     };
-    change(&mut cluster, Change { add_learners: vec![2, 3], ..Change::default() }, &|m| m.learners == [2, 3]);
+    change(
+        &mut cluster,
+        MembershipChange { add_learners: vec![2, 3], ..MembershipChange::default() },
+        &|m| m.learners == [2, 3],
+    );
     cluster.rounds_until("both have all rows", |cluster| cluster.digests().len() == 1);
     assert_eq!(cluster.hosts[&2].applied.load(Relaxed), 0, "rows came as rows, not as entries");
     assert_eq!(cluster.shown(2).expect("it has data by now").0, 3_000);
-    change(&mut cluster, Change { promote: vec![2, 3], ..Change::default() }, &|m| {
+    change(&mut cluster, MembershipChange { promote: vec![2, 3], ..MembershipChange::default() }, &|m| {
         m.voters == [1, 2, 3] && !m.is_joint()
     });
     cluster.write("b", 20, &[1, 2, 3]);
@@ -387,7 +391,7 @@ fn who_joins_late_gets_a_snapshot_and_becomes_a_voter_and_who_leaves_is_forgotte
 
     cluster.host(1).driver.transfer_leader(SHARD, 2).expect("a voter that answers");
     cluster.rounds_until("the new leader", |cluster| cluster.members(2).settled);
-    let leave = Change { remove: vec![1], ..Change::default() };
+    let leave = MembershipChange { remove: vec![1], ..MembershipChange::default() };
     cluster.host(2).driver.change_members(SHARD, &leave).expect("applies");
     cluster.rounds_until("it has left", |cluster| cluster.members(2).membership.voters == [2, 3]);
     let host = cluster.host(1);
@@ -407,7 +411,7 @@ fn a_change_is_settled_when_an_entry_proposed_behind_it_is_committed() {
     let mut cluster = Cluster::new(2, &[1, 2]);
     let leader = cluster.wait_for_leader();
     let before = cluster.members(leader).commit;
-    let leave = Change { remove: vec![3 - leader], ..Change::default() };
+    let leave = MembershipChange { remove: vec![3 - leader], ..MembershipChange::default() };
     cluster.host(leader).driver.change_members(SHARD, &leave).expect("applies");
     cluster.rounds_until("one is left", |cluster| {
         let members = cluster.members(leader);
@@ -426,18 +430,18 @@ fn a_read_is_answered_by_a_leader_that_a_quorum_confirms_and_by_no_other() {
     cluster.write("a", 10, &[1, 2, 3]);
     let leader = cluster.wait_for_leader();
     let seen = Arc::new(AtomicU64::new(0));
-    cluster.host(leader).driver.input(Input::Read(SHARD, count(&seen)));
+    cluster.host(leader).driver.input(ShardRequest::Read(SHARD, count(&seen)));
     cluster.rounds_until("the read is answered", |_| seen.load(Relaxed) != 0);
     assert_eq!(seen.load(Relaxed), 10);
     // The leader is cut off and does not know it yet. A read has to wait until it does.
     cluster.down.insert(leader);
     let cut_off = Arc::new(AtomicU64::new(0));
-    cluster.host(leader).driver.input(Input::Read(SHARD, count(&cut_off)));
+    cluster.host(leader).driver.input(ShardRequest::Read(SHARD, count(&cut_off)));
     cluster.rounds_until("the read is refused", |_| cut_off.load(Relaxed) != 0);
     assert_eq!(cut_off.load(Relaxed), u64::MAX);
     let follower = (1..=3).find(|id| *id != leader).expect("there are three");
     let refused = Arc::new(AtomicU64::new(0));
-    cluster.host(follower).driver.input(Input::Read(SHARD, count(&refused)));
+    cluster.host(follower).driver.input(ShardRequest::Read(SHARD, count(&refused)));
     cluster.rounds_until("answered or refused", |_| refused.load(Relaxed) != 0);
 }
 
@@ -472,7 +476,7 @@ fn mail_for_a_replica_that_does_not_live_here_is_answered_by_nobody() {
     cluster.wait_for_leader();
     cluster.host(2).driver.remove(SHARD);
     cluster.round();
-    let add = Change { add_learners: vec![2], ..Change::default() };
+    let add = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     cluster.host(1).driver.change_members(SHARD, &add).expect("applies");
     for _ in 0..10 {
         cluster.clock.0.fetch_add(TICK_MS, Relaxed);
@@ -497,14 +501,14 @@ fn a_host_that_stops_hands_its_shards_to_the_voter_that_is_furthest() {
 #[test]
 fn a_checkpoint_keeps_the_entries_that_a_replica_needs_after_its_snapshot() {
     let checkpoint = |cluster: &mut Cluster| {
-        cluster.clock.0.fetch_add(Settings::default().checkpoint_age_ns / 1_000_000, Relaxed);
+        cluster.clock.0.fetch_add(DriverSettings::default().checkpoint_age_ns / 1_000_000, Relaxed);
         cluster.round();
         let status = &cluster.hosts[&1].driver.status()[0];
         assert_eq!(status.durable, status.applied);
     };
     let mut cluster = Cluster::new(2, &[1]);
     cluster.write("a", 10, &[1]);
-    let change = Change { add_learners: vec![2], ..Change::default() };
+    let change = MembershipChange { add_learners: vec![2], ..MembershipChange::default() };
     cluster.host(1).driver.change_members(SHARD, &change).expect("applies");
     cluster.rounds_until("the snapshot has arrived", |cluster| cluster.digests().len() == 1);
     cluster.down.insert(2);

@@ -41,8 +41,8 @@ fn times_can_be_converted_both_ways() {
 
 #[test]
 fn durations_are_rounded_up_and_negative_ones_are_refused() {
-    assert_eq!(duration(span(2, 500_000_001), "d"), Ok(Duration(2_501)));
-    assert_eq!(duration(span(0, 0), "d"), Ok(Duration(0)));
+    assert_eq!(duration(span(2, 500_000_001), "d"), Ok(DurationMs(2_501)));
+    assert_eq!(duration(span(0, 0), "d"), Ok(DurationMs(0)));
     for bad in [
         span(-1, 0),
         span(0, -1),
@@ -52,8 +52,8 @@ fn durations_are_rounded_up_and_negative_ones_are_refused() {
     ] {
         assert_eq!(duration(bad, "d").expect_err("refused").reason, reason::DURATION_OUT_OF_RANGE);
     }
-    assert_eq!(duration(pb_duration(Duration(12_345)), "d"), Ok(Duration(12_345)));
-    assert_eq!(pb_duration(Duration(u64::MAX)).seconds, DURATION_SECONDS_MAX);
+    assert_eq!(duration(pb_duration(DurationMs(12_345)), "d"), Ok(DurationMs(12_345)));
+    assert_eq!(pb_duration(DurationMs(u64::MAX)).seconds, DURATION_SECONDS_MAX);
 }
 
 #[test]

@@ -2,10 +2,10 @@
 //!
 //! A rate and a retention have a second text, for the burst and for the count. Errors are sentences for people.
 
-use z4_types::queue_settings::Kind;
+use z4_types::queue_settings::SettingKind;
 use z4_types::values::{parse_count, parse_rate, rate_text};
 
-use super::Value;
+use super::SettingValue;
 use crate::convert::{duration, pb_duration};
 use crate::{Duration, v1};
 
@@ -31,43 +31,44 @@ impl v1::Labels {
     }
 }
 
-impl Value {
+impl SettingValue {
     /// Reads a value of this kind. Reasons are on a line each.
     ///
     /// # Errors
     /// If a text does not fit the kind.
-    pub fn parse(kind: Kind, text: &str, second: &str) -> Result<Self, String> {
+    pub fn parse(kind: SettingKind, text: &str, second: &str) -> Result<Self, String> {
         let second = Some(second).filter(|second| !second.is_empty());
         Ok(match kind {
-            Kind::Duration => Self::Duration(span(text)?),
-            Kind::Count { max } => Self::Count(count(text, max)?),
-            Kind::Switch => Self::Switch(text.parse().map_err(|_| "write true or false")?),
-            Kind::Text { .. } | Kind::Secret { .. } => Self::Text(text.to_owned()),
-            Kind::Labels => {
+            SettingKind::Duration => Self::Duration(span(text)?),
+            SettingKind::Count { max } => Self::Count(count(text, max)?),
+            SettingKind::Switch => Self::Switch(text.parse().map_err(|_| "write true or false")?),
+            SettingKind::Text { .. } | SettingKind::Secret { .. } => Self::Text(text.to_owned()),
+            SettingKind::Labels => {
                 Self::Labels(v1::Labels { pairs: text.lines().map(parse_label).collect::<Result<_, _>>()? })
             }
-            Kind::Reasons => {
+            SettingKind::Reasons => {
                 let reasons = text.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
                 Self::Reasons(v1::ReasonList { reasons })
             }
-            Kind::Rate { .. } => Self::Rate(v1::Rate {
+            SettingKind::Rate { .. } => Self::Rate(v1::Rate {
                 per_second: parse_rate(text).map_err(|why| format!("{text:?} {why}"))?,
                 burst: second.map(number).transpose()?,
             }),
-            Kind::Retention { .. } => Self::Retention(v1::Retention {
+            SettingKind::Retention { .. } => Self::Retention(v1::Retention {
                 age: Some(span(text)?),
                 count: second.map(|text| count(text, u64::MAX)).transpose()?,
             }),
-            Kind::Retry => Self::Retry(parse_retry(text)?),
-            Kind::Breaker => Self::Breaker(parse_breaker(text)?),
+            SettingKind::Retry => Self::Retry(parse_retry(text)?),
+            SettingKind::Breaker => Self::Breaker(parse_breaker(text)?),
         })
     }
 
-    /// Returns the two texts that [`Value::parse`] reads. All parts of the value must be set, as in a server's answer.
+    /// Returns the two texts that [`SettingValue::parse`] reads. All parts of the value must be set, as in a server's
+    /// answer.
     #[must_use]
     pub fn texts(&self) -> [String; 2] {
         let span = |span: Option<Duration>| {
-            duration(span.unwrap_or_default(), "").map(z4_types::Duration::text).unwrap_or_default()
+            duration(span.unwrap_or_default(), "").map(z4_types::DurationMs::text).unwrap_or_default()
         };
         let text = match self {
             Self::Duration(duration) => span(Some(*duration)),
@@ -156,17 +157,17 @@ mod tests {
     #[test]
     fn a_value_is_written_as_it_is_read() {
         for (kind, text, second) in [
-            (Kind::Duration, "1h30m", ""),
-            (Kind::Count { max: 9 }, "9", ""),
-            (Kind::Switch, "false", ""),
-            (Kind::Reasons, "a, b\nc", ""),
-            (Kind::Rate { burst_flag: "" }, "30/m", "5"),
-            (Kind::Retention { count_flag: "" }, "1d", "100"),
-            (Kind::Retry, "5s:10m", ""),
-            (Kind::Retry, "5s:10m:150:0", ""),
-            (Kind::Breaker, "95:20:1m:5m", ""),
+            (SettingKind::Duration, "1h30m", ""),
+            (SettingKind::Count { max: 9 }, "9", ""),
+            (SettingKind::Switch, "false", ""),
+            (SettingKind::Reasons, "a, b\nc", ""),
+            (SettingKind::Rate { burst_flag: "" }, "30/m", "5"),
+            (SettingKind::Retention { count_flag: "" }, "1d", "100"),
+            (SettingKind::Retry, "5s:10m", ""),
+            (SettingKind::Retry, "5s:10m:150:0", ""),
+            (SettingKind::Breaker, "95:20:1m:5m", ""),
         ] {
-            assert_eq!(Value::parse(kind, text, second).expect(text).texts(), [text, second]);
+            assert_eq!(SettingValue::parse(kind, text, second).expect(text).texts(), [text, second]);
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use z4_types::{BucketSet, ClusterVersion, HostId, Life, Millis, ShardId, ShardKind, Term};
+use z4_types::{BucketSet, ClusterIncarnation, ClusterVersion, HostId, Millis, ShardId, ShardKind, Term};
 
 use crate::buckets::Assignment;
 use crate::command::check;
@@ -30,7 +30,7 @@ pub struct Recovery {
     /// The wall time of the state in the last complete backup, or 0.
     pub backed_up_at: Millis,
     /// The lives whose data this cluster continues, the newest last. This and the rest need cluster version 2.
-    pub predecessors: Vec<Life>,
+    pub predecessors: Vec<ClusterIncarnation>,
     /// Whether a restore has closed the cluster, and has not deleted anything yet.
     pub is_preparing: bool,
     /// The backup with the tasks from before the restore, until they have been imported again. Otherwise empty.

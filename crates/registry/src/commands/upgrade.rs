@@ -4,12 +4,12 @@
 //! all hosts can run 2 ──a day, or Finish──> 2 is wanted ──all directories demand 2──> 2 is current
 //! ```
 
-use z4_types::{Duration, HostId, Millis};
+use z4_types::{DurationMs, HostId, Millis};
 
 use crate::{Host, Program, Refusal, Registry, Versions};
 
 /// For how long all hosts run a new program before an upgrade finishes by itself.
-const TRIAL: Duration = Duration(24 * 3_600_000);
+const TRIAL: DurationMs = DurationMs(24 * 3_600_000);
 
 /// A step of an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -22,9 +22,9 @@ fn commands_keep_their_bytes() {
 
 #[test]
 fn users_and_roles_keep_their_bytes() {
-    use z4_access::{Command as Change, Password, Quota, Scope, Target, Token, User, Verbs};
+    use z4_access::{AccessCommand, GrantTarget, PasswordHash, Quota, RoleScope, StoredToken, User, VerbSet};
     let (user, role) = (|| "ann".to_owned(), || "mailer".to_owned());
-    let token = |byte| Token {
+    let token = |byte| StoredToken {
         sha256: vec![byte; 32],
         sha1: vec![byte; 20],
         created_at: Millis(1 << 40),
@@ -32,37 +32,37 @@ fn users_and_roles_keep_their_bytes() {
         sealed: None,
     };
     let targets = [
-        Target::Queues("mail/*".into()),
-        Target::key_prefix(b"a"),
-        Target::Shards("kv".into()),
-        Target::Cluster,
+        GrantTarget::Queues("mail/*".into()),
+        GrantTarget::key_prefix(b"a"),
+        GrantTarget::Shards("kv".into()),
+        GrantTarget::Cluster,
     ];
     let grants = targets.clone().map(|target| (target.clone(), target.realm().verbs())).into();
     let changes = [
-        Change::CreateRole { name: role(), role: z4_access::Role { grants } },
-        Change::CreateUser {
+        AccessCommand::CreateRole { name: role(), role: z4_access::Role { grants } },
+        AccessCommand::CreateUser {
             name: user(),
             user: User {
-                roles: [("viewer".into(), Scope::default())].into(),
+                roles: [("viewer".into(), RoleScope::default())].into(),
                 tokens: vec![token(1)],
                 ..User::default()
             },
         },
-        Change::GrantRole { user: user(), role: role(), scope: Scope { targets: targets.into() } },
-        Change::AddToken { user: user(), token: token(2) },
-        Change::SetPassword {
+        AccessCommand::GrantRole { user: user(), role: role(), scope: RoleScope { targets: targets.into() } },
+        AccessCommand::AddToken { user: user(), token: token(2) },
+        AccessCommand::SetPassword {
             user: user(),
-            password: Some(Password { salt: vec![3; 16], iterations: 4, token: token(5) }),
+            password: Some(PasswordHash { salt: vec![3; 16], iterations: 4, token: token(5) }),
         },
-        Change::SetQuota {
+        AccessCommand::SetQuota {
             user: user(),
             quota: Quota { pushes_per_second: 1, tasks: 2, bytes: 3, connections: 4 },
         },
-        Change::SetGrant { role: role(), target: Target::Cluster, verbs: Verbs(0) },
-        Change::RevokeToken { user: user(), id: token(1).id() },
-        Change::RevokeRole { user: user(), role: "viewer".into() },
-        Change::RemoveRole { name: role() },
-        Change::RemoveUser { name: user() },
+        AccessCommand::SetGrant { role: role(), target: GrantTarget::Cluster, verbs: VerbSet(0) },
+        AccessCommand::RevokeToken { user: user(), id: token(1).id() },
+        AccessCommand::RevokeRole { user: user(), role: "viewer".into() },
+        AccessCommand::RemoveRole { name: role() },
+        AccessCommand::RemoveUser { name: user() },
     ];
     let mut registry = Registry::unknown();
     changes[..6].iter().for_each(|change| {

@@ -1,6 +1,6 @@
 //! Bugs that were fixed in cluster version 3. Version 2 must keep them, because it runs beside release 0.2.0.
 
-use z4_access::{Command as Access, Token, User};
+use z4_access::{AccessCommand, StoredToken, User};
 use z4_types::{BucketId, Millis, ShardId, ShardKind};
 
 use super::{LOCKS, registry};
@@ -40,7 +40,7 @@ fn a_restore_that_changes_the_user_table_changes_its_version() {
         let backup = registry.encode();
 
         // The last use of a removed token stays in the table until the restore drops it.
-        let token = Token {
+        let token = StoredToken {
             sha256: vec![1; 32],
             sha1: vec![1; 20],
             created_at: Millis(1),
@@ -49,9 +49,12 @@ fn a_restore_that_changes_the_user_table_changes_its_version() {
         };
         let uses = [(token.number(), Millis(2))].into();
         for command in [
-            Access::CreateUser { name: "ann".into(), user: User { tokens: vec![token], ..User::default() } },
-            Access::NoteUses { uses },
-            Access::RemoveUser { name: "ann".into() },
+            AccessCommand::CreateUser {
+                name: "ann".into(),
+                user: User { tokens: vec![token], ..User::default() },
+            },
+            AccessCommand::NoteUses { uses },
+            AccessCommand::RemoveUser { name: "ann".into() },
         ] {
             assert_eq!(registry.apply(&Command::Access(command)), Ok(true));
         }

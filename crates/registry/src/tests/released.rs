@@ -6,7 +6,7 @@
 //! # Not here
 //! - The rows that these logs cause. `z4-host` writes them, and its tests compare them.
 
-use z4_access::{Command as Access, Password, Quota, Scope, Target, Token, User};
+use z4_access::{AccessCommand, GrantTarget, PasswordHash, Quota, RoleScope, StoredToken, User};
 use z4_golden::{Facts, Log, TEXTS_ADVICE};
 use z4_types::{Index, Millis, ShardId};
 
@@ -83,8 +83,8 @@ impl Tour {
         // Only the use of a token that exists is stored. This is the one that `expiry` adds.
         tour.expiry();
         let token = u64::from_be_bytes([3; 8]);
-        tour.apply(Command::Access(Access::NoteUses { uses: [(token, Millis(2))].into() }));
-        tour.apply(Command::Access(Access::WrapKeys { keys: [((1, 2), vec![3])].into() }));
+        tour.apply(Command::Access(AccessCommand::NoteUses { uses: [(token, Millis(2))].into() }));
+        tour.apply(Command::Access(AccessCommand::WrapKeys { keys: [((1, 2), vec![3])].into() }));
 
         tour.apply(Command::Recovery(RecoveryCommand::BeginEmpty));
         tour.apply(Command::Recovery(RecoveryCommand::Prepare { closes: true, carried: "early".into() }));
@@ -169,55 +169,64 @@ impl Tour {
     }
 
     fn expiry(&mut self) {
-        let token = Token {
+        let token = StoredToken {
             sha256: vec![3; 32],
             sha1: vec![3; 20],
             created_at: Millis(1),
             expires_at: Some(Millis(60_001)),
             sealed: Some(vec![3; 8]),
         };
-        self.apply(Command::Access(Access::CreateUser { name: "bob".into(), user: User::default() }));
-        self.apply(Command::Access(Access::AddToken { user: "bob".into(), token }));
+        self.apply(Command::Access(AccessCommand::CreateUser { name: "bob".into(), user: User::default() }));
+        self.apply(Command::Access(AccessCommand::AddToken { user: "bob".into(), token }));
     }
 
     fn users(&mut self) {
         let user = || "ann".to_owned();
         let role = || "mailer".to_owned();
-        let token = |byte| Token {
+        let token = |byte| StoredToken {
             sha256: vec![byte; 32],
             sha1: vec![byte; 20],
             created_at: Millis(1),
             expires_at: None,
             sealed: None,
         };
-        let keys = |key: &str, end: &str| Target::Keys { key: key.into(), end: end.into() };
-        let targets =
-            [Target::Queues("mail/*".into()), Target::Shards("kv".into()), Target::Cluster, keys("a", "")];
-        let ranges = [Target::key_prefix(b""), Target::key_prefix(b"a\n"), keys("b", "\0"), keys("c", "x")];
+        let keys = |key: &str, end: &str| GrantTarget::Keys { key: key.into(), end: end.into() };
+        let targets = [
+            GrantTarget::Queues("mail/*".into()),
+            GrantTarget::Shards("kv".into()),
+            GrantTarget::Cluster,
+            keys("a", ""),
+        ];
+        let ranges =
+            [GrantTarget::key_prefix(b""), GrantTarget::key_prefix(b"a\n"), keys("b", "\0"), keys("c", "x")];
 
-        let mut changes = vec![Access::CreateRole { name: role(), role: z4_access::Role::default() }];
-        changes.extend(targets.map(|target| Access::SetGrant {
+        let mut changes = vec![AccessCommand::CreateRole { name: role(), role: z4_access::Role::default() }];
+        changes.extend(targets.map(|target| AccessCommand::SetGrant {
             role: role(),
             verbs: target.realm().verbs(),
             target,
         }));
         changes.extend([
-            Access::CreateUser { name: user(), user: User::default() },
-            Access::GrantRole { user: user(), role: role(), scope: Scope { targets: ranges.into() } },
-            Access::AddToken { user: user(), token: token(1) },
-            Access::SetPassword {
+            AccessCommand::CreateUser { name: user(), user: User::default() },
+            AccessCommand::GrantRole {
                 user: user(),
-                password: Some(Password { salt: vec![3; 16], iterations: 4, token: token(2) }),
+                role: role(),
+                scope: RoleScope { targets: ranges.into() },
             },
-            Access::SetQuota {
+            AccessCommand::AddToken { user: user(), token: token(1) },
+            AccessCommand::SetPassword {
+                user: user(),
+                password: Some(PasswordHash { salt: vec![3; 16], iterations: 4, token: token(2) }),
+            },
+            AccessCommand::SetQuota {
                 user: user(),
                 quota: Quota { pushes_per_second: 1, tasks: 2_000, bytes: 3 << 20, connections: 4 },
             },
-            Access::SetQuota { user: user(), quota: Quota::default() },
-            Access::RevokeToken { user: user(), id: token(1).id() },
-            Access::RevokeRole { user: user(), role: role() },
-            Access::RemoveRole { name: role() },
-            Access::RemoveUser { name: user() },
+            AccessCommand::SetQuota { user: user(), quota: Quota::default() },
+            AccessCommand::RevokeToken { user: user(), id: token(1).id() },
+            AccessCommand::RevokeRole { user: user(), role: role() },
+            AccessCommand::RemoveRole { name: role() },
+            AccessCommand::RemoveUser { name: user() },
         ]);
         for change in changes {
             self.apply(Command::Access(change));

@@ -9,9 +9,10 @@ use z4_tasks::command::{
     UpdateTask, Verdict,
 };
 use z4_tasks::outcome::Refusal;
-use z4_tasks::{Offer, OpenBatch, Read, RequeueOrder, RequeueStep, RowId, Sender, SourceRow, Standings};
+use z4_tasks::{Offer, OpenBatch, RequeueOrder, RequeueStep, RowId, RowReader, Sender, SourceRow, Standings};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Failure, Fault, Kind, Millis, QueueName, TaskId, labels, reason,
+    BucketId, ClusterVersion, DurationMs, ErrorKind, Failure, Millis, QueueName, ReplicaFault, TaskId,
+    labels, reason,
 };
 
 use super::{Admitted, QuotaRule};
@@ -24,7 +25,7 @@ use crate::session::Session;
 use crate::usage::Amount;
 
 /// How long a task waits if its follow-ups exceeded a quota. Each new attempt runs its handler again.
-const OVER_QUOTA_DELAY: Duration = Duration::from_secs(60);
+const OVER_QUOTA_DELAY: DurationMs = DurationMs::from_secs(60);
 
 /// An existing task, and the queue that it moves to.
 #[derive(Clone)]
@@ -41,7 +42,7 @@ impl Session {
     pub fn admit_outbox_row(
         &self,
         mut row: SourceRow,
-        waited: Duration,
+        waited: DurationMs,
     ) -> Result<Admitted<SourceRow>, Failure> {
         self.admit(QuotaRule::Deferred, once((&row.queue, &row.task)))?;
         valid(row.task.check_for_hand_over())?;
@@ -167,8 +168,8 @@ impl Session {
         let reason = format!("the follow-ups were refused: {}", failure.message);
         *verdict = match failure.kind {
             // An exhausted quota is not the task's fault, so it must not count as a failure.
-            Kind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
-            Kind::Denied | Kind::Conflict => {
+            ErrorKind::Overloaded => Verdict::Release { delay: OVER_QUOTA_DELAY },
+            ErrorKind::Denied | ErrorKind::Conflict => {
                 Verdict::Nack { delay: None, slow_group: None, reason: reason.clone() }
             }
             // Another host or another moment will do, and the handler need not run again for that.
@@ -201,7 +202,7 @@ impl Call<'_> {
     async fn drop_unusable_sources(self, tasks: &mut [(NewTask, Past)]) -> Result<(), Failure> {
         for (task, past) in tasks.iter_mut().filter(|(_, past)| !past.done_dependencies.is_empty()) {
             let is_authorized = match self.authorize_dependencies(&past.done_dependencies).await {
-                Err(failure) if failure.kind == Kind::Denied => false,
+                Err(failure) if failure.kind == ErrorKind::Denied => false,
                 authorized => authorized.map(|()| true)?,
             };
             if is_authorized && self.handle().registry().has_version(ClusterVersion::THIRD) {
@@ -226,7 +227,7 @@ impl Call<'_> {
     ) -> Result<(), Failure> {
         let Some(batch) = task.batch() else { return Ok(()) };
         let mut denied = match self.authorize_tasks(&[Verb::Push, Verb::Consume], once(batch)).await {
-            Err(failure) if failure.kind == Kind::Denied => failure,
+            Err(failure) if failure.kind == ErrorKind::Denied => failure,
             authorized => return authorized,
         };
 
@@ -301,12 +302,12 @@ impl Admitted<Import> {
 
 /// Reads a bucket's outgoing rows, which were admitted before they were written. See [`z4_tasks::outgoing`].
 pub(crate) fn outgoing_rows(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     skipped: &BTreeSet<QueueName>,
     last: Option<RowId>,
     now: Millis,
-) -> Result<Vec<Admitted<SourceRow>>, Fault> {
+) -> Result<Vec<Admitted<SourceRow>>, ReplicaFault> {
     Ok(z4_tasks::outgoing(store, bucket, skipped, last, now)?.into_iter().map(Admitted).collect())
 }
 

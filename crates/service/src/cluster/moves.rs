@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use z4_host::{Error, Registry};
 use z4_registry::Refusal;
-use z4_types::{Failure, HostId, Kind, ShardId, reason};
+use z4_types::{ErrorKind, Failure, HostId, ShardId, reason};
 
 use super::Cluster;
 
@@ -72,6 +72,6 @@ impl Cluster<'_> {
             "host {host} is a member, but does not count yet, because replicas are still moving. Stop no other host until \
              `z4t shard list` shows that they are in place"
         );
-        Err(Failure::new(Kind::Unavailable, reason::STILL_MOVING, what).with_retry_after(POLL_INTERVAL))
+        Err(Failure::new(ErrorKind::Unavailable, reason::STILL_MOVING, what).with_retry_after(POLL_INTERVAL))
     }
 }

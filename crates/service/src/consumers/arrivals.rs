@@ -26,7 +26,7 @@ use z4_host::Error;
 use z4_task_shard::{Deliver, Delivery, Recall};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_types::limits::SETTLE_BATCH_MAX;
-use z4_types::{Failure, Kind, QueueName};
+use z4_types::{ErrorKind, Failure, QueueName};
 
 use crate::service::Service;
 use crate::session::Caller;
@@ -287,7 +287,7 @@ pub(crate) fn release(service: &Service, tasks: Vec<Delivery>) {
         for chunk in words.chunks(SETTLE_BATCH_MAX) {
             for _ in 0..RELEASE_TRIES {
                 match session.call().tasks().settle(chunk.to_vec()).await {
-                    Err(error) if matches!(error.kind, Kind::Overloaded | Kind::Unavailable) => {
+                    Err(error) if matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable) => {
                         tokio::time::sleep(RELEASE_RETRY).await;
                     }
                     Err(error) => {

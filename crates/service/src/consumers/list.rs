@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use z4_access::{Realm, Resource, Verb};
+use z4_access::{Resource, TargetKind, Verb};
 use z4_host::Repeat;
 use z4_task_shard::{ConsumerInfo, Origin, ViewRows};
 use z4_tasks::Owner;
-use z4_types::{BucketId, BucketSet, Failure, Fault, Kind, QueueName, ShardId};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ReplicaFault, ShardId};
 
 use crate::step::Step;
 use crate::tasks::Tasks;
@@ -57,7 +57,7 @@ fn with_leases(
     mut consumers: Vec<ConsumerInfo>,
     buckets: &[BucketId],
     of: Option<&QueueName>,
-) -> Result<Vec<ConsumerInfo>, Fault> {
+) -> Result<Vec<ConsumerInfo>, ReplicaFault> {
     let length_max = consumers.len() + HOLDERS_MAX;
     let mut by_owner = BTreeMap::new();
     let mut by_name = BTreeMap::new();
@@ -83,7 +83,7 @@ fn with_leases(
             consumer.held += 1;
             consumer.tasks.extend((consumer.tasks.len() < TASKS_SHOWN_MAX).then_some(lease.id));
         }
-        Ok::<_, Fault>(())
+        Ok::<_, ReplicaFault>(())
     };
     for bucket in buckets {
         let mut counted = Ok(());
@@ -105,7 +105,7 @@ impl Tasks<'_> {
             call.queues().refuse_pattern(queue).await?;
             list.consumers = call.ask(BucketId::of(queue), &LIST, Some(queue.clone())).await?;
         } else {
-            let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+            let names = call.session.allowed_names(Verb::Read, TargetKind::Queues)?;
             call.handle().router().refuse_if_idle()?;
             let registry = call.handle().registry();
             for shard in
@@ -117,7 +117,7 @@ impl Tasks<'_> {
                 }
                 match call.run(way, &LIST, || None).await {
                     Ok(some) => list.consumers.extend(some),
-                    Err(failure) if failure.kind == Kind::Unavailable => list.without_leader.push(shard),
+                    Err(failure) if failure.kind == ErrorKind::Unavailable => list.without_leader.push(shard),
                     Err(failure) => return Err(failure),
                 }
             }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use z4_host::{Error, Held, PoolKind};
 use z4_task_shard::{ConsumerId, Departure, Terms, Write};
-use z4_types::{Duration, QueueName, ShardId};
+use z4_types::{DurationMs, QueueName, ShardId};
 
 use super::arrivals::Sink;
 use crate::service::Service;
@@ -14,7 +14,7 @@ use crate::step::Here;
 pub(super) struct Opening {
     pub(super) queue: QueueName,
     pub(super) name: String,
-    pub(super) lease: Duration,
+    pub(super) lease: DurationMs,
     pub(super) terms: Terms,
 }
 

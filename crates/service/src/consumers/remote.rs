@@ -20,7 +20,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex, Semaphore};
 use z4_host::{Claim, ELECTION_WAIT, Error};
 use z4_task_shard::{Deliver as _, Delivery, Departure};
-use z4_types::{Failure, HostId, Kind, RequestId, ShardId, reason};
+use z4_types::{ErrorKind, Failure, HostId, RequestId, ShardId, reason};
 
 use super::arrivals::{Arrival, Arrivals, Sink, arrivals, release};
 use super::local::{LocalConsumer, Opening, Order};
@@ -121,7 +121,7 @@ pub(super) async fn open(
             Err(Error::Unanswered(host) | Error::Unreachable(host, _)) => {
                 let what = format!("the stream from the leader, host {host}, broke; open it again");
                 sink.closed(
-                    Failure::new(Kind::Unavailable, reason::NO_LEADER, what)
+                    Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what)
                         .with_retry_after(ELECTION_WAIT)
                         .into(),
                 );

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, News, Repeat, Route, Watch};
+use z4_host::{Error, FeedUpdate, Repeat, Route, Watch};
 use z4_kv::{Question, Revision, decode_answer};
 use z4_types::{Failure, Index, ShardId};
 
@@ -25,12 +25,12 @@ pub struct KeyFeed {
 enum Source {
     Here(Watch),
     /// The entry after which to ask next, and the news up to there that were not returned yet.
-    Elsewhere(Index, VecDeque<News>),
+    Elsewhere(Index, VecDeque<FeedUpdate>),
 }
 
 impl Source {
     fn elsewhere() -> Self {
-        Self::Elsewhere(Index(0), [News::Missed(Index(0))].into())
+        Self::Elsewhere(Index(0), [FeedUpdate::Missed(Index(0))].into())
     }
 }
 
@@ -92,8 +92,8 @@ impl KeyFeed {
             },
         };
         let missed = match news {
-            News::Events { events, .. } => return Ok(KeyNews::Revisions(events)),
-            News::Missed(index) => index,
+            FeedUpdate::Events { events, .. } => return Ok(KeyNews::Revisions(events)),
+            FeedUpdate::Missed(index) => index,
         };
         let state = match &mut self.source {
             Source::Here(watch) => handle

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use z4_host::{Claim, Freshness, Leadership, View, reply};
+use z4_host::{Claim, Freshness, Leadership, ReadView, reply};
 use z4_task_shard::{ViewRows, Write};
-use z4_types::{BucketId, Failure, Fault, Millis, ShardId};
+use z4_types::{BucketId, Failure, Millis, ReplicaFault, ShardId};
 
 use crate::session::Session;
 
@@ -71,11 +71,11 @@ impl Job {
     /// Reads rows of the bucket, after a majority has confirmed that we lead. Finds nothing if the bucket has left.
     pub(super) async fn read<T: Send + 'static>(
         &self,
-        read: impl Fn(&ViewRows<'_>, Millis) -> Result<Vec<T>, Fault> + Send + Sync + 'static,
+        read: impl Fn(&ViewRows<'_>, Millis) -> Result<Vec<T>, ReplicaFault> + Send + Sync + 'static,
     ) -> Result<Vec<T>, Failure> {
         // The registry is not asked: it learns of a bucket's arrival only after the shard has woken us.
         let bucket = self.bucket;
-        let checked = move |freshness: Freshness, view: &View| {
+        let checked = move |freshness: Freshness, view: &ReadView| {
             let has_left = z4_tasks::move_state(&ViewRows(view))?.closed.contains(bucket);
             Ok(if has_left { Vec::new() } else { read(&ViewRows(view), freshness.now)? })
         };

@@ -13,7 +13,7 @@ use z4_host::{Leadership, Pauses, Registry, Repeat, reply};
 use z4_task_shard::Write;
 use z4_tasks::command::Command;
 use z4_tasks::{LinkAnswer, LinkStep, Notice, Standings};
-use z4_types::{BucketId, BucketSet, Failure, Kind, ShardId, TaskId, reason};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, ShardId, TaskId, reason};
 
 use crate::call::Call;
 use crate::session::Session;
@@ -74,7 +74,7 @@ pub(crate) async fn link(
                 Ok(LinkAnswer::Standings(some)) => standings.extend(some),
                 Err(failure) if failure.reason == reason::DISK_FULL => return Err(failure),
                 // Repeating a command that has hit a bug would only pause the shard again.
-                Err(failure) if failure.kind == Kind::Internal => return Err(failure),
+                Err(failure) if failure.kind == ErrorKind::Internal => return Err(failure),
                 _ => {}
             }
         }
@@ -86,7 +86,7 @@ pub(crate) async fn link(
         let why = format!(
             "nothing was created: task {task} in `after` is in shard {shard}, which does not answer; retry"
         );
-        call.pause(&mut pauses, z4_host::Error::Peer(Kind::Unavailable, why).into()).await?;
+        call.pause(&mut pauses, z4_host::Error::Peer(ErrorKind::Unavailable, why).into()).await?;
     }
 }
 

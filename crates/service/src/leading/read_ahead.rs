@@ -11,22 +11,22 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::{MissedTickBehavior, interval};
-use z4_host::{Freshness, Pinned, View, applied};
+use z4_host::{Freshness, PinnedRows, ReadView, applied};
 use z4_task_shard::{RowsRef, TaskShard, ViewRows};
 use z4_tasks::bodies_coming_due;
-use z4_types::{Duration, Index, Millis, QueueName, ShardId, ShardKind};
+use z4_types::{DurationMs, Index, Millis, QueueName, ShardId, ShardKind};
 
 use crate::service::Service;
 
 const ROUND: std::time::Duration = std::time::Duration::from_millis(500);
 /// How long before its time a task is loaded. If it is not delivered, it is kept for as long after its time.
-const AHEAD: Duration = Duration(60_000);
+const AHEAD: DurationMs = DurationMs(60_000);
 /// How much memory the loaded bodies of a host can take.
 const BYTES_MAX: usize = 64 << 20;
 /// If that memory is full, we only ask the operating system to cache a body, this long before its task is due.
-const AHEAD_IF_FULL: Duration = Duration(3_000);
+const AHEAD_IF_FULL: DurationMs = DurationMs(3_000);
 /// A round loads the tasks of a queue that come due within this time, but at most this many.
-const SLICE: Duration = Duration(2_000);
+const SLICE: DurationMs = DurationMs(2_000);
 const TASKS_MAX: usize = 200_000;
 /// A smaller backlog lies in so few places that they are soon all in memory.
 const WAITING_MIN: u64 = 10_000;
@@ -34,7 +34,7 @@ const WAITING_MIN: u64 = 10_000;
 /// A queue whose tasks should be loaded.
 struct Wanted {
     queue: QueueName,
-    view: View,
+    view: ReadView,
     now: Millis,
     /// The tasks before this time have been delivered, or are given up.
     head: Millis,
@@ -44,7 +44,7 @@ struct Wanted {
 struct Loaded {
     until: Millis,
     /// The bodies, each slice with the time at which it ends.
-    slices: VecDeque<(Millis, Pinned)>,
+    slices: VecDeque<(Millis, PinnedRows)>,
 }
 
 /// Runs until the host stops.

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use z4_host::Repeat;
 use z4_tasks::command::Command;
 use z4_tasks::{ListFilter, Requeue, RequeueOrder, RequeueState, RequeueStep, TaskInfo};
-use z4_types::{Failure, Kind, QueueName, TaskState, TaskStates, labels};
+use z4_types::{ErrorKind, Failure, QueueName, TaskState, TaskStates, labels};
 
 use super::jobs::RETRY;
 use crate::admission::{Admitted, Proposable, TaskMove};
@@ -27,7 +27,8 @@ const ARRIVAL_POLL: Duration = Duration::from_millis(10);
 
 /// Returns when the requeue has ended, or its queue is gone.
 pub(super) async fn run(session: &Session, turns: &Semaphore, queue: QueueName, id: u64) {
-    while send_all(session, turns, &queue, id).await.is_err_and(|failure| failure.kind != Kind::NotFound) {
+    while send_all(session, turns, &queue, id).await.is_err_and(|failure| failure.kind != ErrorKind::NotFound)
+    {
         sleep(RETRY).await;
     }
 }
@@ -113,7 +114,7 @@ async fn is_deleted(
     configured: &mut BTreeSet<QueueName>,
 ) -> Result<bool, Failure> {
     let has_settings = match session.call().queues().setup(queue).await {
-        Err(failure) if failure.kind == Kind::NotFound => return Ok(true),
+        Err(failure) if failure.kind == ErrorKind::NotFound => return Ok(true),
         setup => setup?.config.etag != 0,
     };
     if has_settings {

@@ -5,8 +5,8 @@
 
 use z4_access::{Resource, Verb};
 use z4_task_shard::Upcoming;
-use z4_tasks::{Periods, Read};
-use z4_types::{BucketId, Failure, Fault, Millis, QueueName};
+use z4_tasks::{Periods, RowReader};
+use z4_types::{BucketId, Failure, Millis, QueueName, ReplicaFault};
 
 use super::Queues;
 use crate::forecast::{Forecast, ForecastPeriod, Horizon};
@@ -44,11 +44,11 @@ impl Queues<'_> {
 
 /// Returns the forecast and its work, or `None` if the queue does not exist.
 fn read(
-    rows: &dyn Read,
+    rows: &dyn RowReader,
     queue: &QueueName,
     horizon: Horizon,
     now: Millis,
-) -> Result<Option<(Forecast, u64)>, Fault> {
+) -> Result<Option<(Forecast, u64)>, ReplicaFault> {
     let periods = Periods::new(horizon.from.unwrap_or(now), horizon.period, horizon.periods);
     let Some(tasks) = z4_tasks::coming_due(rows, queue, periods, now)? else { return Ok(None) };
     let (mut upcoming, mut after, mut schedules, mut has_all) = (Upcoming::default(), None, 0, false);

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use z4_access::{Names, Realm, Verb};
+use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Destination, Error, Pauses, Repeat};
 use z4_task_shard::{QueueCounts, QueueSetup, RowsRef, TasksShown};
 use z4_tasks::QueueStats;
-use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, ShardId, hex, reason, unhex};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, ShardId, hex, reason, unhex};
 
 use super::Queues;
 use crate::refusals::{bad_token, has_moved};
@@ -81,7 +81,7 @@ async fn names(
     here: Here<'_>,
     (buckets, names, prefix, after, limit): Part,
 ) -> Result<(Vec<(QueueName, QueueStats)>, bool), Error> {
-    let names = Names::from_iter(names);
+    let names = NameSet::from_iter(names);
     // We read one queue more than we return, to see whether there is a next page.
     let found = here
         .view(buckets, move |rows, _| {
@@ -110,11 +110,11 @@ impl Queues<'_> {
     ) -> Result<QueuePage<QueueStats>, Failure> {
         // A consumer that takes tasks by a pattern must be able to find its queues.
         let session = self.0.session;
-        let consumed = session.account()?.rights.names(Verb::Consume, Realm::Queues).cloned();
+        let consumed = session.account()?.rights.names(Verb::Consume, TargetKind::Queues).cloned();
         let names = match consumed.filter(|_| !prefix.is_empty()) {
-            None => session.allowed_names(Verb::Read, Realm::Queues)?,
+            None => session.allowed_names(Verb::Read, TargetKind::Queues)?,
             Some(consumed) => {
-                let read = session.account()?.rights.names(Verb::Read, Realm::Queues).cloned();
+                let read = session.account()?.rights.names(Verb::Read, TargetKind::Queues).cloned();
                 read.iter().chain([&consumed]).flat_map(|names| names.ranges().to_vec()).collect()
             }
         };
@@ -127,7 +127,7 @@ impl Queues<'_> {
         prefix: &str,
         page_token: &str,
     ) -> Result<QueuePage<QueueStats>, Failure> {
-        let names = self.0.session.allowed_names(Verb::Consume, Realm::Queues)?;
+        let names = self.0.session.allowed_names(Verb::Consume, TargetKind::Queues)?;
         self.gather(
             &NAMES,
             names,
@@ -146,7 +146,7 @@ impl Queues<'_> {
         page_token: &str,
         limit: usize,
     ) -> Result<QueuePage<QueueStatus>, Failure> {
-        let names = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let names = self.0.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         let mut page = self.gather(&STATUSES, names, (shards, ""), (page_token, limit), true).await?;
         for (queue, _, status) in &mut page.queues {
             self.hide_webhook(queue, &mut status.setup.config.settings);
@@ -157,7 +157,7 @@ impl Queues<'_> {
     pub(super) async fn gather<T: Sent>(
         self,
         step: &PartStep<T>,
-        names: Names,
+        names: NameSet,
         (shards, prefix): (&[ShardId], &str),
         (page_token, limit): (&str, usize),
         skips_leaderless: bool,
@@ -202,7 +202,7 @@ impl Queues<'_> {
                     call.pause(&mut pauses, failure).await?;
                     continue;
                 }
-                Err(failure) if skips_leaderless && failure.kind == Kind::Unavailable => {
+                Err(failure) if skips_leaderless && failure.kind == ErrorKind::Unavailable => {
                     without_leader.push(shard)
                 }
                 Err(failure) => return Err(failure),

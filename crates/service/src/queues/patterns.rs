@@ -3,7 +3,7 @@
 //! Roles, policies and our clients' consumers take patterns, so people expect it of every call. But `mail/*` is also a
 //! valid name. So we object only if there is no such queue.
 
-use z4_types::{BucketId, Failure, Kind, QueueName, reason};
+use z4_types::{BucketId, ErrorKind, Failure, QueueName, reason};
 
 use super::{Queues, SETUP};
 use crate::refusals::pattern_advice;
@@ -15,7 +15,7 @@ impl Queues<'_> {
         let Some(advice) = pattern_advice(queue) else { return Ok(()) };
         // In a box, so that the futures of all other calls stay small.
         match Box::pin(self.0.ask(BucketId::of(queue), &SETUP, queue.clone())).await {
-            Err(failure) if failure.kind == Kind::NotFound => {
+            Err(failure) if failure.kind == ErrorKind::NotFound => {
                 Err(Failure::invalid("queue", reason::QUEUE_NAME_INVALID, advice))
             }
             found => found.map(drop),

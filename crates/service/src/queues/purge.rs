@@ -50,7 +50,7 @@ impl Queues<'_> {
 
         // Many errors say that nothing was done, which is true only of this call.
         purged.map_err(|mut failure| {
-            if !page_token.is_empty() && failure.kind != z4_types::Kind::Invalid {
+            if !page_token.is_empty() && failure.kind != z4_types::ErrorKind::Invalid {
                 failure.message =
                     format!("what was purged so far is gone, and the rest has failed: {}", failure.message);
             }

@@ -2,7 +2,7 @@
 //!
 //! In some protocols a producer or consumer must look its queue up before it can use it.
 
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_task_shard::QueueCounts;
 use z4_tasks::{QueueConfig, QueueStats};
 use z4_types::{BucketId, Failure, QueueName, hex};
@@ -75,12 +75,16 @@ impl Queues<'_> {
         )
     }
 
-    fn usable(self) -> Result<Names, Failure> {
+    fn usable(self) -> Result<NameSet, Failure> {
         // A program that finds no queues creates them, which must not happen before a restore.
         self.0.service().require_open()?;
         let account = self.0.session.account()?;
-        let allowed = USES.iter().filter_map(|verb| account.rights.names(*verb, Realm::Queues));
-        let names = Names::from_iter(allowed.flat_map(|names| names.ranges().to_vec()));
-        if names.is_empty() { self.0.session.allowed_names(Verb::Read, Realm::Queues) } else { Ok(names) }
+        let allowed = USES.iter().filter_map(|verb| account.rights.names(*verb, TargetKind::Queues));
+        let names = NameSet::from_iter(allowed.flat_map(|names| names.ranges().to_vec()));
+        if names.is_empty() {
+            self.0.session.allowed_names(Verb::Read, TargetKind::Queues)
+        } else {
+            Ok(names)
+        }
     }
 }

@@ -6,7 +6,7 @@ use z4_access::{Resource, Verb};
 use z4_tasks::command::{SetMode, SetQueue};
 use z4_tasks::{Fields, Settings};
 use z4_types::queue_settings::hide_path;
-use z4_types::{Failure, Kind, QueueName, labels, reason};
+use z4_types::{ErrorKind, Failure, QueueName, labels, reason};
 
 use super::Queues;
 use crate::service::Service;
@@ -34,12 +34,12 @@ impl Queues<'_> {
         }
         let webhooks = self.0.service().0.webhooks.borrow().clone().ok_or_else(|| {
             let what = "this z4 has no webhooks; build it with the feature `webhooks`";
-            Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what)
+            Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what)
         })?;
 
         let (etag, before) = match self.config_for_use(&set.queue).await {
             Ok(config) => (config.etag, config.settings),
-            Err(failure) if failure.kind == Kind::NotFound => (0, Settings::default()),
+            Err(failure) if failure.kind == ErrorKind::NotFound => (0, Settings::default()),
             Err(failure) => return Err(failure),
         };
         // Otherwise two callers could each be shown a secret, of which only one is stored.

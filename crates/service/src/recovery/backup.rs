@@ -12,10 +12,10 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_host::{Error, Fault, Pauses, Registry, Repeat};
+use z4_host::{Error, Pauses, Registry, Repeat, ReplicaFault};
 use z4_registry::RecoveryCommand;
 use z4_tasks::command::Command;
-use z4_types::{Failure, HostId, Kind, Millis, ShardId, ShardKind};
+use z4_types::{ErrorKind, Failure, HostId, Millis, ShardId, ShardKind};
 
 use super::jobs::Views;
 use super::{JOBS_MAX, Recovery, blocking, refusal, too_slow};
@@ -77,14 +77,14 @@ static READ: Step<(u64, u32), (Bytes, bool)> = Step::new("backup.read", |here, (
     Box::pin(blocking(move || {
         let gone = || {
             Error::Peer(
-                Kind::Conflict,
+                ErrorKind::Conflict,
                 "a host has restarted during the backup, or has given up waiting; begin a new backup".into(),
             )
         };
         let (rows, is_last) =
             reader.ok_or_else(gone)?.lock().plain_rows(part).map_err(|error| match error.kind() {
-                Kind::Corrupt => Error::damaged(shard, &error.to_string()),
-                _ => Fault::from(error).into(),
+                ErrorKind::Corrupt => Error::damaged(shard, &error.to_string()),
+                _ => ReplicaFault::from(error).into(),
             })?;
         Ok((rows.into(), is_last))
     }))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use z4_host::{Loader, SnapshotReader};
+use z4_host::{SnapshotLoader, SnapshotReader};
 use z4_types::ShardId;
 
 type SharedLoad = Arc<Mutex<Load>>;
@@ -31,6 +31,6 @@ pub(super) struct Views {
 #[derive(Default)]
 pub(super) struct Load {
     /// None before the first part, after the last one, and after an error.
-    pub(super) loader: Option<Loader>,
+    pub(super) loader: Option<SnapshotLoader>,
     pub(super) parts: u32,
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
-use z4_host::{Error, Fault, Pauses, RETRY_AFTER, Repeat, Salvage, SalvagedRows};
+use z4_host::{Error, Pauses, RETRY_AFTER, Repeat, ReplicaFault, SalvagedRows, ShardSalvage};
 use z4_tasks::TaskLine;
 use z4_tasks::command::{Import, NewTask, Past};
 use z4_tasks::outcome::{Made, Outcome, Refusal};
 use z4_types::limits::{BATCH_LINKS_MAX, BATCH_TASKS_MAX};
-use z4_types::{BucketId, Failure, Kind, QueueName, TaskId, reason};
+use z4_types::{BucketId, ErrorKind, Failure, QueueName, TaskId, reason};
 
 use super::Recovery;
 use crate::admission::Admitted;
@@ -39,7 +39,7 @@ pub(super) static EXPORT_READABLE: Step<(QueueName, Option<TaskId>), Exported> =
     Step::new("tasks.export-readable", |here, (queue, after)| {
         let shard = here.shard;
         Box::pin(here.view(BucketId::of(&queue).into(), move |rows, _| {
-            let mut salvage = Salvage::of(rows.0).map_err(Fault::from)?;
+            let mut salvage = ShardSalvage::of(rows.0).map_err(ReplicaFault::from)?;
             let has_gaps = !salvage.gaps().is_empty();
             let mut rows = SalvagedRows::all(&mut salvage);
 
@@ -62,7 +62,11 @@ pub struct Exported {
     pub missing: Vec<TaskId>,
 }
 
-fn lines(rows: &dyn z4_tasks::Read, queue: &QueueName, after: Option<TaskId>) -> Result<Vec<String>, Fault> {
+fn lines(
+    rows: &dyn z4_tasks::RowReader,
+    queue: &QueueName,
+    after: Option<TaskId>,
+) -> Result<Vec<String>, ReplicaFault> {
     let tasks = z4_tasks::export(rows, queue, after)?;
     Ok(tasks.iter().map(|line| serde_json::to_string(line).expect("all keys are texts")).collect())
 }
@@ -91,7 +95,7 @@ impl Recovery<'_> {
         let mut page = whole.map(|lines| Exported { lines, ..Exported::default() });
 
         for _ in 0..DAMAGED_TRIES {
-            if !skips_damage || !page.as_ref().is_err_and(|failure| failure.kind == Kind::Corrupt) {
+            if !skips_damage || !page.as_ref().is_err_and(|failure| failure.kind == ErrorKind::Corrupt) {
                 break;
             }
             page = self.0.ask(bucket, &EXPORT_READABLE, (queue.clone(), after)).await;
@@ -184,7 +188,7 @@ impl Recovery<'_> {
                 Ok(portion) => portion,
                 Err(failure) if results.is_empty() => return Err(failure),
                 // If the caller began again, tasks that have been acked meanwhile would come back.
-                Err(failure) if failure.kind == Kind::Overloaded => {
+                Err(failure) if failure.kind == ErrorKind::Overloaded => {
                     self.0.pause(&mut pauses, failure).await.map_err(in_part)?;
                     // The portion may have failed because a predecessor has ended since it was linked.
                     let standings = link(self.0, BucketId::of(&rest.queue), after).await.map_err(in_part)?;

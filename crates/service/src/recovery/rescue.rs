@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::{join_all, try_join_all};
-use z4_host::{Fate, Fenced, Pauses, Sighting, Survivor, Takeover};
+use z4_host::{Fate, Fenced, ForcedMembership, Pauses, Sighting, Survivor};
 use z4_registry::{Command, RecoveryCommand};
-use z4_types::{Failure, HostId, Index, Millis, Renewal, ShardId, Term};
+use z4_types::{CounterFloor, Failure, HostId, Index, Millis, ShardId, Term};
 
 use super::{LONG_POLL_TIMEOUT, Recovery, refusal, too_slow};
 use crate::Service;
@@ -80,8 +80,10 @@ pub(super) static CENSUS: Step<Fenced, Vec<Survivor>> = Step::new("recovery.cens
 /// The arguments are the voter, the learners and the floor. The answer is the new term.
 static TAKE_OVER: Step<(u64, Vec<u64>, u64), Option<u64>> =
     Step::new("recovery.take-over", |here, (voter, learners, floor)| {
-        let (shard, takeover) =
-            (here.shard, Takeover { voter, learners, renewal: Renewal { floor, is_restore: false } });
+        let (shard, takeover) = (
+            here.shard,
+            ForcedMembership { voter, learners, renewal: CounterFloor { floor, is_restore: false } },
+        );
         Box::pin(here.local().look(move |driver| driver.take_over(shard, &takeover).map(|term| term.0)))
     });
 

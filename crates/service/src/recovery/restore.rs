@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use z4_host::{Error, Fault, Pauses, Registry};
+use z4_host::{Error, Pauses, Registry, ReplicaFault};
 use z4_registry::{RecoveryCommand, Refill};
-use z4_types::{BucketSet, Failure, Index, Kind, Renewal, ShardKind};
+use z4_types::{BucketSet, CounterFloor, ErrorKind, Failure, Index, ShardKind};
 
 use super::{Recovery, blocking, refusal, too_slow};
 use crate::step::{Here, Step};
@@ -36,7 +36,7 @@ type Part = (u64, u64, u32, Option<Bytes>);
 static WRITE: Step<Part, bool> = Step::new("restore.write", |here, part| Box::pin(write(here, part)));
 
 static START: Step<(u64, bool), ()> = Step::new("restore.start", |here, (floor, is_restore)| {
-    Box::pin(here.local().look(move |driver| driver.start_loaded(Renewal { floor, is_restore })))
+    Box::pin(here.local().look(move |driver| driver.start_loaded(CounterFloor { floor, is_restore })))
 });
 
 pub(super) fn offer(service: &Service) {
@@ -77,7 +77,7 @@ async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<boo
             None if part == 0 => handle.loader(shard, replica, Index(floor))?,
             _ => {
                 return Err(Error::Peer(
-                    Kind::Conflict,
+                    ErrorKind::Conflict,
                     "a host has lost the earlier parts; give the same command again".into(),
                 ));
             }
@@ -85,10 +85,10 @@ async fn write(here: Here<'_>, (floor, replica, part, rows): Part) -> Result<boo
 
         // A part without rows is the last one.
         if let Some(rows) = rows {
-            loader.push(&rows).map_err(Fault::from)?;
+            loader.push(&rows).map_err(ReplicaFault::from)?;
             load.loader = Some(loader);
         } else {
-            let staged = loader.finish().map_err(Fault::from)?;
+            let staged = loader.finish().map_err(ReplicaFault::from)?;
             tokio::runtime::Handle::current()
                 .block_on(handle.router().local.look(|driver| driver.load(staged)))??;
         }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use z4_host::Error;
-use z4_types::{Failure, Losses, ShardId, ShardKind};
+use z4_types::{Failure, SalvageLosses, ShardId, ShardKind};
 
 use super::{JOBS_MAX, LONG_POLL_TIMEOUT, Recovery, refusal};
 use crate::step::{Here, Step};
@@ -30,7 +30,7 @@ pub struct SalvageReport {
     /// Confirms exactly these losses.
     pub fingerprint: String,
     /// What is lost or changed.
-    pub losses: Losses,
+    pub losses: SalvageLosses,
 }
 
 /// The result of a job, once it has one.

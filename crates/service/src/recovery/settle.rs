@@ -12,7 +12,7 @@ use z4_task_shard::RowsRef;
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{Attempt, LinkAnswer, LinkStep, MoveState, MoveStep, Notice, Standings, task_of};
-use z4_types::{BucketId, BucketSet, ClusterVersion, Failure, Kind, ShardId, TaskId};
+use z4_types::{BucketId, BucketSet, ClusterVersion, ErrorKind, Failure, ShardId, TaskId};
 
 use super::{Recovery, too_slow};
 use crate::Service;
@@ -182,7 +182,7 @@ impl Recovery<'_> {
     ) -> Result<Standings, Failure> {
         tasks.retain(|task| !failing_queues.contains(&task.queue()));
         match link(self.0, to, &tasks).await {
-            Err(failure) if failure.kind == Kind::Internal => {}
+            Err(failure) if failure.kind == ErrorKind::Internal => {}
             linked => return linked,
         }
 
@@ -190,7 +190,7 @@ impl Recovery<'_> {
         for queue in BTreeSet::from_iter(tasks.iter().map(|task| task.queue())) {
             let tasks = tasks.iter().copied().filter(|task| task.queue() == queue).collect();
             match link(self.0, to, &tasks).await {
-                Err(failure) if failure.kind == Kind::Internal => _ = failing_queues.insert(queue),
+                Err(failure) if failure.kind == ErrorKind::Internal => _ = failing_queues.insert(queue),
                 linked => standings.extend(linked?),
             }
         }

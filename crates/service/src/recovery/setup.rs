@@ -11,7 +11,7 @@ use z4_tasks::command::{PauseSchedule, SetGroup, SetMode, SetQueue, SetSchedule}
 use z4_tasks::{
     Fields, GroupSettings, Patch, Schedule, SchedulePatch, Settings, Setup, SetupLine, TemplateField,
 };
-use z4_types::{Failure, Kind, QueueName, reason};
+use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use super::Recovery;
 use crate::audit::set_fields;
@@ -170,7 +170,7 @@ fn patch_of(schedule: Schedule) -> SchedulePatch {
 
 fn if_found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match answer {
-        Err(failure) if failure.kind == Kind::NotFound => Ok(None),
+        Err(failure) if failure.kind == ErrorKind::NotFound => Ok(None),
         answer => answer.map(Some),
     }
 }

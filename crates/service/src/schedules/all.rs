@@ -7,7 +7,7 @@
 //! have returned.
 
 use serde::{Deserialize, Serialize};
-use z4_access::{Names, Realm, Verb};
+use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::ScheduleInfo;
 use z4_types::{BucketSet, Failure, Millis, QueueName};
@@ -35,7 +35,7 @@ type Part = (BucketSet, Ranges, Option<(QueueName, String)>, usize);
 
 pub(super) static PART: Step<Part, SchedulePage> =
     Step::new("schedules.all", |here, (buckets, names, after, limit)| {
-        let names = Names::from_iter(names);
+        let names = NameSet::from_iter(names);
         Box::pin(here.view(buckets, move |rows, now| {
             let after = after.as_ref().map(|(queue, name)| (queue, name.as_str()));
             let wanted = |queue: &str| names.contains(queue.as_bytes());
@@ -52,7 +52,7 @@ impl Schedules<'_> {
         after: Option<(QueueName, String)>,
         limit: usize,
     ) -> Result<SchedulePage, Failure> {
-        let names = self.0.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let names = self.0.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         let mut page = SchedulePage::default();
         let part = |buckets| (buckets, names.ranges().to_vec(), after.clone(), limit);
         self.read_all_buckets(&PART, part, |found| page.merge(found, limit)).await?;

@@ -11,13 +11,13 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_host::Repeat;
 use z4_task_shard::{ScheduleChange, portable_expression};
 use z4_tasks::command::{Command, SetMode, check_schedule_name};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{ScheduleInfo, SchedulePatch};
-use z4_types::{BucketId, BucketSet, Failure, Kind, QueueName, reason};
+use z4_types::{BucketId, BucketSet, ErrorKind, Failure, QueueName, reason};
 
 use super::{FIND, Schedules, times_text};
 use crate::refusals::accepted;
@@ -54,7 +54,7 @@ type Part = (BucketSet, Ranges, String);
 
 pub(super) static MEMBERS: Step<Part, Vec<ScheduleName>> =
     Step::new("schedules.members", |here, (buckets, names, set)| {
-        let names = Names::from_iter(names);
+        let names = NameSet::from_iter(names);
         Box::pin(here.view(buckets, move |rows, _| {
             Ok(z4_tasks::schedules_of_set(rows, &buckets, &|queue| names.contains(queue.as_bytes()), &set)?)
         }))
@@ -69,7 +69,7 @@ impl Schedules<'_> {
         schedules: Vec<(ScheduleName, SchedulePatch)>,
         is_dry_run: bool,
     ) -> Result<Declared, Failure> {
-        let own_queues = self.0.session.allowed_names(Verb::Configure, Realm::Queues)?;
+        let own_queues = self.0.session.allowed_names(Verb::Configure, TargetKind::Queues)?;
         let listed = self.check_declaration(set, &schedules)?;
 
         let changes = Vec::from_iter(schedules.into_iter().map(|((queue, name), mut patch)| {
@@ -147,7 +147,7 @@ impl Schedules<'_> {
     }
 
     /// Returns the schedules of a set in these queues.
-    async fn members(self, set: &str, queues: &Names) -> Result<BTreeSet<ScheduleName>, Failure> {
+    async fn members(self, set: &str, queues: &NameSet) -> Result<BTreeSet<ScheduleName>, Failure> {
         let mut members = BTreeSet::new();
         let part = |buckets| (buckets, queues.ranges().to_vec(), set.to_owned());
         self.read_all_buckets(&MEMBERS, part, |found| members.extend(found)).await?;
@@ -207,7 +207,7 @@ fn check_owner(set: &str, found: Option<&ScheduleInfo>) -> Result<(), Failure> {
     let what = format!(
         "the schedule {name:?} of queue {queue} belongs to the set {other:?}; choose another name, or delete it first"
     );
-    Err(Failure::new(Kind::AlreadyExists, reason::SCHEDULE_EXISTS, what))
+    Err(Failure::new(ErrorKind::AlreadyExists, reason::SCHEDULE_EXISTS, what))
 }
 
 /// Calls `work` for all items, some at a time, until one fails. Work that has begun is not dropped, because the audit

@@ -21,7 +21,7 @@ const LATER_VARIANTS: &[(u8, &str)] = &[
 
 const ADVICE: &str = "Hosts send these types by position, so two releases would misread each other. Keep the order and \
     the types of all fields and variants.\n\
-    - Mark a new field with the next cluster version: #[serde(with = \"z4_types::Since::<3>\")].\n\
+    - Mark a new field with the next cluster version: #[serde(with = \"z4_types::SinceVersion::<3>\")].\n\
     - Put a new variant last, send it only in that version, and list it in LATER_VARIANTS of this test.\n\
     - If you have only renamed something, add #[serde(rename = \"old_name\")].";
 
@@ -65,7 +65,7 @@ fn leftover_bytes_are_refused() {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Grown {
     Old {
-        #[serde(with = "z4_types::Since::<3>")]
+        #[serde(with = "z4_types::SinceVersion::<3>")]
         colour: u8,
         id: u8,
     },

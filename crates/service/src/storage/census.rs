@@ -11,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tokio::time::{Instant, sleep, timeout};
-use z4_access::{Names, Realm, Verb};
-use z4_host::{Error, MachineRows, View};
+use z4_access::{NameSet, TargetKind, Verb};
+use z4_host::{Error, MachineRows, ReadView};
 use z4_kv::Stored;
 use z4_task_shard::{TaskShard, ViewRows};
-use z4_tasks::Read;
-use z4_types::{Fault, Index, QueueName, ShardId};
+use z4_tasks::RowReader;
+use z4_types::{Index, QueueName, ReplicaFault, ShardId};
 
 use super::{Area, ROUND, is_above_hard_limit, limited};
 use crate::accounts::Account;
@@ -66,7 +66,7 @@ struct Pass {
 
 struct Payer {
     account: Arc<Account>,
-    names: Names,
+    names: NameSet,
     leases: LeaseTag,
     /// The bytes so far.
     bytes: u64,
@@ -124,7 +124,7 @@ async fn round(
         census.begin_passes(area, &view, &accounts, (state, now))?;
         census.advance((shard, area), &view)?;
         let over_quota = census.queues_over_quota(&accounts);
-        Ok::<_, Fault>((census, over_quota))
+        Ok::<_, ReplicaFault>((census, over_quota))
     });
     let (mut census, over_quota) = reading.await.map_err(|_| Error::Stopping)??;
 
@@ -149,10 +149,10 @@ impl Census {
     fn begin_passes(
         &mut self,
         area: Area,
-        view: &View,
+        view: &ReadView,
         accounts: &[Arc<Account>],
         (state, now): (State, Instant),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if self.state.replace(state) != Some(state) && area == Area::Queues {
             self.queues = z4_tasks::queue_numbers(&ViewRows(view))?;
         }
@@ -173,7 +173,7 @@ impl Census {
 
     fn new_pass(&self, area: Area, users: &[Arc<Account>], (began_with, began): (State, Instant)) -> Pass {
         let payers = Vec::from_iter(users.iter().map(|account| Payer::new(account, area)));
-        let names: Names = payers.iter().flat_map(|payer| payer.names.ranges().to_vec()).collect();
+        let names: NameSet = payers.iter().flat_map(|payer| payer.names.ranges().to_vec()).collect();
         let has_keys = area == Area::Keys && !names.is_empty();
         let ranges = if has_keys { z4_kv::footprint(names.ranges()) } else { Vec::new() };
         let queues = self.queues_among(&names).map(|(_, number)| *number).collect();
@@ -181,7 +181,7 @@ impl Census {
     }
 
     /// Reads a slice for each pass, and enters the results of those that have ended into the ledgers.
-    fn advance(&mut self, (shard, area): (ShardId, Area), view: &View) -> Result<(), Fault> {
+    fn advance(&mut self, (shard, area): (ShardId, Area), view: &ReadView) -> Result<(), ReplicaFault> {
         let running = self.passes.values().filter(|pass| !pass.is_done()).count();
         let work = (ROUND_WORK / running.max(1)).max(SLICE_WORK_MIN);
         for pass in self.passes.values_mut() {
@@ -201,11 +201,11 @@ impl Census {
     /// Returns the queues whose schedules must stop. Only a user who could pause them itself has that effect.
     fn queues_over_quota(&self, accounts: &[Arc<Account>]) -> BTreeSet<QueueName> {
         let above = accounts.iter().filter(|account| is_above_hard_limit(account));
-        let names = above.filter_map(|account| account.rights.names(Verb::Configure, Realm::Queues));
+        let names = above.filter_map(|account| account.rights.names(Verb::Configure, TargetKind::Queues));
         names.flat_map(|names| self.queues_among(names)).map(|(queue, _)| queue.clone()).collect()
     }
 
-    fn queues_among<'a>(&'a self, names: &'a Names) -> impl Iterator<Item = &'a (QueueName, u32)> {
+    fn queues_among<'a>(&'a self, names: &'a NameSet) -> impl Iterator<Item = &'a (QueueName, u32)> {
         let before = |name: &[u8]| self.queues.partition_point(|(queue, _)| queue.as_str().as_bytes() < name);
         let ranges = names.ranges().iter();
         ranges.flat_map(move |(from, to)| {
@@ -220,7 +220,7 @@ impl Pass {
     }
 
     /// Goes on until the pass is done, or `work` is used up.
-    fn read(&mut self, area: Area, rows: &dyn Read, mut work: usize) -> Result<(), Fault> {
+    fn read(&mut self, area: Area, rows: &dyn RowReader, mut work: usize) -> Result<(), ReplicaFault> {
         while work > 0 {
             let Some([from, to]) = self.ranges.pop() else {
                 let Some(queue) = self.queues.pop() else { break };
@@ -246,7 +246,7 @@ impl Pass {
         Ok(())
     }
 
-    fn count(&mut self, area: Area, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+    fn count(&mut self, area: Area, key: &[u8], value: &[u8]) -> Result<(), ReplicaFault> {
         if area == Area::Queues {
             let bytes = (key.len() + value.len()) as u64;
             self.payers[0].bytes += bytes.saturating_sub(self.free_bytes);
@@ -263,7 +263,7 @@ impl Pass {
 
 impl Payer {
     fn new(account: &Arc<Account>, area: Area) -> Self {
-        let realm = if area == Area::Keys { Realm::Keys } else { Realm::Queues };
+        let realm = if area == Area::Keys { TargetKind::Keys } else { TargetKind::Queues };
         let names = own_names(&account.rights, realm);
         Self { account: Arc::clone(account), names, leases: LeaseTag::of(&account.name), bytes: 0 }
     }

@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 use z4_tasks::{Failing, QueueReading, Share, Skip, SlotFate, Troubles};
 use z4_types::limits::LATE_AFTER;
 use z4_types::values::{count, things};
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::numbers::SurveyedQueue;
 
 /// For how long a task must be due before we miss a consumer. One that takes queues by a pattern needs a few seconds to
 /// find a new queue.
-const UNCLAIMED_FOR: Duration = Duration::from_secs(10);
+const UNCLAIMED_FOR: DurationMs = DurationMs::from_secs(10);
 /// For how long a queue counts as consumed after the last sign of that. All consumers are away for a moment when the
 /// leader changes.
-const CONSUMED_FOR: Duration = Duration::from_secs(15);
+const CONSUMED_FOR: DurationMs = DurationMs::from_secs(15);
 /// How many kinds of attention cluster version 1 has.
 const FIRST_KINDS: usize = 4;
 
@@ -138,7 +138,7 @@ impl Needing {
 pub(super) fn from_counters(queue: &QueueReading, consumed_at: Millis, now: Millis) -> u8 {
     let lateness = match queue.due.oldest_due {
         Some(oldest) if !queue.is_paused => now.since(oldest),
-        _ => Duration(0),
+        _ => DurationMs(0),
     };
     let is_forsaken = lateness >= UNCLAIMED_FOR && now.since(consumed_at) >= CONSUMED_FOR;
     u8::from(is_forsaken) << Attention::NoConsumer as u8

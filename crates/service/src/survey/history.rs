@@ -22,17 +22,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use z4_tasks::QueueReading;
 use z4_types::limits::LATE_AFTER;
-use z4_types::{BucketId, BucketSet, Duration, Index, Millis, QueueName};
+use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis, QueueName};
 
 use super::numbers::SurveyedQueue;
 use super::ring::{Counts, HistoryStep, Level, Ring, Seen, Span, clamped};
 
 /// If readings are further apart than this, there is a gap between them.
-const APART_MAX: Duration = Duration::from_secs(60);
+const APART_MAX: DurationMs = DurationMs::from_secs(60);
 /// The clocks of two hosts differ a little. If time goes back by up to this much, we let it stand still instead.
-const BACK_MAX: Duration = Duration::from_secs(10);
+const BACK_MAX: DurationMs = DurationMs::from_secs(10);
 /// A step that was watched for a shorter time is left out, because its rates would be mostly chance.
-const SEEN_MIN: Duration = Duration::from_secs(1);
+const SEEN_MIN: DurationMs = DurationMs::from_secs(1);
 /// Rates are taken over the present step of the hour and this many before it.
 const RATE_STEPS: u32 = 6;
 /// How many points a queue has at most when it has just lost its past.
@@ -226,11 +226,11 @@ impl ShardHistory {
     }
 
     /// Returns how much of the day before `now` this history knows, or will know after its next reading.
-    pub(super) fn known(&self, now: Millis) -> Duration {
+    pub(super) fn known(&self, now: Millis) -> DurationMs {
         let first = Span::Day.start_of(Span::Day.first_step(now));
         let known = self.stretches.iter().map(|stretch| stretch.to.min(now).since(stretch.from.max(first)).0);
         let coming = Some(now.since(self.until())).filter(|since| *since <= APART_MAX).unwrap_or_default();
-        Duration(known.sum::<u64>() + coming.0)
+        DurationMs(known.sum::<u64>() + coming.0)
     }
 
     /// Returns the steps that were watched, and for each the position of its last stretch.
@@ -240,7 +240,7 @@ impl ShardHistory {
             for step in span.step_at(stretch.from).max(first)..=span.step_at(stretch.to) {
                 let until = stretch.to.min(span.start_of(step + 1));
                 let earlier = all.pop_if(|(seen, _)| seen.step == step).map_or(0, |(seen, _)| seen.length.0);
-                let length = Duration(earlier + until.since(stretch.from.max(span.start_of(step))).0);
+                let length = DurationMs(earlier + until.since(stretch.from.max(span.start_of(step))).0);
                 all.push((Seen { step, length, until }, at));
             }
         }
@@ -278,7 +278,7 @@ impl ShardHistory {
                 sums.iter_mut().zip(tracked.rings[span as usize].read(span, &seen))
             {
                 sum.add(&HistoryStep {
-                    lateness: if is_paused { Duration(0) } else { step.lateness },
+                    lateness: if is_paused { DurationMs(0) } else { step.lateness },
                     ..step
                 });
             }

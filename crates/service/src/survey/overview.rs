@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use z4_access::{Names, Realm, Verb};
+use z4_access::{NameSet, TargetKind, Verb};
 use z4_host::{Error, Pauses, Repeat, Route};
 use z4_types::{BucketId, BucketSet, Failure, Millis, ShardId};
 
@@ -63,7 +63,7 @@ pub(super) static PART: Step<(BucketSet, Ranges, QueueSelection), (BucketSet, Qu
         Box::pin(async move {
             let survey = here.service.0.surveys.of(here.service.handle(), here.shard, Some(buckets)).await?;
             let found = buckets.intersection(&survey.buckets);
-            Ok((found, part(&survey, &found, &Names::from_iter(names), &selection)))
+            Ok((found, part(&survey, &found, &NameSet::from_iter(names), &selection)))
         })
     });
 
@@ -73,7 +73,7 @@ impl Queues<'_> {
     pub async fn overview(self, selection: &QueueSelection) -> Result<QueueOverview, Failure> {
         let call = self.0.aside();
         let handle = self.0.handle();
-        let names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
+        let names = call.session.allowed_names(Verb::Read, TargetKind::Queues)?;
         handle.router().refuse_if_idle()?;
 
         // Each shard says which buckets it has counted. So a queue counts once even if its bucket is moving.
@@ -145,7 +145,7 @@ impl QueueOverview {
 }
 
 /// Returns the overview of those queues in a survey that are in `buckets` and have one of these names.
-fn part(survey: &Survey, buckets: &BucketSet, names: &Names, selection: &QueueSelection) -> QueueOverview {
+fn part(survey: &Survey, buckets: &BucketSet, names: &NameSet, selection: &QueueSelection) -> QueueOverview {
     let mut part = QueueOverview { read_at: Some(survey.read_at), ..QueueOverview::default() };
     let (has_all_buckets, has_all_names) = (*buckets == survey.buckets, names.is_all());
     let is_whole = has_all_buckets && has_all_names;

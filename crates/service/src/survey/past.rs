@@ -12,10 +12,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_host::{Destination, Error, Repeat, Route, applied};
 use z4_task_shard::TaskShard;
-use z4_types::{BucketId, Duration, Failure, Index, Millis, QueueName, ShardId};
+use z4_types::{BucketId, DurationMs, Failure, Index, Millis, QueueName, ShardId};
 
 use super::history::{Contribution, ShardHistory, add_up};
 use super::ring::{HistoryStep, Span};
@@ -34,7 +34,7 @@ const ASK_AGAIN: std::time::Duration = std::time::Duration::from_millis(500);
 /// How many shards are fetched at the same time.
 const FETCHES_MAX: usize = 8;
 /// Another replica sends its history only if it knows at least this much more.
-const MORE_MIN: Duration = Duration(200);
+const MORE_MIN: DurationMs = DurationMs(200);
 
 /// What happened in the last hour or day.
 #[derive(Debug, Clone)]
@@ -58,7 +58,7 @@ static OF_QUEUE: Step<((QueueName, Span), bool), Vec<HistoryStep>> =
 static OF_SHARD: Step<((Ranges, Span), bool), Contribution> =
     Step::new("survey.shard_history", |here, ((names, span), is_stale)| {
         Box::pin(async move {
-            let names = Names::from_iter(names);
+            let names = NameSet::from_iter(names);
             let read = move |history: &ShardHistory| match names.is_all() {
                 true => history.of_all(span),
                 false => history.of_some(|queue| names.contains(queue.as_str().as_bytes()), span),
@@ -68,7 +68,7 @@ static OF_SHARD: Step<((Ranges, Span), bool), Contribution> =
     });
 
 /// The arguments are the time, and how much of the day before it the other replica knows.
-static COPY: Step<(Millis, Duration), Option<ShardHistory>> =
+static COPY: Step<(Millis, DurationMs), Option<ShardHistory>> =
     Step::new("survey.copy", |here, (now, known)| {
         Box::pin(async move {
             let copy = move |history: &ShardHistory| {
@@ -93,7 +93,7 @@ impl Queues<'_> {
                 call.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
                 call.ask_replicas(BucketId::of(queue).into(), &OF_QUEUE, &(queue.clone(), span)).await?
             }
-            None => call.sum(&call.session.allowed_names(Verb::Read, Realm::Queues)?, span).await?,
+            None => call.sum(&call.session.allowed_names(Verb::Read, TargetKind::Queues)?, span).await?,
         };
         // The clock of another host may be a little ahead of ours.
         let until = call.handle().wall().max(steps.last().map_or(Millis(0), |last| last.at));
@@ -103,7 +103,7 @@ impl Queues<'_> {
 }
 
 impl Call<'_> {
-    async fn sum(self, names: &Names, span: Span) -> Result<Vec<HistoryStep>, Failure> {
+    async fn sum(self, names: &NameSet, span: Span) -> Result<Vec<HistoryStep>, Failure> {
         self.handle().router().refuse_if_idle()?;
         let (registry, arguments) = (self.handle().registry(), (names.ranges().to_vec(), span));
         // A shard without buckets may have had some.

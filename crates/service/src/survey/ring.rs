@@ -18,7 +18,7 @@
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 /// How far a history goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ pub struct HistoryStep {
     /// Tasks that were dead at the end of the step.
     pub dead: u64,
     /// The greatest age that the oldest due task was seen to have.
-    pub lateness: Duration,
+    pub lateness: DurationMs,
 }
 
 /// Numbers of creations, acks and failed attempts.
@@ -69,7 +69,7 @@ pub(super) struct Level {
 pub(super) struct Seen {
     pub(super) step: u32,
     /// For how long it was watched. Not zero.
-    pub(super) length: Duration,
+    pub(super) length: DurationMs,
     /// When it was last watched.
     pub(super) until: Millis,
 }
@@ -88,7 +88,7 @@ struct Point {
     /// The last level that was seen.
     level: Level,
     due_max: u32,
-    lateness_max: Duration,
+    lateness_max: DurationMs,
 }
 
 impl Span {
@@ -96,10 +96,10 @@ impl Span {
 
     /// Returns the length of a step.
     #[must_use]
-    pub const fn step(self) -> Duration {
+    pub const fn step(self) -> DurationMs {
         match self {
-            Self::Hour => Duration(10_000),
-            Self::Day => Duration(300_000),
+            Self::Hour => DurationMs(10_000),
+            Self::Day => DurationMs(300_000),
         }
     }
 
@@ -204,7 +204,7 @@ impl Ring {
                 counts: [0; 3],
                 level,
                 due_max: 0,
-                lateness_max: Duration(0),
+                lateness_max: DurationMs(0),
             });
         }
         self.points.back_mut().expect("there is one now")
@@ -281,7 +281,7 @@ mod tests {
 
     /// Returns the created tasks, the waiting and the due ones, and the lateness in some whole steps of the hour.
     fn read(ring: &Ring, steps: std::ops::Range<u32>) -> Vec<[u64; 4]> {
-        let whole = |step| Seen { step, length: Duration(10_000), until: Span::Hour.start_of(step + 1) };
+        let whole = |step| Seen { step, length: DurationMs(10_000), until: Span::Hour.start_of(step + 1) };
         let steps: Vec<_> = steps.map(whole).collect();
         let row = |(step, _): (HistoryStep, _)| {
             [(step.created_per_second * 10.0).round() as u64, step.waiting, step.due, step.lateness.0]
@@ -328,7 +328,7 @@ mod tests {
         let mut ring = Ring::default();
         for step in 0..1_000 {
             let at = Span::Hour.start_of(step);
-            ring.record(Span::Hour, (at, at + Duration(1)), [1, 0, 0], level(step, 0, 0));
+            ring.record(Span::Hour, (at, at + DurationMs(1)), [1, 0, 0], level(step, 0, 0));
         }
         assert_eq!((ring.len(), read(&ring, 640..641)), (360, vec![[1, 640, 0, 0]]));
         // After an idle day, only the last level is left.

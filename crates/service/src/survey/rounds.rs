@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use z4_host::{Error, Freshness, Handle, Registry, applied};
 use z4_task_shard::{RowsRef, TaskShard};
-use z4_types::{BucketId, BucketSet, Fault, Index, Millis, ShardId, Term};
+use z4_types::{BucketId, BucketSet, Index, Millis, ReplicaFault, ShardId, Term};
 
 use super::history::{Reading, Recorded};
 use super::holders;
@@ -40,7 +40,7 @@ const REST_FACTOR: u32 = 4;
 /// How long to wait before the next round if a new leader was not ready to be surveyed.
 const UNREADY_REST: Duration = Duration::from_millis(20);
 /// A follower is behind if it applies entries that are this much older than the round before.
-const BEHIND: z4_types::Duration = z4_types::Duration::from_secs(2);
+const BEHIND: z4_types::DurationMs = z4_types::DurationMs::from_secs(2);
 /// How many points the rings of a host's queues have, besides those of the last minute. Each takes 56 bytes. A queue
 /// that is busy all day has 650, so this is enough for 500 such queues. The shards with buckets get equal parts.
 const POINTS_MAX: usize = 325_000;
@@ -210,7 +210,7 @@ impl Progress {
         rows: &RowsRef<'_>,
         held: &[BucketId],
         until: Instant,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         let (machine, leads, Reading { at, buckets, queues, .. }) =
             (tasks.machine(), self.leads, &mut self.reading);
         *buckets = buckets.without(&machine.move_state().closed);

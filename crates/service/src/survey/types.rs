@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_host::{Error, PoolKind, Repeat, Route};
 use z4_task_shard::{AttemptStats, Resolution, TypeKey, TypeRecord};
 use z4_tasks::CommonError;
-use z4_types::{BucketId, Duration, Failure, HostId, Millis, QueueName, ShardId};
+use z4_types::{BucketId, DurationMs, Failure, HostId, Millis, QueueName, ShardId};
 
 use super::is_unanswered;
 use super::ring::Span;
@@ -27,7 +27,7 @@ use crate::step::{Here, Ranges, Sent, Step};
 /// How long another host may take to answer. If it hangs, each call waits this long until it counts as silent.
 const ANSWER_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 /// Hosts that have started within this time of each other have started together.
-const TOGETHER: Duration = Duration::from_secs(60);
+const TOGETHER: DurationMs = DurationMs::from_secs(60);
 
 /// Which types come first in a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub struct TypeHistory {
     /// The beginning of each step with its attempts, oldest first.
     pub steps: Vec<(Millis, AttemptStats)>,
     /// The length of a step.
-    pub step: Duration,
+    pub step: DurationMs,
     /// What the numbers cover.
     pub coverage: Coverage,
 }
@@ -182,7 +182,7 @@ impl Call<'_> {
         if let Some(queue) = &queue {
             self.authorize(Verb::Read, Resource::Queue(queue.as_str()))?;
         }
-        let names = self.session.allowed_names(Verb::Read, Realm::Queues)?.ranges().to_vec();
+        let names = self.session.allowed_names(Verb::Read, TargetKind::Queues)?.ranges().to_vec();
         self.handle().router().refuse_if_idle()?;
 
         // During an outage we cannot know whether the queue exists, and answer anyway.
@@ -224,7 +224,7 @@ impl Query {
         }
     }
 
-    fn selects(&self, names: &Names, key: &TypeKey) -> bool {
+    fn selects(&self, names: &NameSet, key: &TypeKey) -> bool {
         let may_read =
             key.queue.as_ref().map_or(names.is_all(), |queue| names.contains(queue.as_str().as_bytes()));
         let has_queue = self.queue.is_none() || self.queue == key.queue;
@@ -275,7 +275,7 @@ async fn part<T: Sent>(
     let read = move || {
         let _turn = turn;
         let work = &service.task_metrics().work;
-        let names = Names::from_iter(query.names.clone());
+        let names = NameSet::from_iter(query.names.clone());
         let items = sum(work.records(|key| query.selects(&names, key)), &query);
         let left_out = work.records(|key| key.queue.is_none() && !query.selects(&names, key));
         let started_at = service.0.surveys.started_at.get().copied().unwrap_or_default();

@@ -7,12 +7,12 @@
 //! - The filter reaches neither the log nor the audit trail, because it usually quotes what has to be forgotten.
 
 use tokio::time::Instant;
-use z4_access::{Names, Realm, Resource, Target, Verb};
+use z4_access::{GrantTarget, NameSet, Resource, TargetKind, Verb};
 use z4_host::Repeat;
 use z4_tasks::command::{Command, EraseTasks, ErasureTarget, Which};
 use z4_types::limits::LIST_PAGE_MAX;
 use z4_types::values::things;
-use z4_types::{ClusterVersion, Failure, Kind, QueueName, TaskId, TaskState, reason};
+use z4_types::{ClusterVersion, ErrorKind, Failure, QueueName, TaskId, TaskState, reason};
 
 use super::pending::{self, PendingQuery};
 use super::removal::check_count;
@@ -74,7 +74,7 @@ impl Tasks<'_> {
         for &id in page {
             let Some((queue, _)) = call.ask(id.bucket(), &QUEUE_OF, id).await? else { continue };
             let state = match call.ask(id.bucket(), &GET, Which::Id(id)).await {
-                Err(failure) if failure.kind == Kind::NotFound => None,
+                Err(failure) if failure.kind == ErrorKind::NotFound => None,
                 found => Some(found?.task.state),
             };
             plan.items.push(ErasureItem { target: ErasureTarget::Task(id), queue, state });
@@ -94,16 +94,16 @@ impl Tasks<'_> {
         filter: &str,
         page_token: &str,
     ) -> Result<ErasurePlan, Failure> {
-        let changeable = self.0.session.allowed_names(Verb::Change, Realm::Queues)?;
+        let changeable = self.0.session.allowed_names(Verb::Change, TargetKind::Queues)?;
         let allowed = changeable.intersection(&self.searchable_names(filter)?);
-        let mut selected = Names::all();
+        let mut selected = NameSet::all();
         if !pattern.is_empty() {
             // An empty plan would suggest that these queues have nothing to erase.
             for verb in [Verb::Change, Verb::Read] {
                 self.0.authorize(verb, Resource::Queues(pattern))?;
             }
             super::filters::check(self.0, Resource::Queues(pattern), filter)?;
-            selected = Target::Queues(pattern.into()).names(Realm::Queues);
+            selected = GrantTarget::Queues(pattern.into()).names(TargetKind::Queues);
         }
         if filter.trim().is_empty() {
             let problem = "is empty; say which tasks to erase, such as metadata.user = u7";

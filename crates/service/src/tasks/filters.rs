@@ -11,7 +11,7 @@
 //! - Only leased tasks have a `consumer`.
 
 use z4_access::{Resource, Verb};
-use z4_filter::{Field, Fields, Filter, ParseError, Window};
+use z4_filter::{Field, Filter, ParseError, ScanWindow, TaskFields};
 use z4_tasks::{ListFilter, TaskInfo};
 use z4_types::{Failure, Millis, Priority, TaskId, TaskState, TaskStates, reason};
 
@@ -78,7 +78,7 @@ pub(crate) fn wanted(text: &str, mut filter: ListFilter, now: Millis) -> Result<
     };
     // The list covers the times of all states that it shows: from the earliest beginning to the latest end.
     let windows = filter.states.iter().filter_map(|state| bounds.window(state));
-    let Some(all) = windows.reduce(Window::unite) else { return Ok(None) };
+    let Some(all) = windows.reduce(ScanWindow::unite) else { return Ok(None) };
     // A list ends before its bound, a window at its last moment.
     let behind = |last: Millis| Millis(last.0.saturating_add(1));
     let later = |bound: Option<Millis>, from: Millis| Some(bound.map_or(from, |bound| bound.max(from)));
@@ -107,7 +107,7 @@ fn invalid(error: ParseError) -> Failure {
 /// Lets filters look up the fields of a task by name.
 struct Seen<'a>(&'a TaskInfo);
 
-impl Fields for Seen<'_> {
+impl TaskFields for Seen<'_> {
     fn id(&self) -> TaskId {
         self.0.id
     }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_host::{Error, Repeat};
 use z4_tasks::command::Which;
-use z4_tasks::{ListFilter, Page, PageToken, Read, TaskInfo};
+use z4_tasks::{ListFilter, Page, PageToken, RowReader, TaskInfo};
 use z4_types::limits::LIST_PAGE_MAX;
-use z4_types::{BucketId, Duration, Failure, Fault, Kind, Millis, QueueName, hex, unhex};
+use z4_types::{BucketId, DurationMs, ErrorKind, Failure, Millis, QueueName, ReplicaFault, hex, unhex};
 
 use super::Tasks;
 use super::filters::{self, Wanted};
@@ -143,7 +143,7 @@ impl Tasks<'_> {
         match self.get(Which::Id(task.id)).await {
             Ok(found) => Ok(found.result.unwrap_or_default()),
             // The task was deleted a moment ago. Its `result_bytes` still show that it had a result.
-            Err(failure) if failure.kind == Kind::NotFound => Ok(Bytes::new()),
+            Err(failure) if failure.kind == ErrorKind::NotFound => Ok(Bytes::new()),
             Err(failure) => Err(failure),
         }
     }
@@ -152,11 +152,11 @@ impl Tasks<'_> {
 impl Listing {
     fn read(
         &self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         bounds: ListFilter,
         after: Option<PageToken>,
         limit: u32,
-    ) -> Result<Page, Fault> {
+    ) -> Result<Page, ReplicaFault> {
         let list = if self.newest_first { z4_tasks::list_newest } else { z4_tasks::list };
         list(rows, &self.queue, bounds, after.as_ref(), limit)
     }
@@ -164,14 +164,14 @@ impl Listing {
     /// Reads the page that follows `after`, at the time `now`. Returns None if there is no such queue.
     pub(super) fn page(
         &self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         after: Option<PageToken>,
         now: Millis,
     ) -> Result<Option<Page>, Error> {
         if z4_tasks::queue(rows, &self.queue)?.is_none() {
             return Ok(None);
         }
-        let next = Some(now + Duration(1));
+        let next = Some(now + DurationMs(1));
         let bounds = match self.timing {
             Timing::Any => self.bounds,
             Timing::Due => ListFilter { tried_to: next, ..self.bounds },
@@ -188,7 +188,12 @@ impl Listing {
     }
 
     /// Reads tasks until enough have passed the test, or enough were tested.
-    fn tested_page(&self, rows: &dyn Read, after: Option<PageToken>, wanted: &Wanted) -> Result<Page, Fault> {
+    fn tested_page(
+        &self,
+        rows: &dyn RowReader,
+        after: Option<PageToken>,
+        wanted: &Wanted,
+    ) -> Result<Page, ReplicaFault> {
         let limit = self.limit.max(1) as usize;
         let mut page = Page { tasks: Vec::new(), next: after };
         let (mut looked, mut bytes) = (0, 0);

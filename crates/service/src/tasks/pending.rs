@@ -3,11 +3,11 @@
 //! Like a search, this goes through the buckets in their order, so a page token stays valid when they move.
 
 use serde::{Deserialize, Serialize};
-use z4_access::{Names, Realm, Resource, Target, Verb};
-use z4_filter::Fields;
+use z4_access::{GrantTarget, NameSet, Resource, TargetKind, Verb};
+use z4_filter::TaskFields;
 use z4_host::{Destination, Error, Repeat};
 use z4_tasks::command::{Due, ErasureTarget, NewTask};
-use z4_tasks::{PendingTask, Read};
+use z4_tasks::{PendingTask, RowReader};
 use z4_types::{
     BucketId, BucketSet, ClusterVersion, Failure, Millis, Priority, QueueName, TaskId, TaskState, hex,
     labels, unhex,
@@ -98,8 +98,8 @@ impl Tasks<'_> {
 
         let query = PendingQuery {
             filter: String::new(),
-            allowed: self.0.session.allowed_names(Verb::Read, Realm::Queues)?.ranges().to_vec(),
-            selected: Target::Queues(queue.as_str().into()).names(Realm::Queues).ranges().to_vec(),
+            allowed: self.0.session.allowed_names(Verb::Read, TargetKind::Queues)?.ranges().to_vec(),
+            selected: GrantTarget::Queues(queue.as_str().into()).names(TargetKind::Queues).ranges().to_vec(),
             exported: exports.then(|| queue.clone()),
         };
         let mut page = find(self.0.aside(), query, page_token).await?;
@@ -138,10 +138,10 @@ pub(super) async fn find(
     Ok(PendingTaskPage { tasks: found.items, next_page_token: token.unwrap_or_default() })
 }
 
-fn read(rows: &dyn Read, request: &PendingRequest, now: Millis) -> Result<PendingResponse, Error> {
+fn read(rows: &dyn RowReader, request: &PendingRequest, now: Millis) -> Result<PendingResponse, Error> {
     let filter = filters::parse(&request.query.filter, now)?;
-    let allowed = Names::from_iter(request.query.allowed.clone());
-    let selected = Names::from_iter(request.query.selected.clone());
+    let allowed = NameSet::from_iter(request.query.allowed.clone());
+    let selected = NameSet::from_iter(request.query.selected.clone());
     let matches = |pending: &PendingTask| {
         let queues = [&pending.source, &pending.follow_up.queue].map(|queue| queue.as_str().as_bytes());
         let is_allowed = queues.iter().all(|queue| allowed.contains(queue));
@@ -182,7 +182,7 @@ struct PendingFields<'a> {
     since: Millis,
 }
 
-impl Fields for PendingFields<'_> {
+impl TaskFields for PendingFields<'_> {
     fn id(&self) -> TaskId {
         // No real task has the counter 0.
         TaskId::new(self.since, 0, 0)

@@ -17,7 +17,8 @@ use z4_tasks::command::{Command, Target};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::{BATCH_TASKS_MAX, LIST_PAGE_MAX};
 use z4_types::{
-    BucketId, Failure, Kind, Millis, QueueName, TaskChangeText, TaskId, TaskState, TaskStates, hex, reason,
+    BucketId, ErrorKind, Failure, Millis, QueueName, TaskChangeText, TaskId, TaskState, TaskStates, hex,
+    reason,
 };
 
 use super::list::{self, LIST, Listing, Timing};
@@ -226,7 +227,7 @@ impl Tasks<'_> {
                         break;
                     }
                 }
-                Err(failure) if removed.is_empty() || failure.kind == Kind::OutcomeUnknown => {
+                Err(failure) if removed.is_empty() || failure.kind == ErrorKind::OutcomeUnknown => {
                     return Err(failure);
                 }
                 Err(_) => break,
@@ -258,5 +259,5 @@ pub(super) fn check_count(tasks: usize) -> Result<(), Failure> {
         return Ok(());
     }
     let what = format!("a call can name at most {BATCH_TASKS_MAX} tasks; send fewer at a time");
-    Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what))
+    Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what))
 }

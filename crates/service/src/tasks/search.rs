@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use z4_access::{Names, Realm, Resource, Verb};
+use z4_access::{NameSet, Resource, TargetKind, Verb};
 use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::TaskInfo;
 use z4_types::limits::LIST_PAGE_MAX;
@@ -44,7 +44,7 @@ pub struct SearchPage {
 /// Which tasks a search looks at.
 pub(super) struct SearchScope {
     /// The names of their queues.
-    pub(super) names: Names,
+    pub(super) names: NameSet,
     /// Whether finished tasks are included, whatever fields the filter uses.
     pub(super) has_all_states: bool,
 }
@@ -68,7 +68,7 @@ pub(super) struct Part {
     /// Where to begin in the first of the buckets.
     from: Place,
     room: Room,
-    #[serde(with = "z4_types::Since::<3>")]
+    #[serde(with = "z4_types::SinceVersion::<3>")]
     has_all_states: bool,
 }
 
@@ -102,12 +102,12 @@ impl Tasks<'_> {
     }
 
     /// Returns the queues in which the caller may use this filter.
-    pub(super) fn searchable_names(self, filter: &str) -> Result<Names, Failure> {
+    pub(super) fn searchable_names(self, filter: &str) -> Result<NameSet, Failure> {
         let call = self.0;
-        let mut names = call.session.allowed_names(Verb::Read, Realm::Queues)?;
-        filters::check(call, Resource::Any(Realm::Queues), filter)?;
+        let mut names = call.session.allowed_names(Verb::Read, TargetKind::Queues)?;
+        filters::check(call, Resource::Any(TargetKind::Queues), filter)?;
         if filters::parse(filter, Millis(0))?.bounds().needs().has(z4_filter::Field::Payload) {
-            names = names.intersection(&call.session.allowed_names(Verb::ReadPayloads, Realm::Queues)?);
+            names = names.intersection(&call.session.allowed_names(Verb::ReadPayloads, TargetKind::Queues)?);
         }
         Ok(names)
     }

@@ -22,7 +22,7 @@ use z4_tasks::command::{Due, Target, UpdateTask};
 use z4_tasks::outcome::Refusal;
 use z4_tasks::{ListFilter, PageToken, TaskInfo};
 use z4_types::{
-    BucketId, Duration, Failure, Millis, Priority, QueueName, TaskChangeText, TaskState, TaskStates, hex,
+    BucketId, DurationMs, Failure, Millis, Priority, QueueName, TaskChangeText, TaskState, TaskStates, hex,
     unhex,
 };
 
@@ -98,9 +98,9 @@ pub struct Spread {
 impl Spread {
     /// Returns how much later than the first task the task with this number becomes due.
     #[must_use]
-    pub fn delay(self, number: u64) -> Duration {
+    pub fn delay(self, number: u64) -> DurationMs {
         // No overflow here: other code limits durations to what the calendar can represent.
-        self.per_second.map_or(Duration(0), |rate| Duration((number as f64 * 1_000.0 / rate) as u64))
+        self.per_second.map_or(DurationMs(0), |rate| DurationMs((number as f64 * 1_000.0 / rate) as u64))
     }
 }
 
@@ -257,11 +257,11 @@ impl Action {
             Self::Cancel => ListFilter::OPEN,
             Self::Update(_) => of(TaskState::Waiting),
             Self::Run => {
-                let tried_from = if blocked.is_any() { None } else { Some(now + Duration(1)) };
+                let tried_from = if blocked.is_any() { None } else { Some(now + DurationMs(1)) };
                 ListFilter { tried_from, ..of(TaskState::Waiting) }
             }
             // Leave out tasks that are created and die after the first call.
-            Self::Redrive(_) => ListFilter { to: Some(began + Duration(1)), ..of(TaskState::Dead) },
+            Self::Redrive(_) => ListFilter { to: Some(began + DurationMs(1)), ..of(TaskState::Dead) },
         }
     }
 
@@ -301,7 +301,8 @@ impl Action {
             Self::Redrive(spread) => {
                 // Delays count from the first call.
                 let passed = calls.0.handle().wall().since(began);
-                let delays = (done..).map(|number| Duration(spread.delay(number).0.saturating_sub(passed.0)));
+                let delays =
+                    (done..).map(|number| DurationMs(spread.delay(number).0.saturating_sub(passed.0)));
                 count(&calls.redrive(targets.into_iter().zip(delays).collect()).await?)
             }
         })

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use z4_host::{Destination, Pauses, Repeat};
 use z4_tasks::outcome::{Outcome, Refusal};
-use z4_types::{BucketId, Failure, Kind, ShardId};
+use z4_types::{BucketId, ErrorKind, Failure, ShardId};
 
 use crate::admission::Proposable;
 use crate::call::Call;
@@ -70,7 +70,7 @@ pub(super) async fn each<I: Clone, C: Proposable, T>(
                 }
                 Err(failure) if has_moved(&failure) => {}
                 Err(failure) => {
-                    is_begun |= failure.kind == Kind::OutcomeUnknown;
+                    is_begun |= failure.kind == ErrorKind::OutcomeUnknown;
                     failed = Some(failure);
                 }
             }

@@ -11,11 +11,13 @@
 //! - Within a list, the applied index and the time never go back, whichever hosts answer.
 
 use serde::{Deserialize, Serialize};
-use z4_host::{Destination, Error, Freshness, View};
+use z4_host::{Destination, Error, Freshness, ReadView};
 use z4_task_shard::{RowsRef, ViewRows};
 use z4_tasks::command::Which;
-use z4_tasks::{PageToken, Read};
-use z4_types::{BucketId, Failure, Fault, HostId, Index, Kind, Millis, ShardId, TaskId, hex, reason, unhex};
+use z4_tasks::{PageToken, RowReader};
+use z4_types::{
+    BucketId, ErrorKind, Failure, HostId, Index, Millis, ReplicaFault, ShardId, TaskId, hex, reason, unhex,
+};
 
 use super::TaskFound;
 use super::list::{Listing, TaskPage};
@@ -56,7 +58,11 @@ pub(super) static LIST: Step<(Listing, Position), TaskPage> =
     Step::new("tasks.list_stale", |here, (listing, before)| Box::pin(list(here, listing, before)));
 
 /// Returns a task with its result and its attempts.
-pub(super) fn find(rows: &dyn Read, which: &Which, now: Millis) -> Result<Option<TaskFound>, Fault> {
+pub(super) fn find(
+    rows: &dyn RowReader,
+    which: &Which,
+    now: Millis,
+) -> Result<Option<TaskFound>, ReplicaFault> {
     let task = match which {
         Which::Id(id) => z4_tasks::get(rows, *id)?,
         Which::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
@@ -85,7 +91,7 @@ async fn list(here: Here<'_>, listing: Listing, before: Position) -> Result<Task
     let (holder, queue) = (Holder::of(here, BucketId::of(&listing.queue))?, listing.queue.clone());
     // The indexes of different shards cannot be compared. But any state after a move is newer than all before it.
     let at_least = if holder.since == before.since { before.applied } else { Index(0) };
-    let read = move |freshness: Freshness, view: &View| {
+    let read = move |freshness: Freshness, view: &ReadView| {
         holder.check(&ViewRows(view))?;
         let now = freshness.now.max(before.now);
         Ok((freshness, now, listing.page(&ViewRows(view), before.after, now)?))
@@ -120,7 +126,7 @@ impl Holder {
 
     /// Checks that the rows of a replica have the bucket. They may be older than the move that has brought it, or
     /// newer than the one that takes it away.
-    fn check(self, rows: &dyn Read) -> Result<(), Error> {
+    fn check(self, rows: &dyn RowReader) -> Result<(), Error> {
         let moves = z4_tasks::move_state(rows)?;
         let is_there = !moves.closed.contains(self.bucket) && moves.epoch() >= self.since;
         if is_there { Ok(()) } else { Err(Error::NoReplica(self.shard)) }
@@ -143,7 +149,7 @@ impl Staleness {
             "{what} does not exist on host {host}, whose replica of shard {shard} is at entry {applied}. It may have been created \
              since; try without `stale`"
         );
-        Failure::new(Kind::NotFound, reason, what)
+        Failure::new(ErrorKind::NotFound, reason, what)
     }
 }
 

@@ -9,8 +9,10 @@ use serde::{Deserialize, Serialize};
 use z4_access::{Resource, Verb};
 use z4_tasks::command::{Target, Which};
 use z4_tasks::outcome::Refusal;
-use z4_tasks::{Read, TaskInfo};
-use z4_types::{BucketId, Failure, Fault, Kind, Millis, QueueName, TaskId, TaskState, labels, reason};
+use z4_tasks::{RowReader, TaskInfo};
+use z4_types::{
+    BucketId, ErrorKind, Failure, Millis, QueueName, ReplicaFault, TaskId, TaskState, labels, reason,
+};
 
 use super::split::each;
 use super::{GET, Tasks};
@@ -53,7 +55,7 @@ pub(super) static SUMMARIES: Step<Vec<TaskId>, Summaries> = Step::new("tasks.sum
 });
 
 impl TaskSummary {
-    fn of(rows: &dyn Read, task: TaskInfo) -> Result<Self, Fault> {
+    fn of(rows: &dyn RowReader, task: TaskInfo) -> Result<Self, ReplicaFault> {
         Ok(Self {
             task_type: z4_types::task_type(&task.metadata).unwrap_or_default().to_owned(),
             state: task.state,
@@ -120,7 +122,7 @@ impl Tasks<'_> {
         let task = task.ok_or_else(|| refused(&Refusal::NotFound(id)))?;
         let origin = task.origin.ok_or_else(|| {
             let what = format!("task {id} is not a dead letter; if it is dead, redrive it instead");
-            Failure::new(Kind::Conflict, reason::TASK_STATE, what)
+            Failure::new(ErrorKind::Conflict, reason::TASK_STATE, what)
         })?;
         self.0.session.admit_send_back(id, &task.queue, origin)
     }

@@ -14,7 +14,7 @@ use z4_task_shard::{Delivery, Departure, Origin};
 use z4_tasks::command::{Report, Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
-use z4_types::{Duration, Failure, Kind, QueueName, Token};
+use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, QueueName};
 use z4_worker::Lease;
 use z4_worker::dispatch::{self, Answer, LaneKey, Request};
 
@@ -30,7 +30,7 @@ pub struct Consuming {
     /// The name that `explain` shows. If it is empty, it is made from the worker's origin.
     pub name: String,
     /// The duration of the leases, or zero for that of each queue.
-    pub lease: Duration,
+    pub lease: DurationMs,
 }
 
 /// How a run has ended.
@@ -44,7 +44,7 @@ pub(super) struct Outcome {
 /// What has happened to a lane.
 pub(super) enum Event {
     /// Its consumer is open, with leases of this duration.
-    Opened(Duration),
+    Opened(DurationMs),
     Arrived(Arrival),
     Closed(Failure),
     Answered(Result<Answers, Failure>),
@@ -85,7 +85,7 @@ pub(super) struct Lanes {
     origin: Origin,
     /// The epoch of the last consumer. That of the worker is in the upper half, so its next host always wins.
     epoch: u64,
-    pub(super) shortest_lease: Option<Duration>,
+    pub(super) shortest_lease: Option<DurationMs>,
 
     lanes: BTreeMap<LaneKey, Lane>,
     opening: FuturesUnordered<Abortable<Call<(Consumer, Arrivals)>>>,
@@ -122,7 +122,7 @@ impl Lanes {
             Request::Credit(tasks) => consumer.into_iter().for_each(|consumer| consumer.grant(tasks, 0)),
             Request::Drain => consumer.into_iter().for_each(Consumer::close),
             Request::Settle(verdicts) => {
-                self.settle(key, verdicts, consuming.map_or(Duration(0), |consuming| consuming.lease));
+                self.settle(key, verdicts, consuming.map_or(DurationMs(0), |consuming| consuming.lease));
             }
             Request::Leave => self.close(key, Departure::Goodbye),
         }
@@ -162,7 +162,7 @@ impl Lanes {
         }
     }
 
-    fn open(&mut self, key: LaneKey, queue: QueueName, held: Option<Vec<Token>>, consuming: Consuming) {
+    fn open(&mut self, key: LaneKey, queue: QueueName, held: Option<Vec<LeaseToken>>, consuming: Consuming) {
         self.close(key, Departure::Displaced);
         self.epoch += 1;
         let subscription = Subscription {
@@ -222,7 +222,7 @@ impl Lanes {
         }
     }
 
-    fn settle(&mut self, key: LaneKey, verdicts: Vec<(Lease, dispatch::Verdict<Outcome>)>, ttl: Duration) {
+    fn settle(&mut self, key: LaneKey, verdicts: Vec<(Lease, dispatch::Verdict<Outcome>)>, ttl: DurationMs) {
         let convert = |(lease, verdict)| {
             z4_task_shard::settlement_of(lease, verdict, ttl, |outcome: Outcome| {
                 (outcome.verdict, outcome.report)
@@ -236,7 +236,7 @@ impl Lanes {
             let answers = match session.call().tasks().settle(settlements).await {
                 Ok(answers) => Ok(Answers::of(&answers)),
                 // The user has lost the right to this queue, and with it the leases.
-                Err(failure) if failure.kind == Kind::Denied => {
+                Err(failure) if failure.kind == ErrorKind::Denied => {
                     Ok(Answers { each: vec![Answer::LeaseLost; count], refused_follow_ups: None })
                 }
                 Err(failure) => Err(failure),

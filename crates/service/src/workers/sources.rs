@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use z4_access::{Realm, Resource, Target, Verb};
+use z4_access::{GrantTarget, Resource, TargetKind, Verb};
 use z4_types::{Failure, QueueName};
 use z4_worker::Share;
 
@@ -39,9 +39,11 @@ impl Sources {
     /// Checks the names. A pattern only finds the queues that are allowed, so it is enough if it can find any.
     pub(super) fn authorize(&self, session: &Session) -> Result<(), Failure> {
         let call = session.call();
-        let allowed = session.allowed_names(Verb::Consume, Realm::Queues)?;
+        let allowed = session.allowed_names(Verb::Consume, TargetKind::Queues)?;
         for pattern in self.patterns.keys().map(|prefix| format!("{prefix}*")) {
-            if allowed.intersection(&Target::Queues(pattern.as_str().into()).names(Realm::Queues)).is_empty()
+            if allowed
+                .intersection(&GrantTarget::Queues(pattern.as_str().into()).names(TargetKind::Queues))
+                .is_empty()
             {
                 call.authorize(Verb::Consume, Resource::Queues(&pattern))?;
             }

@@ -51,7 +51,7 @@ async fn a_host_in_memory_keeps_a_task_over_a_restart_and_delivers_it_when_its_c
         (Service::start(host.handle().clone(), stopping.clone()).session(Caller::Anonymous), host)
     };
     let (session, host) = start().await;
-    let task = NewTask { due: Due::After(z4_types::Duration::from_secs(WEEK)), ..NewTask::default() };
+    let task = NewTask { due: Due::After(z4_types::DurationMs::from_secs(WEEK)), ..NewTask::default() };
     session.call().tasks().push(queue("mail"), None, &[task]).await.expect("is pushed");
     host.shutdown().await.expect("stops");
     drop(session);
@@ -74,7 +74,7 @@ async fn the_survey_follows_a_moved_clock_and_writes_nothing() {
     let host = Host::start(config).await.expect("starts");
     let session = Service::start(host.handle().clone(), stopping).session(Caller::Anonymous);
     let after = |minutes: u64| NewTask {
-        due: Due::After(z4_types::Duration::from_secs(60 * minutes)),
+        due: Due::After(z4_types::DurationMs::from_secs(60 * minutes)),
         ..NewTask::default()
     };
     session.call().tasks().push(queue("mail"), None, &[after(30), after(90)]).await.expect("is pushed");

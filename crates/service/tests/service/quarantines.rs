@@ -114,7 +114,7 @@ async fn follow_ups_overtake_one_that_fails_and_it_is_kept() {
 async fn a_task_is_explained_by_its_quarantine() {
     failpoint::arm_process();
     on_a_host(async |session| {
-        let expiring = NewTask { ttl: Some(z4_types::Duration(1)), ..NewTask::default() };
+        let expiring = NewTask { ttl: Some(z4_types::DurationMs(1)), ..NewTask::default() };
         let id = push(session, "failpoint.timer.check", expiring).await;
 
         until("the quarantine is named", async || {
@@ -147,7 +147,7 @@ async fn a_failing_link_is_reported_as_a_bug_and_not_as_an_outage() {
         let id = push(session, "failpoint.link.check", NewTask::default()).await;
 
         let made = session.call_until(deadline()).tasks().push(queue("next"), None, &[after(id)]).await;
-        assert_eq!(made.expect_err("is rejected").kind, z4_types::Kind::Internal);
+        assert_eq!(made.expect_err("is rejected").kind, z4_types::ErrorKind::Internal);
         let bug = until("the bug is known", async || session.service().recent_bugs().pop()).await;
         assert_eq!(bug.queue.as_deref(), Some("failpoint.link.check"));
     })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::block::Value;
 use super::run::{Run, RunCursor, bound};
-use super::section::Stored;
+use super::section::StoredShard;
 use crate::Error;
 use crate::delta::Key;
 
@@ -13,13 +13,13 @@ const CACHED_BLOCKS: u32 = 32;
 
 /// Walks over the rows and tombstones of some runs of one section.
 #[derive(Default)]
-pub(super) struct Merged {
+pub(super) struct MergedCursor {
     /// The cursors that are not at their end, each with its age; the newest run has 0. Invariant: sorted by key, and
     /// then by age. There are few, and mostly the first stays first, so this is faster than a heap.
     cursors: Vec<(usize, RunCursor)>,
 }
 
-impl Merged {
+impl MergedCursor {
     /// Starts at the first key that is `from` or greater. `runs` are sorted oldest first.
     pub(super) fn seek<'r>(
         runs: impl DoubleEndedIterator<Item = &'r Arc<Run>>,
@@ -66,9 +66,9 @@ impl Merged {
 
 /// Walks over the rows of a shard within a range of keys.
 pub(crate) struct Cursor {
-    stored: Arc<Stored>,
+    stored: Arc<StoredShard>,
     section: usize,
-    merged: Merged,
+    merged: MergedCursor,
     to: Option<Key>,
     /// Whether `merged` is at a row within the range.
     has_row: bool,
@@ -76,9 +76,9 @@ pub(crate) struct Cursor {
 
 impl Cursor {
     /// Returns a cursor at the first row with `from <= key < to`.
-    pub(crate) fn seek(stored: Arc<Stored>, from: &[u8], to: Option<&[u8]>) -> Result<Self, Error> {
+    pub(crate) fn seek(stored: Arc<StoredShard>, from: &[u8], to: Option<&[u8]>) -> Result<Self, Error> {
         let (section, to) = (stored.position(from), to.map(Key::new));
-        let mut this = Self { stored, section, merged: Merged::default(), to, has_row: false };
+        let mut this = Self { stored, section, merged: MergedCursor::default(), to, has_row: false };
         this.enter(from)?;
         this.find_row()?;
         Ok(this)
@@ -118,7 +118,7 @@ impl Cursor {
 
     fn enter(&mut self, from: &[u8]) -> Result<(), Error> {
         let runs = self.runs().iter().filter(|run| !self.is_beyond(&run.summary.first));
-        self.merged = Merged::seek(runs, from, CACHED_BLOCKS)?;
+        self.merged = MergedCursor::seek(runs, from, CACHED_BLOCKS)?;
         Ok(())
     }
 

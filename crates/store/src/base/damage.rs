@@ -17,41 +17,41 @@ use std::sync::atomic::Ordering::Relaxed;
 use z4_types::{PlantedBug, ShardId};
 
 use super::block::Block;
-use super::run::{BOUND_BYTES_MAX, Place, Run};
+use super::run::{BOUND_BYTES_MAX, BlockLocation, Run};
 use super::section::Section;
-use super::write::{Cutter, Writer, without_first_start};
-use super::{Base, Changes, Stored};
-use crate::{Error, Meta};
+use super::write::{SectionSplitter, Writer, without_first_start};
+use super::{Base, Changes, StoredShard};
+use crate::{Error, ShardMeta};
 
 /// How many bytes the scrub reads between two pauses.
 const SCRUB_BYTES: u64 = 256 << 10;
 
 /// A range of keys.
-pub type Keys = Range<Vec<u8>>;
+pub type KeyRange = Range<Vec<u8>>;
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
 /// The rows of a damaged section, in memory, while its gaps are being filled.
-pub struct Patch {
+pub struct RepairPatch {
     shard: ShardId,
-    meta: Meta,
+    meta: ShardMeta,
     /// The number of the section's oldest run.
     oldest: u64,
     /// Invariant: none of them is in a gap.
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    gaps: VecDeque<Keys>,
+    gaps: VecDeque<KeyRange>,
 }
 
-impl Patch {
+impl RepairPatch {
     /// Returns the state that the missing rows must come from.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.meta
     }
 
     /// Returns the first range of keys that is still missing.
     #[must_use]
-    pub fn gap(&self) -> Option<&Keys> {
+    pub fn gap(&self) -> Option<&KeyRange> {
         self.gaps.front()
     }
 
@@ -69,7 +69,7 @@ impl Patch {
 }
 
 /// Is called with each leaf of a run, or with the keys of a block that cannot be read. Returns whether to go on.
-type See<'a> = dyn FnMut(Result<&Block, Keys>) -> bool + 'a;
+type See<'a> = dyn FnMut(Result<&Block, KeyRange>) -> bool + 'a;
 
 impl Run {
     pub(super) fn walk(&self, see: &mut See<'_>) -> bool {
@@ -85,7 +85,7 @@ impl Run {
         self.walk_below(self.summary.root, self.summary.height, self.summary.first.clone()..end, see)
     }
 
-    fn walk_below(&self, place: Place, height: u8, keys: Keys, see: &mut See<'_>) -> bool {
+    fn walk_below(&self, place: BlockLocation, height: u8, keys: KeyRange, see: &mut See<'_>) -> bool {
         z4_env::share_cpu();
         let block = match self.block(place, false) {
             Ok(leaf) if height == 0 => return see(Ok(&leaf)),
@@ -112,12 +112,12 @@ impl Section {
     }
 }
 
-impl Stored {
+impl StoredShard {
     pub(crate) fn damage(&self) -> Option<Error> {
         self.runs().find_map(|run| run.damage.get().cloned())
     }
 
-    pub(crate) fn gaps(&self) -> Vec<Keys> {
+    pub(crate) fn gaps(&self) -> Vec<KeyRange> {
         self.damaged().flat_map(|at| self.read_section(at, |_| {})).collect()
     }
 
@@ -127,7 +127,7 @@ impl Stored {
 
     /// Calls `leaf` with all that is left of a section, oldest run first. Returns its gaps, which ascend and do not
     /// overlap.
-    fn read_section(&self, at: usize, mut leaf: impl FnMut(&Block)) -> Vec<Keys> {
+    fn read_section(&self, at: usize, mut leaf: impl FnMut(&Block)) -> Vec<KeyRange> {
         let (section, next, mut gaps) = (&self.sections[at], self.sections.get(at + 1), Vec::new());
         for run in &section.runs {
             run.walk(&mut |found| {
@@ -144,7 +144,7 @@ impl Stored {
 }
 
 /// Sorts ranges, and joins those that touch.
-pub(super) fn joined(mut gaps: Vec<Keys>) -> Vec<Keys> {
+pub(super) fn joined(mut gaps: Vec<KeyRange>) -> Vec<KeyRange> {
     gaps.sort_by(|one, other| one.start.cmp(&other.start));
     gaps.dedup_by(|later, earlier| {
         let touches = later.start <= earlier.end;
@@ -188,7 +188,7 @@ impl Base {
             }
             file.file.uncache(run.offset, run.summary.bytes);
             drop(run.read_filter(run.summary.root.offset + u64::from(run.summary.root.length)));
-            let mut count = |leaf: Result<&Block, Keys>| {
+            let mut count = |leaf: Result<&Block, KeyRange>| {
                 bytes += leaf.map_or(0, Block::bytes) as u64;
                 bytes < SCRUB_BYTES || goes_on(std::mem::take(&mut bytes))
             };
@@ -199,7 +199,7 @@ impl Base {
         goes_on(bytes);
     }
 
-    pub(crate) fn salvage(&self, shard: ShardId, turn: usize) -> Option<Patch> {
+    pub(crate) fn salvage(&self, shard: ShardId, turn: usize) -> Option<RepairPatch> {
         let (stored, mut rows, mut key) = (self.generation(shard).stored(), BTreeMap::new(), Vec::new());
         let at = stored.damaged().nth(turn.checked_rem(stored.damaged().count())?)?;
         let gaps = stored.read_section(at, |leaf| {
@@ -215,20 +215,20 @@ impl Base {
             gaps.get(gaps.partition_point(|gap| gap.end <= *key)).is_none_or(|gap| *key < gap.start)
         });
         let oldest = stored.sections[at].runs[0].summary.number;
-        Some(Patch { shard, meta: stored.meta.clone(), oldest, rows, gaps: gaps.into() })
+        Some(RepairPatch { shard, meta: stored.meta.clone(), oldest, rows, gaps: gaps.into() })
     }
 
-    pub(crate) fn patch(&self, patch: Patch) -> Result<(), Error> {
+    pub(crate) fn patch(&self, patch: RepairPatch) -> Result<(), Error> {
         assert!(patch.gaps.is_empty(), "a patch has all rows of its section");
         let mut writing = self.writing()?;
         let old = self.generation(patch.shard).stored();
         let found = old.sections.iter().position(|section| section.runs[0].summary.number == patch.oldest);
         let Some(at) = found.filter(|_| old.meta == patch.meta) else { return Ok(()) };
-        let (mut writer, mut cutter) = (Writer::new(&self.directory), Cutter::default());
+        let (mut writer, mut cutter) = (Writer::new(&self.directory), SectionSplitter::default());
         patch.rows.into_iter().try_for_each(|(key, value)| cutter.push(&mut writer, &key, &value))?;
         let mut sections = old.sections.clone();
         sections.splice(at..=at, cutter.finish(&mut writer)?);
-        let stored = Stored { meta: patch.meta, sections: without_first_start(sections) };
+        let stored = StoredShard { meta: patch.meta, sections: without_first_start(sections) };
         self.commit(&mut writing, writer, Changes::from([(patch.shard, Some(Arc::new(stored)))]), false)
     }
 }

@@ -34,9 +34,9 @@ const FILTERS_PER_BLOCKS: usize = 2;
 /// What the base keeps in memory.
 pub(super) struct Caches {
     /// Cached blocks. The key is the number of the run and the offset of the block.
-    pub(super) blocks: Cache<(u64, u64), Arc<Block>, Memory, Mixer>,
+    pub(super) blocks: Cache<(u64, u64), Arc<Block>, CacheWeigher, CacheKeyHasher>,
     /// Complete copies of the most used filters. The key is the number of the run.
-    pub(super) filters: Cache<u64, Arc<[u8]>, Memory, Mixer>,
+    pub(super) filters: Cache<u64, Arc<[u8]>, CacheWeigher, CacheKeyHasher>,
     /// How many runs were found to be damaged.
     pub(super) damage_found: AtomicU64,
     pub(super) pending_reads: PendingReads,
@@ -160,8 +160,8 @@ impl RunFile {
     }
 }
 
-/// Writes runs to new files. Dropping it removes the files, unless [`Output::keep`] was called.
-pub(super) struct Output<'d> {
+/// Writes runs to new files. Dropping it removes the files, unless [`RunFileWriter::keep`] was called.
+pub(super) struct RunFileWriter<'d> {
     pub(super) directory: &'d Directory,
     /// The last one is being written. All others are synced.
     files: Vec<Arc<RunFile>>,
@@ -169,7 +169,7 @@ pub(super) struct Output<'d> {
     pub(super) buffer: Vec<u8>,
 }
 
-impl<'d> Output<'d> {
+impl<'d> RunFileWriter<'d> {
     pub(super) fn new(directory: &'d Directory) -> Self {
         Self { directory, files: Vec::new(), buffer: Vec::new() }
     }
@@ -225,7 +225,7 @@ impl<'d> Output<'d> {
     }
 }
 
-impl Drop for Output<'_> {
+impl Drop for RunFileWriter<'_> {
     fn drop(&mut self) {
         // The error that has ended the writing matters more. If files stay, the next start removes them.
         drop(self.directory.remove(self.files.iter().map(|file| &file.path)));
@@ -233,9 +233,13 @@ impl Drop for Output<'_> {
 }
 
 /// Creates a cache that holds up to `bytes`. `item_bytes` is the typical size of an item.
-fn cache<K: Eq + Hash, V: Clone>(locks: usize, bytes: usize, item_bytes: usize) -> Cache<K, V, Memory, Mixer>
+fn cache<K: Eq + Hash, V: Clone>(
+    locks: usize,
+    bytes: usize,
+    item_bytes: usize,
+) -> Cache<K, V, CacheWeigher, CacheKeyHasher>
 where
-    Memory: Weighter<K, V>,
+    CacheWeigher: Weighter<K, V>,
 {
     let options = OptionsBuilder::new()
         .shards(locks)
@@ -244,20 +248,20 @@ where
         .hot_allocation(HOT_SHARE)
         .build()
         .expect("both capacities are set");
-    Cache::with_options(options, Memory, Mixer(0), DefaultLifecycle::default())
+    Cache::with_options(options, CacheWeigher, CacheKeyHasher(0), DefaultLifecycle::default())
 }
 
 /// Tells a cache how much memory an item takes.
 #[derive(Clone)]
-pub(super) struct Memory;
+pub(super) struct CacheWeigher;
 
-impl Weighter<u64, Arc<[u8]>> for Memory {
+impl Weighter<u64, Arc<[u8]>> for CacheWeigher {
     fn weight(&self, _: &u64, filter: &Arc<[u8]>) -> u64 {
         filter.len() as u64 + CACHED_OVERHEAD_BYTES
     }
 }
 
-impl Weighter<(u64, u64), Arc<Block>> for Memory {
+impl Weighter<(u64, u64), Arc<Block>> for CacheWeigher {
     fn weight(&self, _: &(u64, u64), block: &Arc<Block>) -> u64 {
         block.bytes() as u64 + CACHED_OVERHEAD_BYTES
     }
@@ -265,9 +269,9 @@ impl Weighter<(u64, u64), Arc<Block>> for Memory {
 
 /// Hashes the keys of the cache, alike in every process. Nobody outside chooses them.
 #[derive(Clone)]
-pub(super) struct Mixer(u64);
+pub(super) struct CacheKeyHasher(u64);
 
-impl BuildHasher for Mixer {
+impl BuildHasher for CacheKeyHasher {
     type Hasher = Self;
 
     fn build_hasher(&self) -> Self {
@@ -275,7 +279,7 @@ impl BuildHasher for Mixer {
     }
 }
 
-impl Hasher for Mixer {
+impl Hasher for CacheKeyHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = xxhash_rust::xxh3::xxh3_64_with_seed(bytes, self.0);
     }

@@ -13,12 +13,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use xxhash_rust::xxh3::xxh3_64;
 use z4_env::OpenMode;
-use z4_types::{Malformed, Reader, ShardId, put_len, put_long_bytes, put_u32, put_u64};
+use z4_types::{ByteReader, MalformedBytes, ShardId, put_len, put_long_bytes, put_u32, put_u64};
 
 use super::files::{Directory, RunFile};
-use super::run::{Place, Run, Summary};
-use super::section::{Section, Stored};
-use crate::{Error, Meta};
+use super::run::{BlockLocation, Run, RunSummary};
+use super::section::{Section, StoredShard};
+use crate::{Error, ShardMeta};
 
 pub(super) const NAME: &str = "MANIFEST";
 pub(crate) const NAME_COPY: &str = "MANIFEST-COPY";
@@ -29,13 +29,13 @@ const VERSION: u32 = 3;
 /// The base as of one commit.
 #[derive(Default)]
 pub(super) struct Manifest {
-    pub(super) shards: BTreeMap<ShardId, Arc<Stored>>,
+    pub(super) shards: BTreeMap<ShardId, Arc<StoredShard>>,
     /// Invariant: exactly the files of the runs of `shards`, by number.
     pub(super) files: BTreeMap<u64, Arc<RunFile>>,
 }
 
 impl Manifest {
-    pub(super) fn new(shards: BTreeMap<ShardId, Arc<Stored>>) -> Self {
+    pub(super) fn new(shards: BTreeMap<ShardId, Arc<StoredShard>>) -> Self {
         let runs = shards.values().flat_map(|stored| stored.runs());
         Self { files: runs.map(|run| (run.file.number, Arc::clone(&run.file))).collect(), shards }
     }
@@ -119,8 +119,9 @@ impl Manifest {
     }
 
     fn decode(directory: &Directory, path: &Path, body: &[u8]) -> Result<Self, Error> {
-        let malformed = |Malformed(what)| Error::corrupt(path, format!("the field `{what}` is malformed"));
-        let mut read = Reader::new(body);
+        let malformed =
+            |MalformedBytes(what)| Error::corrupt(path, format!("the field `{what}` is malformed"));
+        let mut read = ByteReader::new(body);
         directory.next.store(read.u64("next number").map_err(malformed)?, Relaxed);
         let mut files = BTreeMap::new();
         for (number, bytes) in
@@ -128,13 +129,13 @@ impl Manifest {
         {
             files.insert(number, directory.open(number, bytes)?);
         }
-        let section = |read: &mut Reader<'_>| {
+        let section = |read: &mut ByteReader<'_>| {
             let start = read.long_bytes("start")?.to_vec();
             Ok(Section { start, runs: list(read, |read| take_run(read, &files))? })
         };
-        let shard = |read: &mut Reader<'_>| {
-            let (id, meta) = (ShardId(read.u32("shard")?), Meta::take(read)?);
-            Ok((id, Arc::new(Stored { meta, sections: list(read, section)? })))
+        let shard = |read: &mut ByteReader<'_>| {
+            let (id, meta) = (ShardId(read.u32("shard")?), ShardMeta::take(read)?);
+            Ok((id, Arc::new(StoredShard { meta, sections: list(read, section)? })))
         };
         let shards = list(&mut read, shard).map_err(malformed)?;
         read.end("manifest").map_err(malformed)?;
@@ -171,21 +172,21 @@ fn read_file(directory: &Directory, name: &str) -> Result<Option<Vec<u8>>, Error
 
 /// Returns the version and the body of a manifest, unless it is damaged.
 fn checked(bytes: &[u8]) -> Option<(u32, &[u8])> {
-    let mut read = Reader::new(bytes.strip_prefix(MAGIC)?);
+    let mut read = ByteReader::new(bytes.strip_prefix(MAGIC)?);
     let (version, body) = (read.u32("version").ok()?, read.long_bytes("body").ok()?);
     let expected = xxh3_64(&bytes[..bytes.len() - read.rest().len()]);
     (read.u64("checksum").ok()? == expected).then_some((version, body))
 }
 
 fn list<T>(
-    read: &mut Reader<'_>,
-    item: impl Fn(&mut Reader<'_>) -> Result<T, Malformed>,
-) -> Result<Vec<T>, Malformed> {
+    read: &mut ByteReader<'_>,
+    item: impl Fn(&mut ByteReader<'_>) -> Result<T, MalformedBytes>,
+) -> Result<Vec<T>, MalformedBytes> {
     (0..read.u32("count")?).map(|_| item(read)).collect()
 }
 
 fn put_run(out: &mut Vec<u8>, run: &Run) {
-    let Summary { number, bytes, root, height, size, largest, garbage, first, last } = &run.summary;
+    let RunSummary { number, bytes, root, height, size, largest, garbage, first, last } = &run.summary;
     for field in [run.file.number, run.offset, *number, *bytes, root.offset] {
         put_u64(out, field);
     }
@@ -198,13 +199,16 @@ fn put_run(out: &mut Vec<u8>, run: &Run) {
     put_long_bytes(out, last);
 }
 
-fn take_run(read: &mut Reader<'_>, files: &BTreeMap<u64, Arc<RunFile>>) -> Result<Arc<Run>, Malformed> {
-    let file = files.get(&read.u64("file")?).ok_or(Malformed("file"))?;
+fn take_run(
+    read: &mut ByteReader<'_>,
+    files: &BTreeMap<u64, Arc<RunFile>>,
+) -> Result<Arc<Run>, MalformedBytes> {
+    let file = files.get(&read.u64("file")?).ok_or(MalformedBytes("file"))?;
     let offset = read.u64("offset")?;
-    let summary = Summary {
+    let summary = RunSummary {
         number: read.u64("run")?,
         bytes: read.u64("length")?,
-        root: Place { offset: read.u64("root")?, length: read.u32("root")? },
+        root: BlockLocation { offset: read.u64("root")?, length: read.u32("root")? },
         height: read.u8("height")?,
         size: read.u64("size")?,
         largest: read.u64("largest row")?,

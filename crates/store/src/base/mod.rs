@@ -61,30 +61,30 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use z4_env::Disk;
-use z4_types::{Kind, PlantedBug, ShardId};
+use z4_types::{ErrorKind, PlantedBug, ShardId};
 
 use crate::background::sharing_cpu;
 use crate::merge::merged_changes;
-use crate::{BaseBytes, Config, Error, Frozen, Meta};
+use crate::{Config, DiskUsage, Error, FrozenChanges, ShardMeta};
 pub(crate) use cursor::Cursor;
-pub use damage::{Keys, Patch, Row};
+pub use damage::{KeyRange, RepairPatch, Row};
 use files::{Directory, RunFile};
 use manifest::Manifest;
 pub(crate) use manifest::NAME_COPY;
 pub use pending_reads::with_urgent_reads;
-pub use pinned::Pinned;
+pub use pinned::PinnedRows;
 use plan::{Job, Merge, Planner};
-pub use salvage::Salvage;
+pub use salvage::ShardSalvage;
 use section::Section;
-pub(crate) use section::{Lookup, Stored};
+pub(crate) use section::{Lookup, StoredShard};
 use vacuum::VacuumPhase;
-use write::{Cutter, Writer, without_first_start};
+use write::{SectionSplitter, Writer, without_first_start};
 
 /// Name of the base's directory in the data directory.
 const DIR: &str = "base";
 
 /// New states of shards; `None` for one that is deleted.
-type Changes = BTreeMap<ShardId, Option<Arc<Stored>>>;
+type Changes = BTreeMap<ShardId, Option<Arc<StoredShard>>>;
 
 /// An open base.
 pub(crate) struct Base {
@@ -118,12 +118,12 @@ struct Published {
 pub(crate) struct Generation {
     /// No other generation of any shard in this base has this number.
     pub(crate) number: u64,
-    stored: RwLock<Arc<Stored>>,
+    stored: RwLock<Arc<StoredShard>>,
 }
 
 impl Generation {
     /// Returns the shard as of the last commit.
-    pub(crate) fn stored(&self) -> Arc<Stored> {
+    pub(crate) fn stored(&self) -> Arc<StoredShard> {
         Arc::clone(&self.stored.read())
     }
 }
@@ -166,7 +166,7 @@ impl Base {
             let writer = Writer::new(&base.directory);
             match base.commit(&mut base.writing.lock(), writer, Changes::new(), false) {
                 // A host must be able to start on a full disk. One good manifest is enough for that.
-                Err(error) if !is_new && error.kind() == Kind::Overloaded => {}
+                Err(error) if !is_new && error.kind() == ErrorKind::Overloaded => {}
                 result => result?,
             }
         }
@@ -191,13 +191,13 @@ impl Base {
         self.directory.compresses()
     }
 
-    pub(crate) fn metas(&self) -> BTreeMap<ShardId, Meta> {
+    pub(crate) fn metas(&self) -> BTreeMap<ShardId, ShardMeta> {
         self.manifest().shards.iter().map(|(shard, stored)| (*shard, stored.meta.clone())).collect()
     }
 
-    pub(crate) fn bytes(&self) -> BaseBytes {
+    pub(crate) fn bytes(&self) -> DiskUsage {
         let manifest = self.manifest();
-        BaseBytes { allocated: manifest.file_bytes(), live: manifest.live_bytes() }
+        DiskUsage { allocated: manifest.file_bytes(), live: manifest.live_bytes() }
     }
 
     /// Returns the present generation of a shard, which has no rows if the shard does not exist.
@@ -211,7 +211,7 @@ impl Base {
     }
 
     /// Commits those of `frozen` whose generation has not ended. Returns them, and how many rows were written.
-    pub(crate) fn checkpoint(&self, frozen: &[Frozen]) -> Result<(Vec<Frozen>, u64), Error> {
+    pub(crate) fn checkpoint(&self, frozen: &[FrozenChanges]) -> Result<(Vec<FrozenChanges>, u64), Error> {
         let mut writing = self.writing()?;
         // This slows down a flood of changes to the speed of merging.
         while self.planner()?.is_behind(&self.manifest()) && self.maintain_with(&mut writing)? {}
@@ -231,7 +231,7 @@ impl Base {
             if PlantedBug::AppliedNotInCheckpoint.is_on() {
                 meta.applied = meta.applied.next();
             }
-            let earlier = changes.insert(set.shard, Some(Arc::new(Stored { meta, sections })));
+            let earlier = changes.insert(set.shard, Some(Arc::new(StoredShard { meta, sections })));
             assert!(earlier.is_none(), "a checkpoint has at most one frozen set per shard");
             written.push(set.clone());
         }
@@ -246,12 +246,12 @@ impl Base {
     pub(crate) fn replace(
         &self,
         shard: ShardId,
-        meta: Meta,
+        meta: ShardMeta,
         fill: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> Result<(), Error>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         drop(self.writing()?);
         let mut writer = Writer::new(&self.directory);
-        let mut cutter = Cutter::default();
+        let mut cutter = SectionSplitter::default();
         fill(&mut |key, value| cutter.push(&mut writer, key, value))?;
         let mut sections = without_first_start(cutter.finish(&mut writer)?);
         if PlantedBug::SnapshotKeepsOldRows.is_on() {
@@ -260,7 +260,7 @@ impl Base {
             sections = vec![Section { start: Vec::new(), runs }];
             sections.retain(|section| !section.runs.is_empty());
         }
-        let changes = Changes::from([(shard, Some(Arc::new(Stored { meta, sections })))]);
+        let changes = Changes::from([(shard, Some(Arc::new(StoredShard { meta, sections })))]);
         self.commit(&mut *self.writing()?, writer, changes, true)
     }
 
@@ -308,9 +308,9 @@ impl Base {
 
         match changes.and_then(|changes| self.commit(writing, writer, changes, false)) {
             // Somebody else has taken the space. Nothing has changed, and the next call plans anew.
-            Err(error) if error.kind() == Kind::Overloaded => Ok(false),
+            Err(error) if error.kind() == ErrorKind::Overloaded => Ok(false),
             // The run is marked now, so the next call leaves it alone.
-            Err(error) if error.kind() == Kind::Corrupt => Ok(true),
+            Err(error) if error.kind() == ErrorKind::Corrupt => Ok(true),
             result => result.map(|()| true),
         }
     }
@@ -360,7 +360,7 @@ impl Base {
         // nothing.
         let new = Arc::new(Manifest::new(shards));
         if let Err(error) = self.persist(writer, &new) {
-            writing.ended = (error.kind() != Kind::Overloaded).then(|| error.clone());
+            writing.ended = (error.kind() != ErrorKind::Overloaded).then(|| error.clone());
             return Err(error);
         }
 
@@ -384,7 +384,7 @@ impl Base {
             .directory
             .remove(unused.map(|file| &file.path))
             .err()
-            .filter(|error| error.kind() != Kind::Overloaded);
+            .filter(|error| error.kind() != ErrorKind::Overloaded);
         writing.is_tidy = false;
         Ok(())
     }
@@ -447,7 +447,7 @@ fn merge(
             sections.append(&mut new);
         }
         sections.extend_from_slice(&old.sections[at..]);
-        let stored = Stored { meta: old.meta.clone(), sections: without_first_start(sections) };
+        let stored = StoredShard { meta: old.meta.clone(), sections: without_first_start(sections) };
         changes.insert(merges[0].shard, Some(Arc::new(stored)));
     }
     Ok(changes)
@@ -464,7 +464,7 @@ fn relocate(writer: &mut Writer<'_>, manifest: &Manifest, files: &BTreeSet<u64>)
                     *run = run.copy_to(&mut writer.lasting)?;
                 }
             }
-            changes.insert(*shard, Some(Arc::new(Stored { meta: old.meta.clone(), sections })));
+            changes.insert(*shard, Some(Arc::new(StoredShard { meta: old.meta.clone(), sections })));
         }
     }
     Ok(changes)

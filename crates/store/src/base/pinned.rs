@@ -9,22 +9,26 @@ use std::sync::{Arc, Weak};
 use super::filter;
 use super::read_ahead::DEPTH;
 use super::run::Run;
-use super::section::Stored;
+use super::section::StoredShard;
 use crate::Error;
 
 /// The memory that a pinned row needs besides its block.
 const ROW_OVERHEAD_BYTES: usize = 96;
 
-/// Keeps rows in memory until it is dropped. See [`View::pin`](crate::View::pin).
+/// Keeps rows in memory until it is dropped. See [`ReadView::pin`](crate::ReadView::pin).
 #[derive(Default)]
-pub struct Pinned {
+pub struct PinnedRows {
     /// The run of each row, and the hash of its key.
     rows: Vec<(Weak<Run>, u64)>,
     bytes: usize,
 }
 
-impl Pinned {
-    pub(crate) fn load(stored: &Stored, keys: &[impl AsRef<[u8]>], bytes_max: usize) -> Result<Self, Error> {
+impl PinnedRows {
+    pub(crate) fn load(
+        stored: &StoredShard,
+        keys: &[impl AsRef<[u8]>],
+        bytes_max: usize,
+    ) -> Result<Self, Error> {
         let (mut this, mut asked) = (Self::default(), Vec::new());
         for keys in keys.chunks(DEPTH) {
             for key in keys.iter().map(AsRef::as_ref) {
@@ -58,7 +62,7 @@ impl Pinned {
     }
 }
 
-impl Drop for Pinned {
+impl Drop for PinnedRows {
     fn drop(&mut self) {
         for (run, hash) in &self.rows {
             if let Some(run) = run.upgrade() {

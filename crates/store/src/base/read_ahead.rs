@@ -19,8 +19,8 @@ use std::collections::VecDeque;
 
 use super::block::Block;
 use super::filter;
-use super::run::{Filtered, Place, Run, bound};
-use super::section::Stored;
+use super::run::{BlockLocation, FilterResult, Run, bound};
+use super::section::StoredShard;
 
 /// How many blocks the disk is asked for at a time. A sync of the log may have to wait behind them.
 pub(super) const DEPTH: usize = 16;
@@ -31,7 +31,7 @@ struct Probe<'a> {
     run: &'a Run,
     key: &'a [u8],
     /// The block that it needs next.
-    place: Place,
+    place: BlockLocation,
     /// How far that is above the leaves. `None` for a page of the filter.
     height: Option<u8>,
 }
@@ -40,7 +40,7 @@ struct Probe<'a> {
 #[derive(Default)]
 struct InFlight<'a>(VecDeque<Vec<Probe<'a>>>);
 
-impl Stored {
+impl StoredShard {
     /// Returns whether a lookup in any shard of the host has had to wait for the disk lately.
     pub(crate) fn is_cold(&self) -> bool {
         self.runs().next().is_some_and(|run| run.file.caches.pending_reads.is_cold())
@@ -55,10 +55,10 @@ impl Stored {
                 move |(age, run)| match if run.is_filtered(age) {
                     run.ask_filter(hash).ok()?
                 } else {
-                    Filtered::MayHave(true)
+                    FilterResult::MayHave(true)
                 } {
-                    Filtered::MayHave(may_have) => may_have.then(|| Probe::at_root(run, key)),
-                    Filtered::See(place) => Some(Probe { run, key, place, height: None }),
+                    FilterResult::MayHave(may_have) => may_have.then(|| Probe::at_root(run, key)),
+                    FilterResult::See(place) => Some(Probe { run, key, place, height: None }),
                 },
             )
         }));

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicI8, AtomicU64, Ordering::Relaxed};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::block::{Block, Value};
-use super::files::{Output, RunFile};
+use super::files::{RunFile, RunFileWriter};
 use super::filter;
 use crate::Error;
 pub(super) use writer::RunWriter;
@@ -35,25 +35,25 @@ const COPY_BYTES: u64 = 256 << 10;
 
 /// Where a block is in its run, bytes.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct BlockLocation {
     pub(super) offset: u64,
     pub(super) length: u32,
 }
 
 /// What a filter says without reading a page.
-pub(super) enum Filtered {
+pub(super) enum FilterResult {
     MayHave(bool),
-    See(Place),
+    See(BlockLocation),
 }
 
 /// What the manifest says about a run, apart from where it is.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Summary {
+pub(super) struct RunSummary {
     /// A number that no other run of this base has.
     pub(super) number: u64,
     /// The length in the file.
     pub(super) bytes: u64,
-    pub(super) root: Place,
+    pub(super) root: BlockLocation,
     /// Levels of index blocks. With 0, the root is the only leaf, and there is no filter.
     pub(super) height: u8,
     /// The sum of [`size`] over all rows and tombstones, and the largest of them.
@@ -70,7 +70,7 @@ pub(super) struct Summary {
 /// A run in an open file.
 #[doc(alias = "SSTable")]
 pub(super) struct Run {
-    pub(super) summary: Summary,
+    pub(super) summary: RunSummary,
     pub(super) file: Arc<RunFile>,
     pub(super) offset: u64,
     /// Goes up when a lookup finds nothing, and down when it finds its key.
@@ -98,7 +98,7 @@ fn seed(run: u64, offset: u64) -> u64 {
 }
 
 impl Run {
-    pub(super) fn new(summary: Summary, file: Arc<RunFile>, offset: u64) -> Arc<Self> {
+    pub(super) fn new(summary: RunSummary, file: Arc<RunFile>, offset: u64) -> Arc<Self> {
         let (misses, pages_asked, pinned, damage) = Default::default();
         Arc::new(Self { summary, file, offset, misses, pages_asked, pinned, damage })
     }
@@ -127,24 +127,24 @@ impl Run {
     /// Asks the filter. Returns false if the run certainly does not have the key with this hash.
     pub(super) fn may_have(&self, hash: u64) -> Result<bool, Error> {
         match self.ask_filter(hash)? {
-            Filtered::MayHave(answer) => Ok(answer),
-            Filtered::See(page) => {
+            FilterResult::MayHave(answer) => Ok(answer),
+            FilterResult::See(page) => {
                 Ok(filter::may_have(self.block(page, true)?.value(0).unwrap_or_default(), hash))
             }
         }
     }
 
     /// Answers like [`Run::may_have`] if the whole filter is in memory. Otherwise names the page with the answer.
-    pub(super) fn ask_filter(&self, hash: u64) -> Result<Filtered, Error> {
-        let Summary { number, root, bytes, .. } = self.summary;
+    pub(super) fn ask_filter(&self, hash: u64) -> Result<FilterResult, Error> {
+        let RunSummary { number, root, bytes, .. } = self.summary;
         let (begin, length) = (root.offset + u64::from(root.length), u64::from(FILTER_BLOCK_BYTES));
         let pages = (bytes - begin) / length;
         if pages == 0 {
-            return Ok(Filtered::MayHave(true));
+            return Ok(FilterResult::MayHave(true));
         }
         let page = filter::page_of(hash, pages);
         if let Some(whole) = self.file.caches.filters.get(&number) {
-            return Ok(Filtered::MayHave(filter::may_have(
+            return Ok(FilterResult::MayHave(filter::may_have(
                 &whole[page as usize * filter::PAGE_BYTES..],
                 hash,
             )));
@@ -156,7 +156,7 @@ impl Run {
             self.pages_asked.store(0, Relaxed);
             self.file.caches.filters.insert(number, self.read_filter(begin)?);
         }
-        Ok(Filtered::See(Place { offset: begin + page * length, length: FILTER_BLOCK_BYTES }))
+        Ok(FilterResult::See(BlockLocation { offset: begin + page * length, length: FILTER_BLOCK_BYTES }))
     }
 
     /// Reads the whole filter from the disk. `begin` is its offset in the run.
@@ -170,7 +170,7 @@ impl Run {
     }
 
     /// Returns the place of the only leaf that can have `key`.
-    pub(super) fn leaf_for(&self, key: &[u8]) -> Result<Option<Place>, Error> {
+    pub(super) fn leaf_for(&self, key: &[u8]) -> Result<Option<BlockLocation>, Error> {
         let mut place = self.summary.root;
         for _ in 0..self.summary.height {
             let index = self.block(place, true)?;
@@ -183,12 +183,12 @@ impl Run {
         Ok(Some(place))
     }
 
-    pub(super) fn cached(&self, place: Place) -> Option<Arc<Block>> {
+    pub(super) fn cached(&self, place: BlockLocation) -> Option<Arc<Block>> {
         self.file.caches.blocks.get(&(self.summary.number, place.offset))
     }
 
     /// Returns a block from the cache or the disk. If `keep` is set, it is in the cache afterwards.
-    pub(super) fn block(&self, place: Place, keep: bool) -> Result<Arc<Block>, Error> {
+    pub(super) fn block(&self, place: BlockLocation, keep: bool) -> Result<Arc<Block>, Error> {
         let name = (self.summary.number, place.offset);
         if let Some(block) = if keep { self.cached(place) } else { None } {
             return Ok(block);
@@ -226,18 +226,19 @@ impl Run {
     }
 
     /// Asks the operating system to read a block soon.
-    pub(super) fn read_ahead(&self, place: Place) {
+    pub(super) fn read_ahead(&self, place: BlockLocation) {
         self.file.file.read_ahead(self.offset + place.offset, place.length.into());
     }
 
-    pub(super) fn child(&self, index: &Block, row: usize) -> Result<Place, Error> {
-        let mut value = z4_types::Reader::new(index.value(row).unwrap_or_default());
-        let place = value.u64("offset").and_then(|offset| Ok(Place { offset, length: value.u32("length")? }));
+    pub(super) fn child(&self, index: &Block, row: usize) -> Result<BlockLocation, Error> {
+        let mut value = z4_types::ByteReader::new(index.value(row).unwrap_or_default());
+        let place =
+            value.u64("offset").and_then(|offset| Ok(BlockLocation { offset, length: value.u32("length")? }));
         place.map_err(|_| self.mark(Error::corrupt(&self.file.path, "an index block is malformed")))
     }
 
     /// Copies the run to `output`. Damage is copied too, and is noticed as before.
-    pub(super) fn copy_to(&self, output: &mut Output<'_>) -> Result<Arc<Self>, Error> {
+    pub(super) fn copy_to(&self, output: &mut RunFileWriter<'_>) -> Result<Arc<Self>, Error> {
         let (file, offset) = output.begin_run()?;
         for at in (0..self.summary.bytes).step_by(COPY_BYTES as usize) {
             let length = COPY_BYTES.min(self.summary.bytes - at) as usize;
@@ -274,7 +275,7 @@ impl RunCursor {
     }
 
     /// Goes down from the block at `place` to a leaf. Returns false if all its keys are less than `from`.
-    fn descend(&mut self, mut place: Place, from: &[u8]) -> Result<bool, Error> {
+    fn descend(&mut self, mut place: BlockLocation, from: &[u8]) -> Result<bool, Error> {
         loop {
             let block = self.run.block(place, self.cached_left > 0)?;
             self.cached_left = self.cached_left.saturating_sub(1);

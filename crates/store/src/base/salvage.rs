@@ -14,42 +14,42 @@ use std::sync::Arc;
 
 use super::damage::joined;
 use super::run::Run;
-use super::{Keys, Row, Stored, filter};
+use super::{KeyRange, Row, StoredShard, filter};
 use crate::delta::Layer;
 use crate::meta::digest;
 use crate::stack::{self, BaseAccess as _};
 use crate::working_set::DISCARDED;
-use crate::{Error, Meta, SnapshotReader, Staged, Store, View, Visit};
+use crate::{Error, ReadView, RowVisitor, ShardMeta, SnapshotReader, StagedSnapshot, Store};
 
 /// A salvage fails if its rows take more memory than this.
 const MEMORY_BYTES_MAX: usize = 2 << 30;
 
 /// See the documentation of the module.
-pub struct Salvage {
+pub struct ShardSalvage {
     /// The working set over the sections that have no damage.
-    intact: View,
+    intact: ReadView,
     /// What is left of the damaged sections. It lies below the working set.
     remains: Layer,
     changes: Layer,
     digest: u64,
-    holes: Vec<(Keys, Arc<Run>)>,
+    holes: Vec<(KeyRange, Arc<Run>)>,
     /// The ranges of the holes, without what other replicas have filled. They ascend and do not overlap.
-    gaps: Vec<Keys>,
+    gaps: Vec<KeyRange>,
     /// Keys in the gaps whose last change is known.
     certain: BTreeSet<Vec<u8>>,
 }
 
-impl Salvage {
+impl ShardSalvage {
     /// Reads the damaged sections of `view`.
     ///
     /// # Errors
     /// If they do not fit into memory.
-    pub fn of(view: &View) -> Result<Self, Error> {
+    pub fn of(view: &ReadView) -> Result<Self, Error> {
         let stored = view.stored();
         let sections = stored.sections.iter().filter(|section| !section.is_damaged()).cloned().collect();
-        let intact = Arc::new(Stored { meta: stored.meta.clone(), sections });
+        let intact = Arc::new(StoredShard { meta: stored.meta.clone(), sections });
         let mut this = Self {
-            intact: View::new(view.shard(), view.meta().clone(), view.layers.clone(), intact),
+            intact: ReadView::new(view.shard(), view.meta().clone(), view.layers.clone(), intact),
             remains: Layer::default(),
             changes: Layer::default(),
             digest: view.meta().digest,
@@ -100,7 +100,7 @@ impl Salvage {
 
     /// Returns the ranges of keys that contain all doubtful rows, in ascending order.
     #[must_use]
-    pub fn gaps(&self) -> &[Keys] {
+    pub fn gaps(&self) -> &[KeyRange] {
         &self.gaps
     }
 
@@ -108,16 +108,17 @@ impl Salvage {
     #[must_use]
     pub fn is_doubtful(&self, key: &[u8]) -> bool {
         let is_known = || self.certain.contains(key) || stack::find(self.intact.layers(), key).is_some();
-        let may_be_in =
-            |(keys, run): &(Keys, Arc<Run>)| is_within(std::slice::from_ref(keys), key) && may_have(run, key);
+        let may_be_in = |(keys, run): &(KeyRange, Arc<Run>)| {
+            is_within(std::slice::from_ref(keys), key) && may_have(run, key)
+        };
         is_within(&self.gaps, key) && !is_known() && self.holes.iter().any(may_be_in)
     }
 
     /// Returns the first rows of `keys` that are not doubtful, and the key before which they are complete.
     ///
     /// # Errors
-    /// As [`Salvage::get`].
-    pub fn certain_rows(&self, keys: &Keys, bytes_max: usize) -> Result<(Vec<Row>, Vec<u8>), Error> {
+    /// As [`ShardSalvage::get`].
+    pub fn certain_rows(&self, keys: &KeyRange, bytes_max: usize) -> Result<(Vec<Row>, Vec<u8>), Error> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         let mut until = keys.end.clone();
@@ -135,11 +136,12 @@ impl Salvage {
         Ok((rows, until))
     }
 
-    /// Takes the [`Salvage::certain_rows`] of `keys` from another replica with the same state, which has `their_gaps`.
+    /// Takes the [`ShardSalvage::certain_rows`] of `keys` from another replica with the same state, which has
+    /// `their_gaps`.
     ///
     /// # Errors
-    /// As [`Salvage::get`].
-    pub fn fill(&mut self, keys: &Keys, rows: Vec<Row>, their_gaps: &[Keys]) -> Result<(), Error> {
+    /// As [`ShardSalvage::get`].
+    pub fn fill(&mut self, keys: &KeyRange, rows: Vec<Row>, their_gaps: &[KeyRange]) -> Result<(), Error> {
         // Outside of its gaps, the other replica also knows which rows do not exist.
         let complete = without(vec![keys.clone()], their_gaps);
         let mut own = Vec::new();
@@ -173,8 +175,8 @@ impl Salvage {
     /// Visits the rows with `from <= key < to` in key order, until `visit` returns false.
     ///
     /// # Errors
-    /// As [`Salvage::get`].
-    pub fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Error> {
+    /// As [`ShardSalvage::get`].
+    pub fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), Error> {
         self.check_memory()?;
         stack::scan(self.layers(), &self.intact, from, to, visit)
     }
@@ -209,11 +211,11 @@ impl Store {
     ///
     /// # Errors
     /// `Corrupt` at new damage, `Overloaded` if the disk is full.
-    pub fn stage_salvage(&self, salvage: Salvage) -> Result<Staged, Error> {
-        let Salvage { intact, remains, changes, digest, .. } = salvage;
+    pub fn stage_salvage(&self, salvage: ShardSalvage) -> Result<StagedSnapshot, Error> {
+        let ShardSalvage { intact, remains, changes, digest, .. } = salvage;
         let layers = [&[Arc::new(changes)], &intact.layers[..], &[Arc::new(remains)]].concat();
-        let meta = Meta { digest, ..intact.meta().clone() };
-        let mut reader = SnapshotReader::new(View::new(intact.shard(), meta, layers, intact.stored()));
+        let meta = ShardMeta { digest, ..intact.meta().clone() };
+        let mut reader = SnapshotReader::new(ReadView::new(intact.shard(), meta, layers, intact.stored()));
 
         // An earlier attempt may have left a file.
         self.stage(intact.shard(), reader.stream())?.discard()?;
@@ -230,16 +232,16 @@ fn may_have(run: &Run, key: &[u8]) -> bool {
     run.may_have(filter::hash(key)).unwrap_or(true)
 }
 
-fn is_within(ranges: &[Keys], key: &[u8]) -> bool {
+fn is_within(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges
         .get(ranges.partition_point(|range| &range.end[..] <= key))
         .is_some_and(|range| &range.start[..] <= key)
 }
 
 /// Returns the parts of `ranges` that are in none of the `others`.
-fn without(mut ranges: Vec<Keys>, others: &[Keys]) -> Vec<Keys> {
+fn without(mut ranges: Vec<KeyRange>, others: &[KeyRange]) -> Vec<KeyRange> {
     for other in others {
-        let split = |range: &Keys| {
+        let split = |range: &KeyRange| {
             let before = range.start.clone()..(&range.end).min(&other.start).clone();
             let after = (&range.start).max(&other.end).clone()..range.end.clone();
             [before, after]

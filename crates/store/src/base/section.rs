@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::block::{Block, Value};
 use super::filter;
-use super::run::{Run, Summary, bound};
-use crate::{Error, Meta};
+use super::run::{Run, RunSummary, bound};
+use crate::{Error, ShardMeta};
 
 /// A shard as of one commit.
 #[derive(Default)]
-pub(crate) struct Stored {
-    pub(crate) meta: Meta,
+pub(crate) struct StoredShard {
+    pub(crate) meta: ShardMeta,
     /// Invariant: their starts ascend. Keys below the first start belong to the first section.
     pub(super) sections: Vec<Section>,
 }
@@ -23,7 +23,7 @@ pub(super) struct Section {
     pub(super) runs: Vec<Arc<Run>>,
 }
 
-impl Stored {
+impl StoredShard {
     pub(crate) fn is_empty(&self) -> bool {
         self.sections.is_empty()
     }
@@ -51,7 +51,7 @@ impl Stored {
             assert!(is_oldest_first, "newer runs lie on top of older ones");
 
             // Bounds are cut short, so that of a last key can equal that of the next start.
-            for Summary { first, last, .. } in section.runs.iter().map(|run| &run.summary) {
+            for RunSummary { first, last, .. } in section.runs.iter().map(|run| &run.summary) {
                 assert!(bound(&section.start) <= &first[..], "a run begins in its section");
                 assert!(end.is_none_or(|end| &last[..] <= bound(end)), "a run ends in its section");
             }
@@ -93,13 +93,13 @@ impl Section {
 
 /// Finds single keys. It remembers the leaf of the last one, so neighbours cost little.
 pub(crate) struct Lookup<'s> {
-    stored: &'s Stored,
+    stored: &'s StoredShard,
     /// The number of a run, and one of its leaves.
     leaf: Option<(u64, Arc<Block>)>,
 }
 
 impl<'s> Lookup<'s> {
-    pub(crate) fn new(stored: &'s Stored) -> Self {
+    pub(crate) fn new(stored: &'s StoredShard) -> Self {
         Self { stored, leaf: None }
     }
 

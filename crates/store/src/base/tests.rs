@@ -20,7 +20,7 @@ fn directory() -> Directory {
 fn cut(row_size: u64, series: &[(&str, u32)]) -> Vec<Section> {
     let directory = directory();
     let mut writer = Writer::new(&directory);
-    let mut cutter = Cutter::default();
+    let mut cutter = SectionSplitter::default();
     for (prefix, count) in series {
         for number in 0..*count {
             let key = format!("{prefix}{}", char::from(b'0' + number as u8)).into_bytes();
@@ -75,7 +75,8 @@ fn a_commit_refuses_each_kind_of_disorder() {
     let check = |spoil: fn(&mut [Section]), expected: &str| {
         let mut sections = without_first_start(cut(2_000, &[("a", 9)]));
         spoil(&mut sections);
-        let changes = Changes::from([(ShardId(1), Some(Arc::new(Stored { sections, ..Stored::default() })))]);
+        let changes =
+            Changes::from([(ShardId(1), Some(Arc::new(StoredShard { sections, ..StoredShard::default() })))]);
 
         let base = Base::open(Arc::new(MemoryDisk::default()), &Config::new("/data")).expect("in memory");
         let commit = || base.commit(&mut Writing::default(), Writer::new(&base.directory), changes, false);

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use z4_types::PlantedBug;
 
 use super::block::shared_bytes;
-use super::cursor::Merged;
-use super::files::{Directory, Output};
+use super::cursor::MergedCursor;
+use super::files::{Directory, RunFileWriter};
 use super::filter;
 use super::run::{Run, RunWriter, size};
-use super::section::{Lookup, Section, Stored};
+use super::section::{Lookup, Section, StoredShard};
 use crate::Error;
 use crate::merge::BaseChange;
 
@@ -30,22 +30,22 @@ const SEAM_BYTES: usize = 2;
 /// The files of the next commit.
 pub(crate) struct Writer<'d> {
     /// For the oldest run of a section, which tends to stay. Files are deleted soonest if their runs end together.
-    pub(super) lasting: Output<'d>,
+    pub(super) lasting: RunFileWriter<'d>,
     /// For the runs on top of it, which are soon merged.
-    pub(super) passing: Output<'d>,
+    pub(super) passing: RunFileWriter<'d>,
     /// How many rows and tombstones checkpoints have written.
     pub(super) rows: u64,
 }
 
 impl<'d> Writer<'d> {
     pub(super) fn new(directory: &'d Directory) -> Self {
-        Self { lasting: Output::new(directory), passing: Output::new(directory), rows: 0 }
+        Self { lasting: RunFileWriter::new(directory), passing: RunFileWriter::new(directory), rows: 0 }
     }
 
     /// Writes `changes`, whose keys ascend. Returns the sections of `old` with them.
     pub(super) fn add<'c>(
         &mut self,
-        old: &Stored,
+        old: &StoredShard,
         changes: impl Iterator<Item = BaseChange<'c>>,
     ) -> Result<Vec<Section>, Error> {
         let mut changes = changes.peekable();
@@ -58,7 +58,7 @@ impl<'d> Writer<'d> {
             section.runs.extend(on_top);
 
             // Behind the last key there is nothing to hide, so tombstones are dropped.
-            let mut behind = Cutter::default();
+            let mut behind = SectionSplitter::default();
             while let Some(change) = changes.next_if(|change| is_inside(change.key)) {
                 if let Some(value) = change.value {
                     behind.push(self, change.key, value)?;
@@ -82,7 +82,7 @@ impl<'d> Writer<'d> {
     /// Writes the changes up to the last key of `section` as one run.
     fn add_on_top<'c>(
         &mut self,
-        old: &Stored,
+        old: &StoredShard,
         section: &Section,
         changes: &mut Peekable<impl Iterator<Item = BaseChange<'c>>>,
         is_inside: impl Fn(&[u8]) -> bool,
@@ -113,7 +113,7 @@ impl<'d> Writer<'d> {
     /// Merges the runs of `section` from the position `first` on, which is not the oldest, into one.
     pub(super) fn merge_newest(&mut self, section: &Section, first: usize) -> Result<Section, Error> {
         let (kept, runs) = section.runs.split_at(first);
-        let mut merged = Merged::seek(runs.iter(), &[], 0)?;
+        let mut merged = MergedCursor::seek(runs.iter(), &[], 0)?;
         let mut run = RunWriter::default();
         while let Some((key, value)) = merged.entry() {
             // Tombstones stay, because older runs may have their keys.
@@ -132,9 +132,9 @@ impl<'d> Writer<'d> {
 
     /// Writes the rows of neighbouring sections again, as sections with one run and no garbage.
     pub(super) fn merge_all(&mut self, sections: &[Section]) -> Result<Vec<Section>, Error> {
-        let mut cutter = Cutter::default();
+        let mut cutter = SectionSplitter::default();
         for section in sections {
-            let mut merged = Merged::seek(section.runs.iter(), &[], 0)?;
+            let mut merged = MergedCursor::seek(section.runs.iter(), &[], 0)?;
             let mut passed = 0u8;
             while let Some((key, value)) = merged.entry() {
                 match value {
@@ -164,7 +164,7 @@ pub(super) fn without_first_start(mut sections: Vec<Section>) -> Vec<Section> {
 /// A section ends when it is full, or at a *seam*: where a long series of similar keys ends, such as the bodies of one
 /// queue. More such keys will probably follow there, and then they are behind the last key of their section.
 #[derive(Default)]
-pub(crate) struct Cutter {
+pub(crate) struct SectionSplitter {
     sections: Vec<Section>,
     run: RunWriter,
     start: Vec<u8>,
@@ -174,7 +174,7 @@ pub(crate) struct Cutter {
     near: Option<(Vec<u8>, u64)>,
 }
 
-impl Cutter {
+impl SectionSplitter {
     /// Adds a row. Keys must ascend.
     pub(crate) fn push(&mut self, writer: &mut Writer<'_>, key: &[u8], value: &[u8]) -> Result<(), Error> {
         let section_bytes = writer.lasting.directory.section_bytes;

@@ -3,7 +3,7 @@
 use std::mem::take;
 use std::sync::Arc;
 
-use super::rows::{Place, Range, Rows};
+use super::rows::{Range, RowPosition, Rows};
 use super::undo::UndoLog;
 use super::{Key, Slot};
 use crate::background::sharing_cpu;
@@ -137,7 +137,7 @@ impl Layer {
     }
 
     #[inline]
-    fn overwrite(&mut self, place: Place, newer: Slot) -> Slot {
+    fn overwrite(&mut self, place: RowPosition, newer: Slot) -> Slot {
         match combine(self.rows.slot(place).is_fresh(), newer) {
             Some(combined) => self.replace(place, combined),
             None => self.remove(place),
@@ -145,7 +145,7 @@ impl Layer {
     }
 
     #[inline]
-    fn replace(&mut self, place: Place, slot: Slot) -> Slot {
+    fn replace(&mut self, place: RowPosition, slot: Slot) -> Slot {
         self.bytes += slot.heap_bytes();
         let before = std::mem::replace(self.rows.slot_mut(place), slot);
         self.bytes -= before.heap_bytes();
@@ -153,14 +153,14 @@ impl Layer {
     }
 
     #[inline]
-    fn remove(&mut self, place: Place) -> Slot {
+    fn remove(&mut self, place: RowPosition) -> Slot {
         let (key, before) = self.rows.remove(place);
         self.bytes -= cost(&key, &before);
         before
     }
 
     #[inline(always)]
-    fn add(&mut self, place: Place, key: Key, slot: Slot) {
+    fn add(&mut self, place: RowPosition, key: Key, slot: Slot) {
         self.bytes += cost(&key, &slot);
         self.rows.add(place, key, slot);
     }

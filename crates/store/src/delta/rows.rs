@@ -36,7 +36,7 @@ pub(crate) struct Rows<V = Slot> {
 
 /// Where a row is, or where it would be. It is valid until a row is added or removed.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct RowPosition {
     leaf: usize,
     row: usize,
 }
@@ -44,7 +44,7 @@ pub(super) struct Place {
 /// Rows in the order of their keys.
 pub(crate) struct Range<'r, V = Slot> {
     leaves: &'r [Leaf<V>],
-    next: Place,
+    next: RowPosition,
     to: Option<Key>,
 }
 
@@ -55,7 +55,7 @@ impl<V> Rows<V> {
 
     /// Returns the place of a row, or as an error where it would have to be added.
     #[inline]
-    pub(super) fn find(&self, key: &Key) -> Result<Place, Place> {
+    pub(super) fn find(&self, key: &Key) -> Result<RowPosition, RowPosition> {
         let finger = self.finger(key);
         let hint = finger.load(Relaxed) as usize;
 
@@ -67,18 +67,18 @@ impl<V> Rows<V> {
     }
 
     #[inline]
-    pub(super) fn slot(&self, place: Place) -> &V {
+    pub(super) fn slot(&self, place: RowPosition) -> &V {
         &self.leaves[place.leaf].row(place.row).1
     }
 
     #[inline]
-    pub(super) fn slot_mut(&mut self, place: Place) -> &mut V {
+    pub(super) fn slot_mut(&mut self, place: RowPosition) -> &mut V {
         self.leaves[place.leaf].value_mut(place.row)
     }
 
     /// Adds a row where [`Rows::find`] has missed it.
     #[inline(always)]
-    pub(super) fn add(&mut self, mut place: Place, key: Key, value: V) {
+    pub(super) fn add(&mut self, mut place: RowPosition, key: Key, value: V) {
         if self.leaves.is_empty() {
             self.leaves = vec![Leaf::new(Key::new(&[]))];
         }
@@ -90,7 +90,7 @@ impl<V> Rows<V> {
     }
 
     #[inline]
-    pub(super) fn remove(&mut self, place: Place) -> (Key, V) {
+    pub(super) fn remove(&mut self, place: RowPosition) -> (Key, V) {
         let removed = self.leaves[place.leaf].remove(place.row);
         self.len -= 1;
         if self.leaves[place.leaf].len() == 0 && place.leaf > 0 {
@@ -102,7 +102,7 @@ impl<V> Rows<V> {
     pub(super) fn pop_first(&mut self) -> Option<(Key, V)> {
         let first = self.leaves.first()?;
         let leaf = if first.len() > 0 { 0 } else { first.next? };
-        Some(self.remove(Place { leaf, row: 0 }))
+        Some(self.remove(RowPosition { leaf, row: 0 }))
     }
 
     /// Returns the rows with `from <= key < to`.
@@ -118,7 +118,7 @@ impl<V> Rows<V> {
 
     /// The slow path of [`Rows::find`]: locates the leaf, then searches it.
     #[inline(never)]
-    fn search(&self, key: &Key) -> Result<Place, Place> {
+    fn search(&self, key: &Key) -> Result<RowPosition, RowPosition> {
         let finger = self.finger(key);
         let mut leaf = finger.load(Relaxed) as usize / LEAF_MAX;
         if !self.leaves.get(leaf).is_some_and(|leaf| leaf.covers(key)) {
@@ -134,7 +134,7 @@ impl<V> Rows<V> {
     }
 
     /// Splits a full leaf, and returns where `place` is afterwards.
-    fn split(&mut self, place: Place) -> Place {
+    fn split(&mut self, place: RowPosition) -> RowPosition {
         // Keys mostly come in ascending order. Splitting near them leaves almost full leaves behind, not half ones.
         let at = place.row.clamp(LEAF_MAX / 2, LEAF_MAX - LEAF_MAX / 8);
         let new = self.leaves[place.leaf].split_off(at);
@@ -147,7 +147,7 @@ impl<V> Rows<V> {
         self.leaves.push(new);
         self.link(upper, self.leaves[place.leaf].next);
         self.link(place.leaf, Some(upper));
-        if place.row > at { Place { leaf: upper, row: place.row - at } } else { place }
+        if place.row > at { RowPosition { leaf: upper, row: place.row - at } } else { place }
     }
 
     /// Removes an empty leaf. The one before it takes over its range, and the last one its position.
@@ -176,10 +176,14 @@ impl<V> Rows<V> {
 
 /// Moves a finger to the result of a search in `leaf`, and returns that result as a place.
 #[inline]
-fn point_to(finger: &AtomicU32, leaf: usize, found: Result<usize, usize>) -> Result<Place, Place> {
+fn point_to(
+    finger: &AtomicU32,
+    leaf: usize,
+    found: Result<usize, usize>,
+) -> Result<RowPosition, RowPosition> {
     let (Ok(row) | Err(row)) = found;
     finger.store((leaf * LEAF_MAX + row.min(LEAF_MAX - 1)) as u32, Relaxed);
-    if found.is_ok() { Ok(Place { leaf, row }) } else { Err(Place { leaf, row }) }
+    if found.is_ok() { Ok(RowPosition { leaf, row }) } else { Err(RowPosition { leaf, row }) }
 }
 
 impl Rows<usize> {
@@ -187,16 +191,16 @@ impl Rows<usize> {
     fn floor(&self, key: &Key) -> Option<usize> {
         let place = match self.search(key) {
             Ok(place) => place,
-            Err(Place { leaf: leaf @ 1.., row: 0 }) => {
+            Err(RowPosition { leaf: leaf @ 1.., row: 0 }) => {
                 let leaf = self.leaves[leaf].previous;
-                Place { leaf, row: self.leaves[leaf].len().checked_sub(1)? }
+                RowPosition { leaf, row: self.leaves[leaf].len().checked_sub(1)? }
             }
-            Err(Place { leaf, row }) => Place { leaf, row: row.checked_sub(1)? },
+            Err(RowPosition { leaf, row }) => RowPosition { leaf, row: row.checked_sub(1)? },
         };
         Some(*self.slot(place))
     }
 
-    fn place_of(&self, from: &Key) -> Place {
+    fn place_of(&self, from: &Key) -> RowPosition {
         self.find(from).unwrap_or_else(|_| unreachable!("each leaf is in the index"))
     }
 }
@@ -208,7 +212,7 @@ impl<'r, V> Iterator for Range<'r, V> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut leaf = self.leaves.get(self.next.leaf)?;
         if self.next.row == leaf.len() {
-            self.next = Place { leaf: leaf.next?, row: 0 };
+            self.next = RowPosition { leaf: leaf.next?, row: 0 };
             leaf = &self.leaves[self.next.leaf];
         }
         let (key, value) = leaf.row(self.next.row);

@@ -16,9 +16,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use z4_env::{File, OpenMode};
 use z4_types::{Index, ShardId};
 
-use super::Staged;
+use super::StagedSnapshot;
 
-use crate::{Error, Store, Visit};
+use crate::{Error, RowVisitor, Store};
 
 /// The first byte of the key of a piece. The offset of the piece follows.
 const MARK: u8 = 0xFF;
@@ -27,7 +27,7 @@ const PIECE_BYTES: u64 = 63 << 10;
 const SUFFIX: &str = ".attachment";
 
 /// A file that is sent, or was received, together with the rows of a snapshot.
-pub struct Attachment {
+pub struct SnapshotAttachment {
     file: Arc<dyn File>,
     pub(super) bytes: u64,
     /// The hash of the content. Only the sender computes it.
@@ -36,9 +36,9 @@ pub struct Attachment {
     at: u64,
 }
 
-impl Attachment {
+impl SnapshotAttachment {
     /// Visits the pieces as rows, from the key `from` on.
-    pub(super) fn scan(&self, from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+    pub(super) fn scan(&self, from: &[u8], visit: &mut RowVisitor<'_>) -> io::Result<()> {
         for at in (offset_of(from).unwrap_or(0)..self.bytes).step_by(PIECE_BYTES as usize) {
             let mut piece = vec![0; PIECE_BYTES.min(self.bytes - at) as usize];
             self.file.read_exact_at(&mut piece, at)?;
@@ -50,7 +50,7 @@ impl Attachment {
     }
 }
 
-impl Read for Attachment {
+impl Read for SnapshotAttachment {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let length = (self.bytes - self.at).min(into.len() as u64) as usize;
         self.file.read_exact_at(&mut into[..length], self.at)?;
@@ -64,7 +64,7 @@ impl Store {
     ///
     /// # Errors
     /// Any error of the stream or the disk.
-    pub fn new_attachment(&self, from: &mut dyn Read) -> io::Result<Attachment> {
+    pub fn new_attachment(&self, from: &mut dyn Read) -> io::Result<SnapshotAttachment> {
         self.disk().create_dir_all(&self.snapshots())?;
         let path = self.snapshots().join(format!("out-{}.part", self.next_id()));
         let file = self.disk().open(&path, OpenMode::CreateNew)?;
@@ -76,16 +76,16 @@ impl Store {
             (bytes, hash) = (bytes + piece.len() as u64, xxh3_64_with_seed(&piece, hash));
             piece.clear();
         }
-        Ok(Attachment { file, bytes, hash, at: 0 })
+        Ok(SnapshotAttachment { file, bytes, hash, at: 0 })
     }
 
     /// Opens the attachment that came with the snapshot of `shard` at `index`, unless it was removed.
     ///
     /// # Errors
     /// Any error of the disk.
-    pub fn attachment(&self, shard: ShardId, index: Index) -> io::Result<Option<Attachment>> {
+    pub fn attachment(&self, shard: ShardId, index: Index) -> io::Result<Option<SnapshotAttachment>> {
         match self.disk().open(&self.attachment_path(shard, index), OpenMode::Read) {
-            Ok(file) => Ok(Some(Attachment { bytes: file.len()?, file, hash: 0, at: 0 })),
+            Ok(file) => Ok(Some(SnapshotAttachment { bytes: file.len()?, file, hash: 0, at: 0 })),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -111,7 +111,7 @@ impl Store {
     }
 
     /// Writes the attachment of a received snapshot to a file of its own.
-    pub(super) fn extract_attachment(&self, staged: &Staged) -> Result<(), Error> {
+    pub(super) fn extract_attachment(&self, staged: &StagedSnapshot) -> Result<(), Error> {
         let path = self.attachment_path(staged.shard(), staged.meta().applied);
         let partial = path.with_extension("part");
         let io = |error: io::Error| Error::io(&path, &error);

@@ -6,10 +6,10 @@
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use z4_compress::{Compressor, decompress};
 use z4_types::limits::FRAME_BYTES_MAX;
-use z4_types::{Malformed, Reader, ShardId, put_len, put_u32, put_u64};
+use z4_types::{ByteReader, MalformedBytes, ShardId, put_len, put_u32, put_u64};
 
 use super::stream::Progress;
-use crate::Meta;
+use crate::ShardMeta;
 
 /// The newest version of a chunk that this program can read.
 pub(super) const VERSION: u8 = 1;
@@ -30,7 +30,7 @@ const COMPRESSED: u8 = 4;
 
 /// Identifies a chunk of a snapshot: to which stream of chunks it belongs, and its place there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ChunkHead {
+pub struct ChunkHeader {
     /// The shard that the snapshot is of.
     pub shard: ShardId,
     /// The number of the stream, which is the same for all chunks of a snapshot; see
@@ -42,12 +42,12 @@ pub struct ChunkHead {
     pub last: bool,
 }
 
-impl ChunkHead {
+impl ChunkHeader {
     /// Reads the beginning of a chunk, to find out for whom it is. Checks nothing else. Returns `None` if the bytes
     /// are no chunk of a known version.
     #[must_use]
     pub fn peek(bytes: &[u8]) -> Option<Self> {
-        let (version, this) = take_head(&mut Reader::new(bytes.get(PREFIX..HEAD)?)).ok()?;
+        let (version, this) = take_head(&mut ByteReader::new(bytes.get(PREFIX..HEAD)?)).ok()?;
         (version == VERSION).then_some(this)
     }
 }
@@ -55,7 +55,7 @@ impl ChunkHead {
 /// What the first chunk of a snapshot tells about the whole snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StreamInfo {
-    pub(super) meta: Meta,
+    pub(super) meta: ShardMeta,
     /// An estimate of the length of all keys and values together, bytes.
     pub(super) bytes_about: u64,
 }
@@ -63,7 +63,7 @@ pub(super) struct StreamInfo {
 /// A chunk that passed all checks.
 #[derive(Debug)]
 pub(super) struct Chunk<'b> {
-    pub(super) head: ChunkHead,
+    pub(super) head: ChunkHeader,
     /// Number of rows in this chunk.
     pub(super) count: u32,
     /// How many chunks and rows came before this chunk, and their hash.
@@ -77,42 +77,42 @@ pub(super) struct Chunk<'b> {
 
 /// Why bytes were refused as a chunk.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum ChunkRefusal {
     Newer(u8),
     Damaged(&'static str),
 }
 
 impl<'b> Chunk<'b> {
-    pub(super) fn decode(bytes: &'b [u8]) -> Result<Self, Refusal> {
-        let (length, crc) = prefix(bytes).ok_or(Refusal::Damaged("it was cut short"))?;
+    pub(super) fn decode(bytes: &'b [u8]) -> Result<Self, ChunkRefusal> {
+        let (length, crc) = prefix(bytes).ok_or(ChunkRefusal::Damaged("it was cut short"))?;
         if length != bytes.len() {
-            return Err(Refusal::Damaged("its length is wrong"));
+            return Err(ChunkRefusal::Damaged("its length is wrong"));
         }
         if checksum(bytes) != crc {
-            return Err(Refusal::Damaged("its checksum does not match"));
+            return Err(ChunkRefusal::Damaged("its checksum does not match"));
         }
         match bytes.get(PREFIX) {
-            Some(&version) if version > VERSION => return Err(Refusal::Newer(version)),
+            Some(&version) if version > VERSION => return Err(ChunkRefusal::Newer(version)),
             _ => {}
         }
         // The checksum matches, so the sender already wrote it wrong.
-        Self::parse(bytes).ok_or(Refusal::Damaged("it is malformed"))
+        Self::parse(bytes).ok_or(ChunkRefusal::Damaged("it is malformed"))
     }
 
     fn parse(bytes: &'b [u8]) -> Option<Self> {
-        let head = ChunkHead::peek(bytes)?;
+        let head = ChunkHeader::peek(bytes)?;
         let flags = bytes[PREFIX + 1];
         if flags & !(FIRST | LAST) != 0 || (flags & FIRST != 0) != (head.number == 0) {
             return None;
         }
         let (body, totals) = if head.last {
             let (body, trailer) = bytes.split_last_chunk::<16>()?;
-            let mut read = Reader::new(trailer);
+            let mut read = ByteReader::new(trailer);
             (body, Some((read.u64("rows").ok()?, read.u64("hash").ok()?)))
         } else {
             (bytes, None)
         };
-        let mut read = Reader::new(&body[28..]);
+        let mut read = ByteReader::new(&body[28..]);
         let (count, rows, hash) = (read.u32("count").ok()?, read.u64("rows").ok()?, read.u64("hash").ok()?);
         let before = Progress { number: head.number, rows, hash };
         let first = if flags & FIRST != 0 { Some(take_first(&mut read).ok()?) } else { None };
@@ -132,7 +132,7 @@ impl<'b> Chunk<'b> {
 
     /// Returns the rows in key order.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&'b [u8], &'b [u8])> {
-        let mut read = Reader::new(self.rows);
+        let mut read = ByteReader::new(self.rows);
         std::iter::from_fn(move || take_row(&mut read).ok())
     }
 
@@ -225,7 +225,7 @@ pub(super) fn compressed(compressor: &mut Compressor, chunk: Vec<u8>) -> Vec<u8>
 
 /// Returns the chunk inside a compressed one. If that is damaged, this returns `None`, and decoding refuses it.
 pub(super) fn decompressed(bytes: &[u8]) -> Option<Vec<u8>> {
-    let is_compressed = ChunkHead::peek(bytes).is_some() && bytes[PREFIX + 1] & COMPRESSED != 0;
+    let is_compressed = ChunkHeader::peek(bytes).is_some() && bytes[PREFIX + 1] & COMPRESSED != 0;
     if !is_compressed || prefix(bytes) != Some((bytes.len(), checksum(bytes))) {
         return None;
     }
@@ -242,13 +242,13 @@ fn seal(chunk: &mut [u8]) {
 
 /// Returns the two fields at the beginning of a chunk: its length and its checksum.
 pub(super) fn prefix(bytes: &[u8]) -> Option<(usize, u32)> {
-    let mut read = Reader::new(bytes);
+    let mut read = ByteReader::new(bytes);
     Some((read.u32("length").ok()? as usize, read.u32("checksum").ok()?))
 }
 
 /// Returns the number that identifies the snapshot of a shard at `meta`. It is the same on every host that has these
 /// rows.
-pub(super) fn stream_of(shard: ShardId, meta: &Meta) -> u64 {
+pub(super) fn stream_of(shard: ShardId, meta: &ShardMeta) -> u64 {
     let mut bytes = vec![VERSION];
     put_len(&mut bytes, ROWS_BYTES);
     put_u32(&mut bytes, shard.0);
@@ -260,17 +260,17 @@ fn checksum(chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&chunk[..4]), &chunk[PREFIX..])
 }
 
-fn take_head(read: &mut Reader<'_>) -> Result<(u8, ChunkHead), Malformed> {
+fn take_head(read: &mut ByteReader<'_>) -> Result<(u8, ChunkHeader), MalformedBytes> {
     let [version, flags, _, _] = read.array("version and flags")?;
     let (shard, stream, number) = (ShardId(read.u32("shard")?), read.u64("stream")?, read.u32("number")?);
-    Ok((version, ChunkHead { shard, stream, number, last: flags & LAST != 0 }))
+    Ok((version, ChunkHeader { shard, stream, number, last: flags & LAST != 0 }))
 }
 
-fn take_first(read: &mut Reader<'_>) -> Result<StreamInfo, Malformed> {
-    Ok(StreamInfo { meta: Meta::take(read)?, bytes_about: read.u64("size")? })
+fn take_first(read: &mut ByteReader<'_>) -> Result<StreamInfo, MalformedBytes> {
+    Ok(StreamInfo { meta: ShardMeta::take(read)?, bytes_about: read.u64("size")? })
 }
 
-fn take_row<'b>(read: &mut Reader<'b>) -> Result<(&'b [u8], &'b [u8]), Malformed> {
+fn take_row<'b>(read: &mut ByteReader<'b>) -> Result<(&'b [u8], &'b [u8]), MalformedBytes> {
     let (key, value) = (read.u32("key")? as usize, read.u32("value")? as usize);
     Ok((read.bytes(key, "key")?, read.bytes(value, "value")?))
 }

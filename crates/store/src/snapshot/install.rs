@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use z4_types::ShardId;
 
 use super::attachment::offset_of;
-use super::{Staged, Staging};
+use super::{IncomingSnapshot, StagedSnapshot};
 
-use crate::{Error, Meta, Store};
+use crate::{Error, ShardMeta, Store};
 
 /// Name of the directory for snapshots that are being received, inside the data directory.
 pub(super) const DIR: &str = "snapshots";
@@ -20,7 +20,7 @@ impl Store {
     ///
     /// # Errors
     /// `Internal` if the directory or the file cannot be read, created or removed; `Overloaded` if the disk is full.
-    pub fn stage(&self, shard: ShardId, stream: u64) -> Result<Staging, Error> {
+    pub fn stage(&self, shard: ShardId, stream: u64) -> Result<IncomingSnapshot, Error> {
         let _staging = self.lock_staging();
         let (dir, mine) = (self.snapshots(), format!("{:08x}-{stream:016x}{SUFFIX}", shard.0));
         let io = |error: std::io::Error| Error::io(&dir, &error);
@@ -31,7 +31,7 @@ impl Store {
                 self.disk().remove(&dir.join(name)).map_err(io)?;
             }
         }
-        Staging::open(self.disk(), &dir, dir.join(mine), shard, stream)
+        IncomingSnapshot::open(self.disk(), &dir, dir.join(mine), shard, stream)
     }
 
     /// Removes all snapshots that were being received, and returns how many there were. This is called when the host
@@ -68,7 +68,7 @@ impl Store {
     ///   needs the snapshot again.
     /// - `Overloaded` if the disk is full. Nothing changed. Free some space and call this again.
     /// - `Corrupt` or `Internal` otherwise: the process should end.
-    pub fn install(&self, staged: &Staged) -> Result<Meta, Error> {
+    pub fn install(&self, staged: &StagedSnapshot) -> Result<ShardMeta, Error> {
         let shard = staged.shard();
         if staged.has_attachment {
             self.extract_attachment(staged)?;

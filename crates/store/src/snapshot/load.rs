@@ -4,16 +4,16 @@
 //! how hosts cut their chunks, and a restore can give the rows another shard and another index.
 
 use z4_compress::Compressor;
-use z4_types::{Reader, ShardId, put_long_bytes};
+use z4_types::{ByteReader, ShardId, put_long_bytes};
 
 use super::chunk::{Builder, CHUNK_BYTES_MAX, Chunk, StreamInfo, compressed, stream_of};
 use super::stream::Progress;
-use super::{SnapshotReader, Staged, Staging};
-use crate::{Error, Meta, Store};
+use super::{IncomingSnapshot, SnapshotReader, StagedSnapshot};
+use crate::{Error, ShardMeta, Store};
 
 /// Turns plain rows into a snapshot that can be installed. See [`Store::loader`].
-pub struct Loader {
-    staging: Staging,
+pub struct SnapshotLoader {
+    staging: IncomingSnapshot,
     builder: Option<Builder>,
     /// Without it, a restore could need several times the disk that the rows had before.
     compressor: Option<Compressor>,
@@ -39,12 +39,12 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::stage`].
-    pub fn loader(&self, shard: ShardId, meta: Meta) -> Result<Loader, Error> {
+    pub fn loader(&self, shard: ShardId, meta: ShardMeta) -> Result<SnapshotLoader, Error> {
         let stream = stream_of(shard, &meta);
         self.stage(shard, stream)?.discard()?;
         let builder =
             Builder::new(shard, stream, Progress::default(), Some(&StreamInfo { meta, bytes_about: 0 }));
-        Ok(Loader {
+        Ok(SnapshotLoader {
             staging: self.stage(shard, stream)?,
             builder: Some(builder),
             compressor: self.compresses().then(Compressor::default),
@@ -52,13 +52,14 @@ impl Store {
     }
 }
 
-impl Loader {
+impl SnapshotLoader {
     /// Adds plain rows. Their keys must ascend. After an error, the loader must be dropped.
     ///
     /// # Errors
-    /// `Invalid` if they are malformed or out of order. Otherwise as [`Staging::append`].
+    /// `Invalid` if they are malformed or out of order. Otherwise as [`IncomingSnapshot::append`].
     pub fn push(&mut self, rows: &[u8]) -> Result<(), Error> {
-        let (mut read, mut builder) = (Reader::new(rows), self.builder.take().expect("there was no error"));
+        let (mut read, mut builder) =
+            (ByteReader::new(rows), self.builder.take().expect("there was no error"));
         while !read.rest().is_empty() {
             let row = read.long_bytes("key").and_then(|key| Ok((key, read.long_bytes("value")?)));
             let Some((key, value)) =
@@ -86,8 +87,8 @@ impl Loader {
     /// Ends the snapshot.
     ///
     /// # Errors
-    /// As [`Loader::push`].
-    pub fn finish(mut self) -> Result<Staged, Error> {
+    /// As [`SnapshotLoader::push`].
+    pub fn finish(mut self) -> Result<StagedSnapshot, Error> {
         self.staging.append(&self.builder.expect("there was no error").finish(true).0)?;
         self.staging.finish()
     }

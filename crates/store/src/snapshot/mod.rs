@@ -1,8 +1,9 @@
 //! Snapshots: how a leader sends all rows of a shard to a replica that is too far behind the log.
 //!
 //! The leader reads a view in key order and cuts it into chunks ([`SnapshotReader`]). The receiver checks each chunk
-//! and appends it to a staging file ([`Staging`]). Once it has them all, one transaction replaces the shard's rows and
-//! metadata in the base ([`Store::install`](crate::Store::install)). Until then the receiver's rows do not change.
+//! and appends it to a staging file ([`IncomingSnapshot`]). Once it has them all, one transaction replaces the shard's
+//! rows and metadata in the base ([`Store::install`](crate::Store::install)). Until then the receiver's rows do not
+//! change.
 //!
 //! ```text
 //! view ── chunk 0 (meta) ── chunk 1 ── … ── chunk n (totals) ──> snapshots/<shard>-<stream>.part ──> base
@@ -27,8 +28,8 @@ mod read;
 mod stage;
 mod stream;
 
-pub use attachment::Attachment;
-pub use chunk::ChunkHead;
-pub use load::Loader;
+pub use attachment::SnapshotAttachment;
+pub use chunk::ChunkHeader;
+pub use load::SnapshotLoader;
 pub use read::SnapshotReader;
-pub use stage::{Staged, Staging};
+pub use stage::{IncomingSnapshot, StagedSnapshot};

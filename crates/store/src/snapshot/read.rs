@@ -2,18 +2,18 @@
 
 use z4_compress::Compressor;
 
-use super::attachment::Attachment;
+use super::attachment::SnapshotAttachment;
 use super::chunk::{Builder, StreamInfo, compressed, stream_of};
 use super::install::DIR;
 use super::stream::Progress;
 
-use crate::{Error, Meta, View};
+use crate::{Error, ReadView, ShardMeta};
 
 /// Reads a view of a shard as a snapshot, which is a stream of chunks. It is `Send`, so it can be used on a
 /// background thread. As long as it exists, the space of old rows does not return.
 pub struct SnapshotReader {
-    view: View,
-    attachment: Option<Attachment>,
+    view: ReadView,
+    attachment: Option<SnapshotAttachment>,
     first: StreamInfo,
     stream: u64,
     /// Where each chunk begins, for the chunks that were reached so far. Invariant: never empty;
@@ -36,7 +36,7 @@ struct ChunkStart {
 impl SnapshotReader {
     /// Creates a reader that starts with the first chunk of `view`.
     #[must_use]
-    pub fn new(view: View) -> Self {
+    pub fn new(view: ReadView) -> Self {
         let first = StreamInfo { meta: view.meta().clone(), bytes_about: view.bytes_about() };
         let stream = stream_of(view.shard(), &first.meta);
         let starts = vec![ChunkStart { before: Progress::default(), from: Vec::new() }];
@@ -54,7 +54,7 @@ impl SnapshotReader {
 
     /// Adds a file that is sent after the rows. Call this before the first chunk is read.
     #[must_use]
-    pub fn attach(mut self, attachment: Attachment) -> Self {
+    pub fn attach(mut self, attachment: SnapshotAttachment) -> Self {
         // Equal states need not be saved as equal bytes, and the chunks of two such streams must not be mixed.
         self.stream ^= attachment.hash >> 32;
         self.first.bytes_about += attachment.bytes;
@@ -71,7 +71,7 @@ impl SnapshotReader {
 
     /// Returns the metadata that the receiver's shard will have after it has installed the snapshot.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.first.meta
     }
 

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use z4_env::{Disk, File, OpenMode};
 use z4_types::ShardId;
 
-use super::chunk::{CHUNK_BYTES_MAX, Chunk, PREFIX, Refusal, VERSION, decompressed, prefix};
+use super::chunk::{CHUNK_BYTES_MAX, Chunk, ChunkRefusal, PREFIX, VERSION, decompressed, prefix};
 use super::stream::Stream;
 
-use crate::{Error, Meta};
+use crate::{Error, ShardMeta};
 
 /// A snapshot that is being received, and whose chunks are collected in a file. Dropping this value keeps the file;
 /// [`Store::stage`](crate::Store::stage) continues with it.
-pub struct Staging {
+pub struct IncomingSnapshot {
     location: Location,
     /// The file with the chunks. `None` before the first chunk, and after the disk was full.
     file: Option<Arc<dyn File>>,
@@ -26,12 +26,12 @@ pub struct Staging {
 }
 
 /// A snapshot that was received completely and is durable, ready for [`Store::install`](crate::Store::install).
-pub struct Staged {
+pub struct StagedSnapshot {
     location: Location,
     pub(super) file: Arc<dyn File>,
     end: u64,
     stream: Stream,
-    meta: Meta,
+    meta: ShardMeta,
     pub(super) has_attachment: bool,
 }
 
@@ -64,7 +64,7 @@ impl Location {
     }
 }
 
-impl Staging {
+impl IncomingSnapshot {
     /// Opens the file `path` in `dir`, which collects the chunks of a snapshot. If it exists, receiving continues
     /// after its last good chunk.
     pub(super) fn open(
@@ -142,7 +142,7 @@ impl Staging {
     ///
     /// # Errors
     /// - `Invalid` if it is damaged, belongs to another snapshot or is not the next one: ask the sender for chunk
-    ///   [`Staging::next_number`].
+    ///   [`IncomingSnapshot::next_number`].
     /// - `Unsupported` if a newer version of z4 wrote it.
     /// - `Overloaded` if the disk is full. The file is removed, and the next chunk needed is number 0.
     /// - `Internal` if the file cannot be written.
@@ -204,7 +204,7 @@ impl Staging {
     /// # Errors
     /// `Invalid` if chunks are missing: the file stays, so [`Store::stage`](crate::Store::stage) can continue with
     /// it. `Internal` if the sync failed: the process must end.
-    pub fn finish(self) -> Result<Staged, Error> {
+    pub fn finish(self) -> Result<StagedSnapshot, Error> {
         let Self { location, file, end, stream } = self;
         let (Some(file), Some(first), true) = (file, &stream.first, stream.complete) else {
             return Err(location.refused(&stream, "chunks are missing"));
@@ -212,7 +212,7 @@ impl Staging {
         file.sync_data().map_err(|error| location.sync(&error))?;
         location.disk.sync_dir(&location.dir).map_err(|error| location.sync(&error))?;
         let meta = first.meta.clone();
-        Ok(Staged { location, file, end, stream, meta, has_attachment: false })
+        Ok(StagedSnapshot { location, file, end, stream, meta, has_attachment: false })
     }
 
     /// Gives up on the snapshot and removes the file.
@@ -224,8 +224,9 @@ impl Staging {
     }
 }
 
-impl Staged {
-    /// Says whether the sender has added an [`Attachment`](crate::Attachment), which the kind of the shard decides.
+impl StagedSnapshot {
+    /// Says whether the sender has added a [`SnapshotAttachment`](crate::SnapshotAttachment), which the kind of the
+    /// shard decides.
     #[must_use]
     pub fn with_attachment(self, has_attachment: bool) -> Self {
         Self { has_attachment, ..self }
@@ -239,7 +240,7 @@ impl Staged {
 
     /// Returns the metadata that the shard will have after the snapshot is installed.
     #[must_use]
-    pub fn meta(&self) -> &Meta {
+    pub fn meta(&self) -> &ShardMeta {
         &self.meta
     }
 
@@ -282,18 +283,18 @@ impl Staged {
     }
 }
 
-impl std::fmt::Debug for Staging {
+impl std::fmt::Debug for IncomingSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Staging")
+        f.debug_struct("IncomingSnapshot")
             .field("file", &self.location.path)
             .field("next", &self.next_number())
             .finish()
     }
 }
 
-impl std::fmt::Debug for Staged {
+impl std::fmt::Debug for StagedSnapshot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Staged").field("file", &self.location.path).field("meta", &self.meta).finish()
+        f.debug_struct("StagedSnapshot").field("file", &self.location.path).field("meta", &self.meta).finish()
     }
 }
 
@@ -341,10 +342,10 @@ impl<'f> Chunks<'f> {
     }
 }
 
-fn unreadable(location: &Location, stream: &Stream, why: Refusal) -> Error {
+fn unreadable(location: &Location, stream: &Stream, why: ChunkRefusal) -> Error {
     match why {
-        Refusal::Damaged(detail) => location.refused(stream, detail),
-        Refusal::Newer(version) => Error::NewerFormat {
+        ChunkRefusal::Damaged(detail) => location.refused(stream, detail),
+        ChunkRefusal::Newer(version) => Error::NewerFormat {
             file: location.path.clone(),
             found: version.into(),
             supported: VERSION.into(),

@@ -13,24 +13,24 @@
 use std::sync::Arc;
 
 use super::ShardStore;
-use crate::Meta;
+use crate::ShardMeta;
 use crate::delta::{Layer, rotated};
-use crate::gaps::Gaps;
+use crate::gaps::EmptyRanges;
 
 /// A private copy of the rows of a shard. Creating it copies no rows. See [`ShardStore::draft`].
-pub struct Draft {
+pub struct DraftRows {
     /// Invariant: its newest read-only layer has the changes that were kept.
     rows: ShardStore,
     /// The digest of the rows that the draft started from.
     origin: u64,
-    /// The metadata at the last [`Draft::keep`].
-    kept: Meta,
+    /// The metadata at the last [`DraftRows::keep`].
+    kept: ShardMeta,
 }
 
 impl ShardStore {
     /// Returns a draft of the rows. Do not change this store before [`ShardStore::accept`]. Checkpoints and views go
     /// on as usual.
-    pub fn draft(&mut self) -> Draft {
+    pub fn draft(&mut self) -> DraftRows {
         self.push_active();
         rotated::tidy(&mut self.rotated);
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.layers.iter());
@@ -50,18 +50,18 @@ impl ShardStore {
             hidden: std::mem::take(&mut self.hidden),
             undo_capacity: Default::default(),
         };
-        Draft { rows, origin: self.meta.digest, kept: self.meta.clone() }
+        DraftRows { rows, origin: self.meta.digest, kept: self.meta.clone() }
     }
 
-    /// Takes over the changes of `draft` up to its last [`Draft::keep`], and drops the later ones.
+    /// Takes over the changes of `draft` up to its last [`DraftRows::keep`], and drops the later ones.
     ///
     /// # Panics
     /// Panics if this store has changed since the draft was made.
-    pub fn accept(&mut self, draft: Draft) {
-        let Draft { mut rows, origin, kept } = draft;
+    pub fn accept(&mut self, draft: DraftRows) {
+        let DraftRows { mut rows, origin, kept } = draft;
         assert_eq!(origin, self.meta.digest, "shard {}: the rows have changed under a draft", self.shard);
         // A range may have been empty only because of changes that are dropped now.
-        *self.hidden.get_mut() = if rows.meta == kept { rows.hidden.take() } else { Gaps::default() };
+        *self.hidden.get_mut() = if rows.meta == kept { rows.hidden.take() } else { EmptyRanges::default() };
         if let Some(changes) = rows.rotated.pop().filter(|changes| changes.len() > 0) {
             let count = changes.len();
             self.rotated.push(changes);
@@ -80,7 +80,7 @@ impl ShardStore {
     }
 }
 
-impl Draft {
+impl DraftRows {
     /// Returns the rows, to read and change them. They must not be frozen, and no view may be taken of them.
     pub fn rows(&mut self) -> &mut ShardStore {
         &mut self.rows

@@ -5,7 +5,7 @@
 
 use super::ShardStore;
 use crate::delta::UndoLog;
-use crate::gaps::Gaps;
+use crate::gaps::EmptyRanges;
 
 /// A state that [`ShardStore::roll_back`] can return to.
 #[must_use = "release the savepoint, or roll back to it"]
@@ -35,7 +35,7 @@ impl ShardStore {
         self.meta.digest = digest;
 
         // A range may have been empty only because of the deletes that were undone.
-        *self.hidden.get_mut() = Gaps::default();
+        *self.hidden.get_mut() = EmptyRanges::default();
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use z4_env::{DirLock, Disk, File, MemoryDisk, OpenMode, Space};
+use z4_env::{DirLock, Disk, File, FilesystemSpace, MemoryDisk, OpenMode};
 use z4_store::{Config, ShardStore, Store};
 use z4_types::ShardId;
 
@@ -32,7 +32,7 @@ impl Disk for FarDisk {
     fn remove(&self, path: &Path) -> Result<()> { self.0.remove(path) }
     fn sync_dir(&self, dir: &Path) -> Result<()> { self.0.sync_dir(dir) }
     fn exists(&self, path: &Path) -> Result<bool> { self.0.exists(path) }
-    fn space(&self, path: &Path) -> Result<Space> { self.0.space(path) }
+    fn space(&self, path: &Path) -> Result<FilesystemSpace> { self.0.space(path) }
     fn lock_dir(&self, dir: &Path) -> Result<Box<dyn DirLock>> { self.0.lock_dir(dir) }
 }
 

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::support::{lose_power, rows};
-use z4_env::disk::Op;
+use z4_env::disk::DiskOp;
 use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
-use z4_store::{Config, Error, Meta, ShardStore, Store};
-use z4_types::{Index, Kind, ShardId, Term};
+use z4_store::{Config, Error, ShardMeta, ShardStore, Store};
+use z4_types::{ErrorKind, Index, ShardId, Term};
 
 const BASE: &str = "/data/base";
 
 const MANIFEST: &str = "/data/base/MANIFEST";
 
-type State = BTreeMap<ShardId, (Meta, BTreeMap<Vec<u8>, Vec<u8>>)>;
+type State = BTreeMap<ShardId, (ShardMeta, BTreeMap<Vec<u8>, Vec<u8>>)>;
 
 fn config() -> Config {
     Config { cache_bytes: 1 << 20, section_bytes: 16 << 10, ..Config::new("/data") }
@@ -170,7 +170,7 @@ fn a_changed_swapped_cut_or_zeroed_part_is_reported_or_harmless() {
                 harmless += 1;
             }
             Err(error) => {
-                assert_eq!(error.kind(), Kind::Corrupt, "round {nth}: {error}");
+                assert_eq!(error.kind(), ErrorKind::Corrupt, "round {nth}: {error}");
                 assert!(error.to_string().starts_with(path.to_str().unwrap()), "{error}");
                 reported += 1;
             }
@@ -231,7 +231,7 @@ fn a_full_disk_loses_nothing_and_the_next_checkpoint_succeeds() {
     disk.set_full(true);
     for _ in 0..3 {
         let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
-        assert_eq!(error.kind(), Kind::Overloaded, "{error}");
+        assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
     }
     assert_eq!(disk.list(BASE.as_ref()).unwrap().len(), 3, "the manifest, its copy, and the first file");
     assert_eq!(shard.get(b"a").unwrap().as_deref(), Some(&b"1"[..]), "readable while the disk is full");
@@ -256,11 +256,11 @@ fn a_failed_sync_is_internal_and_stays_so() {
     let mut shard = store.shard(ShardId(1)).unwrap();
     shard.insert(b"a", b"1");
     let frozen = shard.freeze().unwrap();
-    disk.fail_nth(Op::Sync, 1);
+    disk.fail_nth(DiskOp::Sync, 1);
     let error = store.checkpoint(std::slice::from_ref(&frozen)).unwrap_err();
     assert!(matches!(error, Error::SyncFailed { .. }), "{error}");
     let again = store.checkpoint(&[frozen]).unwrap_err();
-    assert_eq!(again.kind(), Kind::Internal, "a failed sync is never retried: {again}");
+    assert_eq!(again.kind(), ErrorKind::Internal, "a failed sync is never retried: {again}");
 }
 
 #[test]

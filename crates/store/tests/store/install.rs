@@ -5,8 +5,8 @@ use crate::support::replica::{
     LONG, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
 };
 use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
-use z4_store::{Error, Frozen, Meta, SnapshotReader};
-use z4_types::{Kind, ShardId};
+use z4_store::{Error, FrozenChanges, ShardMeta, SnapshotReader};
+use z4_types::{ErrorKind, ShardId};
 
 #[test]
 fn a_crash_at_any_point_of_an_install_leaves_all_old_or_all_new() {
@@ -64,7 +64,7 @@ fn a_full_disk_gives_the_space_back_while_staging_and_lets_an_install_be_repeate
     staging.append(&reader.next_chunk().unwrap().unwrap()).unwrap();
     disk.set_full(true);
     let error = staging.append(&reader.next_chunk().unwrap().unwrap()).unwrap_err();
-    assert_eq!(error.kind(), Kind::Overloaded, "{error}");
+    assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
     assert!(disk.list("/data/snapshots".as_ref()).unwrap().is_empty());
     assert_eq!(staging.next_number(), 0);
     disk.set_full(false);
@@ -77,7 +77,7 @@ fn a_full_disk_gives_the_space_back_while_staging_and_lets_an_install_be_repeate
     follower.put(b"of before", b"1");
     disk.set_full(true);
     for _ in 0..2 {
-        assert_eq!(store.install(&staged).unwrap_err().kind(), Kind::Overloaded);
+        assert_eq!(store.install(&staged).unwrap_err().kind(), ErrorKind::Overloaded);
     }
     disk.set_full(false);
     assert!(state(&store) == before);
@@ -122,7 +122,7 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
     store.install(&stage_all(&store, &mut SnapshotReader::new(shard.store.view().unwrap()))).unwrap();
     follower.store.reset_to_base().unwrap();
     let done = store.checkpoint(&sets).unwrap();
-    assert_eq!(done.frozen().iter().map(Frozen::shard).collect::<Vec<_>>(), [ShardId(1)]);
+    assert_eq!(done.frozen().iter().map(FrozenChanges::shard).collect::<Vec<_>>(), [ShardId(1)]);
     follower.store.installed(&done);
     other.store.installed(&done);
     assert_eq!(follower.store.meta(), &meta);
@@ -135,7 +135,7 @@ fn what_was_frozen_before_an_install_or_a_removal_is_never_written_after_it() {
     store.delete_shard(SHARD).unwrap();
     follower.store.reset_to_base().unwrap();
     follower.store.abandoned(set.clone());
-    assert_eq!(follower.store.meta(), &Meta::default());
+    assert_eq!(follower.store.meta(), &ShardMeta::default());
     assert!(content(&follower.store).is_empty());
     // Now without a store to tell: the shard was deleted while its checkpoint is still under way.
     drop(follower);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::support::rows;
 use z4_env::{MemoryDisk, Rng, SeededRng};
-use z4_store::{Config, Done, Frozen, ShardStore, Store, View};
-use z4_types::{Index, Kind, ShardId, Term};
+use z4_store::{CompletedCheckpoint, Config, FrozenChanges, ReadView, ShardStore, Store};
+use z4_types::{ErrorKind, Index, ShardId, Term};
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -28,8 +28,8 @@ fn value(rng: &mut SeededRng) -> Vec<u8> {
 struct Replica {
     store: ShardStore,
     model: Map,
-    frozen: Option<Frozen>,
-    views: Vec<(View, Map, Index)>,
+    frozen: Option<FrozenChanges>,
+    views: Vec<(ReadView, Map, Index)>,
     /// A store that gets the same changes but never writes a checkpoint. Its digest must be the same.
     shadow: ShardStore,
     applied: u64,
@@ -143,7 +143,7 @@ fn checkpoint(store: &Store, disk: &MemoryDisk, shards: &mut [Replica], rng: &mu
         let shard = rng.below(shards.len() as u64) as usize;
         shards[shard].step(rng);
     }
-    let frozen: Vec<Frozen> = shards.iter().filter_map(|shard| shard.frozen.clone()).collect();
+    let frozen: Vec<FrozenChanges> = shards.iter().filter_map(|shard| shard.frozen.clone()).collect();
     disk.set_full(rng.chance(1, 4));
     let result = store.checkpoint(&frozen);
     while rng.chance(2, 3) && store.maintain().unwrap() {}
@@ -155,7 +155,7 @@ fn checkpoint(store: &Store, disk: &MemoryDisk, shards: &mut [Replica], rng: &mu
     match result {
         Ok(done) => installed(shards, &done),
         Err(error) => {
-            assert_eq!(error.kind(), Kind::Overloaded, "{error}");
+            assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
             for shard in shards {
                 if let Some(frozen) = shard.frozen.take() {
                     shard.store.abandoned(frozen);
@@ -165,7 +165,7 @@ fn checkpoint(store: &Store, disk: &MemoryDisk, shards: &mut [Replica], rng: &mu
     }
 }
 
-fn installed(shards: &mut [Replica], done: &Done) {
+fn installed(shards: &mut [Replica], done: &CompletedCheckpoint) {
     for shard in shards {
         shard.store.installed(done);
         shard.frozen = None;
@@ -205,7 +205,8 @@ fn history(seed: u64) -> Vec<u64> {
         }
         if rng.chance(1, 6) {
             // A clean restart: freeze everything, write it, and open the store again.
-            let frozen: Vec<Frozen> = shards.iter_mut().filter_map(|shard| shard.store.freeze()).collect();
+            let frozen: Vec<FrozenChanges> =
+                shards.iter_mut().filter_map(|shard| shard.store.freeze()).collect();
             let done = store.checkpoint(&frozen).unwrap();
             installed(&mut shards, &done);
             let metas: Vec<_> = shards.iter().map(|shard| shard.store.meta().clone()).collect();
@@ -302,10 +303,10 @@ fn values_cross_threads_as_the_drivers_need() {
     fn send<T: Send>() {}
     fn sync<T: Sync>() {}
     send::<ShardStore>();
-    send::<View>();
-    send::<Frozen>();
-    send::<Done>();
-    sync::<Done>();
+    send::<ReadView>();
+    send::<FrozenChanges>();
+    send::<CompletedCheckpoint>();
+    sync::<CompletedCheckpoint>();
     send::<Store>();
     sync::<Store>();
 }

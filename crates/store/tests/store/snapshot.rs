@@ -5,8 +5,8 @@ use crate::support::replica::{
     LONG, Map, Replica, SHARD, chunks, content, filled, leader, open, stage_all, state,
 };
 use z4_env::{Disk, MemoryDisk, Rng, SeededRng};
-use z4_store::{ChunkHead, Error, SnapshotReader, Staged, Staging, Store};
-use z4_types::{Index, Kind, Term};
+use z4_store::{ChunkHeader, Error, IncomingSnapshot, SnapshotReader, StagedSnapshot, Store};
+use z4_types::{ErrorKind, Index, Term};
 
 /// Sends a snapshot over an unreliable connection to a receiver that sometimes restarts.
 struct Line<'r> {
@@ -18,7 +18,7 @@ struct Line<'r> {
 }
 
 impl Line<'_> {
-    fn restart(&mut self, crash: bool) -> (Store, Staging) {
+    fn restart(&mut self, crash: bool) -> (Store, IncomingSnapshot) {
         if crash {
             lose_power(self.disk);
         }
@@ -28,20 +28,20 @@ impl Line<'_> {
         (store, staging)
     }
 
-    fn offer(&mut self, staging: &mut Staging, chunk: &[u8]) {
+    fn offer(&mut self, staging: &mut IncomingSnapshot, chunk: &[u8]) {
         let wanted = staging.next_number();
-        let number = ChunkHead::peek(chunk).unwrap().number;
+        let number = ChunkHeader::peek(chunk).unwrap().number;
         match self.rng.below(10) {
             0 => self.lost += 1,
             1 => {
                 let mut bad = chunk.to_vec();
                 bad[self.rng.below(chunk.len() as u64) as usize] ^= 1 << self.rng.below(8);
-                assert_eq!(staging.append(&bad).unwrap_err().kind(), Kind::Invalid);
+                assert_eq!(staging.append(&bad).unwrap_err().kind(), ErrorKind::Invalid);
                 assert_eq!(staging.next_number(), wanted);
             }
             2 => {
                 let cut = &chunk[..self.rng.below(chunk.len() as u64) as usize];
-                assert_eq!(staging.append(cut).unwrap_err().kind(), Kind::Invalid);
+                assert_eq!(staging.append(cut).unwrap_err().kind(), ErrorKind::Invalid);
             }
             twice => {
                 for _ in 0..if twice == 3 { 2 } else { 1 } {
@@ -161,7 +161,7 @@ fn equal_rows_make_equal_chunks_however_they_lie_and_seeking_finds_them_again() 
     other.seek(last + 1).unwrap();
     assert_eq!(other.next_chunk().unwrap(), None);
     other.seek(1).unwrap();
-    assert_eq!(other.seek(last + 2).unwrap_err().kind(), Kind::Invalid);
+    assert_eq!(other.seek(last + 2).unwrap_err().kind(), ErrorKind::Invalid);
     assert_eq!(other.next_number(), 1, "a failed seek does not move");
     assert!(chunks(&mut other) == whole[1..]);
 }
@@ -189,13 +189,13 @@ fn chunks_of_another_stream_and_gaps_are_refused_and_a_new_stream_replaces_the_o
     let newer = chunks(&mut reader);
     let disk = MemoryDisk::default();
     let store = open(&disk);
-    let mut staging = store.stage(SHARD, ChunkHead::peek(&older[0]).unwrap().stream).unwrap();
+    let mut staging = store.stage(SHARD, ChunkHeader::peek(&older[0]).unwrap().stream).unwrap();
     staging.append(&older[0]).unwrap();
     for bad in [&older[2], &newer[0], &newer[1]] {
         let error = staging.append(bad).unwrap_err();
         assert!(matches!(error, Error::ChunkRefused { chunk: 1, .. }), "{error}");
     }
-    assert_eq!(staging.finish().unwrap_err().kind(), Kind::Invalid, "chunks are missing");
+    assert_eq!(staging.finish().unwrap_err().kind(), ErrorKind::Invalid, "chunks are missing");
     let mut staging = store.stage(SHARD, reader.stream()).unwrap();
     assert_eq!((staging.next_number(), staging.progress()), (0, (0, None)));
     staging.append(&newer[0]).unwrap();
@@ -209,8 +209,8 @@ fn chunks_of_another_stream_and_gaps_are_refused_and_a_new_stream_replaces_the_o
 fn streams_cross_threads() {
     fn send<T: Send>() {}
     send::<SnapshotReader>();
-    send::<Staging>();
-    send::<Staged>();
+    send::<IncomingSnapshot>();
+    send::<StagedSnapshot>();
 }
 
 #[test]
@@ -221,15 +221,15 @@ fn compressed_chunks_are_checked_stay_small_on_disk_and_survive_a_restart() {
     let mut plain_bytes = 0;
     for chunk in chunks(&mut reader) {
         plain_bytes += chunk.len() as u64;
-        let head = ChunkHead::peek(&chunk);
+        let head = ChunkHeader::peek(&chunk);
         let chunk = reader.compress(chunk);
-        assert_eq!(ChunkHead::peek(&chunk), head);
+        assert_eq!(ChunkHeader::peek(&chunk), head);
 
         let mut staging = open(&disk).stage(SHARD, reader.stream()).unwrap();
         for at in 0..chunk.len() {
             let mut damaged = chunk.clone();
             damaged[at] ^= 4;
-            assert_eq!(staging.append(&damaged).unwrap_err().kind(), Kind::Invalid);
+            assert_eq!(staging.append(&damaged).unwrap_err().kind(), ErrorKind::Invalid);
         }
         staging.append(&chunk).unwrap();
     }

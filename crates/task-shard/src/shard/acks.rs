@@ -11,11 +11,11 @@
 //!
 //! Sources: ADR-0036, ADR-0063.
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::{TaskShard, Waiter};
 
-const WAIT_MAX: Duration = Duration(2);
+const WAIT_MAX: DurationMs = DurationMs(2);
 /// More commands than this are worth a commit, and so is one with more bytes.
 const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4 << 10;

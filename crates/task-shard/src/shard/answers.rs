@@ -9,9 +9,9 @@ use z4_tasks::outcome::Refusal;
 use super::*;
 
 /// How long a task waits whose body is damaged. A repair takes less.
-const UNREADABLE_DELAY: z4_types::Duration = z4_types::Duration(5_000);
+const UNREADABLE_DELAY: z4_types::DurationMs = z4_types::DurationMs(5_000);
 /// The pause after the timers of the whole shard were rejected. They are still due, and would be proposed at once.
-const REJECTED_ADVANCE_DELAY: z4_types::Duration = z4_types::Duration(1_000);
+const REJECTED_ADVANCE_DELAY: z4_types::DurationMs = z4_types::DurationMs(1_000);
 
 impl TaskShard {
     pub(super) fn answer(
@@ -19,7 +19,7 @@ impl TaskShard {
         store: &ShardStore,
         waiter: Waiter,
         outcome: Outcome,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         match (waiter, outcome) {
             (Waiter::Caller { due_now, reply, _permit, .. }, outcome) => {
                 if let Some((queue, due_now)) = due_now {
@@ -103,7 +103,12 @@ impl TaskShard {
 
     /// Delivers leased tasks to their consumer. If there is not enough memory for all of them, the others go back
     /// to the queue. If the consumer is gone, all of them do.
-    fn hand_over(&mut self, store: &ShardStore, mut asked: Asked, leased: Leased) -> Result<(), Fault> {
+    fn hand_over(
+        &mut self,
+        store: &ShardStore,
+        mut asked: Asked,
+        leased: Leased,
+    ) -> Result<(), ReplicaFault> {
         let Leased { until, mut picks, .. } = leased;
         self.put_off_unreadable(store, &mut picks);
         let largest = picks.iter().map(|pick| pick.payload_bytes).max();
@@ -193,7 +198,7 @@ impl TaskShard {
         reserved: &mut z4_host::Permit,
         until: Millis,
         picks: &[Pick],
-    ) -> Result<HandedOver, Fault> {
+    ) -> Result<HandedOver, ReplicaFault> {
         let mut held = HandedOver { deliveries: Vec::with_capacity(picks.len()), ..HandedOver::default() };
         for piece in picks.chunks(PIECE_TASKS) {
             let alone = held.deliveries.is_empty() && self.outbox.used() == reserved.bytes();
@@ -207,7 +212,7 @@ impl TaskShard {
             let fitting = &piece[..fitting.count()];
             // Leases are the last commands of an entry, so these tasks still exist.
             let bodies: Option<Vec<_>> = z4_tasks::hydrate(&RowsRef(store), fitting)?.into_iter().collect();
-            let bodies = bodies.ok_or_else(|| Fault::corrupt("a leased task has no body"))?;
+            let bodies = bodies.ok_or_else(|| ReplicaFault::corrupt("a leased task has no body"))?;
             let metadata = || bodies.iter().map(metadata_weight);
             let payload: usize = bodies.iter().map(|body| body.payload.len()).sum();
             let weight = payload + fitting.len() * DELIVERY_OVERHEAD + metadata().sum::<usize>();

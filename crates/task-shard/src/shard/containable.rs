@@ -9,10 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use z4_multiraft::Containable;
+use z4_multiraft::BugContainment;
 use z4_multiraft::bug_log::FailedWork;
 use z4_store::ShardStore;
-use z4_types::{Entry, Fault, TaskId, Time, Token};
+use z4_types::{LeaseToken, LogEntry, ReplicaFault, ShardTime, TaskId};
 
 use super::{TaskShard, Waiter};
 use crate::rows::{Rows, RowsRef};
@@ -21,7 +21,7 @@ use crate::rows::{Rows, RowsRef};
 const UNSETTLED_MAX: usize = 100_000;
 
 impl TaskShard {
-    pub(super) fn note_unsettled(&mut self, task: TaskId, token: Token, is_final: bool) {
+    pub(super) fn note_unsettled(&mut self, task: TaskId, token: LeaseToken, is_final: bool) {
         *self.unsettled.entry((task, token)).or_default() |= is_final;
         if self.unsettled.len() > UNSETTLED_MAX {
             self.unsettled.pop_first();
@@ -29,7 +29,7 @@ impl TaskShard {
     }
 
     /// Returns who has sent a command of `entry`, if this replica has proposed it for a caller.
-    fn user(&self, entry: &Entry, position: u32) -> Option<u64> {
+    fn user(&self, entry: &LogEntry, position: u32) -> Option<u64> {
         let (index, term, waiters) = self.inflight.front()?;
         match waiters.get(position as usize)? {
             Waiter::Caller { user, .. } if (*index, *term) == (entry.index, entry.term) => Some(*user),
@@ -38,8 +38,8 @@ impl TaskShard {
     }
 }
 
-impl Containable for TaskShard {
-    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), Fault> {
+impl BugContainment for TaskShard {
+    fn recover(&mut self, store: &ShardStore, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault> {
         self.machine.recover(&RowsRef(store), rejected)?;
         for task in self.results.tasks() {
             self.machine.watch(task, true);
@@ -48,11 +48,11 @@ impl Containable for TaskShard {
         Ok(())
     }
 
-    fn dry_run(&mut self, store: &mut ShardStore, entry: &Entry) -> Result<(), Fault> {
+    fn dry_run(&mut self, store: &mut ShardStore, entry: &LogEntry) -> Result<(), ReplicaFault> {
         self.machine.apply(&mut Rows(store), &entry.data).map(drop)
     }
 
-    fn outline(&self, entry: &Entry) -> Result<(Time, u32), Fault> {
+    fn outline(&self, entry: &LogEntry) -> Result<(ShardTime, u32), ReplicaFault> {
         self.machine.outline(&entry.data)
     }
 
@@ -60,7 +60,7 @@ impl Containable for TaskShard {
         self.machine.running_command()
     }
 
-    fn culprit(&self, entry: &Entry, command: Option<u32>) -> Option<FailedWork> {
+    fn culprit(&self, entry: &LogEntry, command: Option<u32>) -> Option<FailedWork> {
         let user = command.and_then(|position| self.user(entry, position)).unwrap_or(0);
         Some(FailedWork { user, ..self.machine.culprit(&entry.data, command)? })
     }

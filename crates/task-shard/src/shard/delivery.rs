@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use z4_tasks::command::Command;
 use z4_types::limits::CONSUMER_OUTBOX_BYTES_MAX;
-use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName};
+use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName};
 
 use super::agenda::{Agenda, LineId};
 use super::requests::{ConsumerInfo, Delivery, Recall, Terms, Waiters};
@@ -41,7 +41,7 @@ const LEASED_PER_ENTRY_MAX: u64 = 4_096;
 const ONCE_BYTES_MAX: usize = 17 << 20;
 /// How long deliveries pause when they use too much memory. Then the driver checks again, because nothing tells it
 /// when clients have read some of the data.
-const OUTBOX_RETRY: Duration = Duration(10);
+const OUTBOX_RETRY: DurationMs = DurationMs(10);
 /// Up to this many consumers that have not read their tasks are checked again at every opportunity. For each
 /// further group of this size, the pause between two checks is one millisecond longer.
 const SATED_CHEAP: usize = 64;
@@ -150,7 +150,7 @@ impl Consumers {
         id: ConsumerId,
         queue: QueueName,
         name: String,
-        lease: Duration,
+        lease: DurationMs,
         terms: Terms,
         sink: Box<dyn Deliver>,
     ) {
@@ -430,7 +430,7 @@ impl Consumers {
         if self.sated.len() > SATED_CHEAP && now < self.sated_until {
             return;
         }
-        self.sated_until = now + OUTBOX_RETRY + Duration((self.sated.len() / SATED_CHEAP) as u64);
+        self.sated_until = now + OUTBOX_RETRY + DurationMs((self.sated.len() / SATED_CHEAP) as u64);
         let (by_id, lines, outbox) = (&self.by_id, &self.lines, &self.outbox);
         let ready = |id: &ConsumerId| {
             let consumer = &by_id[id];

@@ -21,9 +21,9 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::command::{Command, Settlement, Verdict};
-use z4_tasks::{EntryBuilder, Fault, Lease, Machine};
+use z4_tasks::{EntryBuilder, Lease, Machine, ReplicaFault};
 use z4_types::limits::OUTAGE_GRACE_MS;
-use z4_types::{BucketId, BucketSet, Duration, Index, Millis, PlantedBug, Time, Token};
+use z4_types::{BucketId, BucketSet, DurationMs, Index, LeaseToken, Millis, PlantedBug, ShardTime};
 
 use super::{TaskShard, Waiter};
 use crate::rows::RowsRef;
@@ -34,10 +34,10 @@ const ADVANCE_LIMIT: u32 = 2_000;
 
 /// How long leases last at least after an outage that has ended during the grace of another one. With a full grace each
 /// time, no lease would ever expire on a host that stalls every few seconds.
-const FURTHER_GRACE: Duration = Duration(3_000);
+const FURTHER_GRACE: DurationMs = DurationMs(3_000);
 
 /// For how long a lease is spared at a time. Each step costs a write, and an outage within one step goes unnoticed.
-const SPARE_STEP: Duration = Duration(2_000);
+const SPARE_STEP: DurationMs = DurationMs(2_000);
 
 /// The times during which consumers could not reach this leader.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub(super) struct Outages {
     /// we note the outage only when it has been applied.
     ended: Option<(BucketSet, Option<Index>)>,
     /// For each bucket: leases with a smaller token than this one are spared until this elapsed time.
-    graces: BTreeMap<BucketId, (Token, Millis)>,
+    graces: BTreeMap<BucketId, (LeaseToken, Millis)>,
     /// When the last of the `graces` is over.
     until: Millis,
 }
@@ -79,7 +79,7 @@ impl Outages {
             for (bucket, token) in machine.next_tokens().filter(|(bucket, _)| buckets.contains(*bucket)) {
                 let running = self.graces.get(&bucket).map(|(_, until)| *until).filter(|until| now < *until);
                 let until =
-                    running.map_or(now + Duration(OUTAGE_GRACE_MS), |until| until.max(now + FURTHER_GRACE));
+                    running.map_or(now + DurationMs(OUTAGE_GRACE_MS), |until| until.max(now + FURTHER_GRACE));
                 self.graces.insert(bucket, (token, until));
                 self.until = self.until.max(until);
             }
@@ -87,7 +87,7 @@ impl Outages {
     }
 
     /// Returns for how much longer a lease is spared, if it is.
-    fn grace(&self, lease: &Lease, now: Millis) -> Option<Duration> {
+    fn grace(&self, lease: &Lease, now: Millis) -> Option<DurationMs> {
         let (token, until) = *self.graces.get(&lease.id.bucket())?;
         (lease.token < token && now < until).then(|| until.since(now))
     }
@@ -100,7 +100,11 @@ impl TaskShard {
 
     /// Returns the wall time at which the next `Advance` command should be proposed. If the clock was set since the
     /// last entry, that is now.
-    pub(super) fn next_advance(&self, rows: &RowsRef<'_>, now: Time) -> Result<Option<Millis>, Fault> {
+    pub(super) fn next_advance(
+        &self,
+        rows: &RowsRef<'_>,
+        now: ShardTime,
+    ) -> Result<Option<Millis>, ReplicaFault> {
         if self.advancing || self.is_stopping || self.outages.ended.is_some() {
             return Ok(None);
         }
@@ -117,9 +121,9 @@ impl TaskShard {
     pub(super) fn advance(
         &mut self,
         rows: &RowsRef<'_>,
-        now: Time,
+        now: ShardTime,
         entry: &mut EntryBuilder,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.outages.tick(&self.machine, self.first_inflight(), now.elapsed);
         if self.next_advance(rows, now)?.is_none_or(|at| at > now.wall) {
             return Ok(());
@@ -142,7 +146,7 @@ impl TaskShard {
             if let Some(is_final) = self.unsettled.remove(&(lease.id, lease.token))
                 && (is_final || !matches!(verdicts[0], Some(Verdict::Renew { .. })))
             {
-                verdicts = [Some(Verdict::Release { delay: Duration(0) }), None];
+                verdicts = [Some(Verdict::Release { delay: DurationMs(0) }), None];
             }
             spared.extend(verdicts.into_iter().flatten().map(|verdict| word(lease, verdict)));
         }
@@ -162,9 +166,9 @@ impl TaskShard {
     }
 
     /// Returns what to do with a lease whose time is over, in this order. Without a verdict, it expires.
-    fn judge_overdue(&self, lease: &Lease, now: Time) -> [Option<Verdict>; 2] {
-        let unused = Duration(OUTAGE_GRACE_MS.saturating_sub(self.machine.absence(lease, now).0));
-        let has_had_its_grace = unused == Duration(0);
+    fn judge_overdue(&self, lease: &Lease, now: ShardTime) -> [Option<Verdict>; 2] {
+        let unused = DurationMs(OUTAGE_GRACE_MS.saturating_sub(self.machine.absence(lease, now).0));
+        let has_had_its_grace = unused == DurationMs(0);
         let grace = self.outages.grace(lease, now.elapsed).filter(|_| !has_had_its_grace);
         let step = grace.map(|left| Verdict::Spare { ttl: left.min(unused).min(SPARE_STEP) });
 

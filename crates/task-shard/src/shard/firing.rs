@@ -109,7 +109,7 @@ fn fire(due: DueSlot, now: Millis, room: usize, commands: &mut Vec<Command>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use z4_types::Duration;
+    use z4_types::DurationMs;
 
     fn due(cron: &str, slot: u64) -> DueSlot {
         DueSlot {
@@ -122,8 +122,8 @@ mod tests {
             zone: "UTC".into(),
             anchor: Millis(0),
             end: None,
-            catch_up: Duration(60_000),
-            jitter: Duration(0),
+            catch_up: DurationMs(60_000),
+            jitter: DurationMs(0),
             template_bytes: 10,
         }
     }
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_jitter_of_a_slot_is_always_the_same_and_within_its_limit() {
-        let shaky = || vec![DueSlot { jitter: Duration(5_000), ..due("@every 10s", 10_000) }];
+        let shaky = || vec![DueSlot { jitter: DurationMs(5_000), ..due("@every 10s", 10_000) }];
         let first = said(shaky(), 10_000);
         assert_eq!(first, said(shaky(), 12_345));
         let Command::Fire(Fire { firing: Firing::Slot { due, .. }, .. }) =
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn one_pass_handles_a_limited_number_of_slots_late_slots_and_bytes() {
-        let much = DueSlot { catch_up: Duration(10_000_000), ..due("@every 1s", 1_000) };
+        let much = DueSlot { catch_up: DurationMs(10_000_000), ..due("@every 1s", 1_000) };
         assert_eq!(said(vec![much.clone()], 1_000_000).len(), SLOTS_EACH);
         let all: Vec<DueSlot> = (0..100).map(|_| much.clone()).collect();
         let fired = said(all, 1_000_000).len();

@@ -8,12 +8,12 @@
 //! senders try again. Then it takes the views, and then it asks whether all holds have lasted. Other calls go on
 //! meanwhile. A hold is only in the leader's memory.
 
-use z4_types::{Duration, Millis, PlantedBug};
+use z4_types::{DurationMs, Millis, PlantedBug};
 
 use super::{TaskProposal, TaskShard};
 
 /// A hold ends by itself after this time. That is less than a push waits for its links.
-const HOLD_MAX: Duration = Duration(2_000);
+const HOLD_MAX: DurationMs = DurationMs(2_000);
 
 impl TaskShard {
     /// Begins a hold at the elapsed time `now`. Steps that were accepted before are applied before any later command.

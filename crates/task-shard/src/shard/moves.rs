@@ -10,13 +10,13 @@
 //! the copy is behind. But they wait only briefly for each chunk, so a target that does not answer cannot stop the
 //! source.
 
-use z4_types::{BucketId, BucketSet, Duration, Index, Millis};
+use z4_types::{BucketId, BucketSet, DurationMs, Index, Millis};
 
 use super::{Pending, TaskProposal, TaskShard, Waiter};
 use z4_host::Error;
 
 /// How long callers wait for one chunk.
-const CHUNK_TIMEOUT: Duration = Duration(250);
+const CHUNK_TIMEOUT: DurationMs = DurationMs(250);
 
 impl TaskShard {
     /// If callers have to wait for the copy, returns when to look again. Both times are elapsed times.
@@ -24,7 +24,7 @@ impl TaskShard {
         let awaited = self.machine.awaited_chunk();
         self.awaited_chunk.take_if(|(number, _)| Some(*number) != awaited);
         let (_, until) = *self.awaited_chunk.get_or_insert((awaited?, now + CHUNK_TIMEOUT));
-        (now < until).then(|| now + Duration(1))
+        (now < until).then(|| now + DurationMs(1))
     }
 
     /// Stops leasing in the buckets of the move, and proposes to freeze them after the last lease.

@@ -2,7 +2,7 @@
 //!
 //! That task waits here, as a long poll does. So a shard without notices costs nothing.
 
-use z4_tasks::{Fault, Machine, Notice, Read};
+use z4_tasks::{Machine, Notice, ReplicaFault, RowReader};
 use z4_types::BucketSet;
 
 use z4_host::{Error, Reply};
@@ -37,7 +37,7 @@ impl Courier {
     }
 
     /// Answers the courier if there are notices for it.
-    pub(super) fn look(&mut self, machine: &Machine, rows: &dyn Read) -> Result<(), Fault> {
+    pub(super) fn look(&mut self, machine: &Machine, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         let Some((busy, _)) = self.waiting.as_ref().filter(|_| self.may_have_notices) else { return Ok(()) };
         let notices = match self.cursor {
             Some(last) => machine.notices_after(rows, last, busy, NOTICES_MAX)?,

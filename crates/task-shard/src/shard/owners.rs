@@ -20,15 +20,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_tasks::command::{Settlement, Verdict};
-use z4_tasks::{Fault, Lease, Owner, Read};
+use z4_tasks::{Lease, Owner, ReplicaFault, RowReader};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS};
-use z4_types::{Duration, Failure, Kind, Millis, PlantedBug, Token, reason};
+use z4_types::{DurationMs, ErrorKind, Failure, LeaseToken, Millis, PlantedBug, reason};
 
 use super::delivery::ConsumerId;
 use super::requests::Departure;
 
 /// How long a consumer that has lost its connection has to come back. After that, its leases end.
-const ABSENCE: Duration = Duration(CONSUMER_ABSENCE_MS);
+const ABSENCE: DurationMs = DurationMs(CONSUMER_ABSENCE_MS);
 /// How many leases are checked with one log entry, to find those of consumers that are gone. This takes less than a
 /// millisecond.
 const LOOK_MAX: usize = 2_000;
@@ -44,7 +44,7 @@ struct Here {
     /// Whether the consumer may have leases.
     holds: bool,
     /// For a managed consumer: the duration of its leases.
-    renewal: Option<Duration>,
+    renewal: Option<DurationMs>,
     /// Whether this leader has stood still since the consumer connected.
     has_seen_stall: bool,
 }
@@ -59,7 +59,7 @@ struct Away {
     /// Whether it may not have crashed. If we have stood still, it may have given up on us.
     is_silent: bool,
     /// How long it has to come back.
-    absence: Duration,
+    absence: DurationMs,
 }
 
 /// What to do with the leases of a consumer.
@@ -68,7 +68,7 @@ struct Wanted {
     fate: Fate,
     /// End only leases with a smaller token than this one: the others belong to a newer connection of the consumer.
     /// `None`: end all of them.
-    before: Option<Token>,
+    before: Option<LeaseToken>,
 }
 
 #[derive(Debug, Clone)]
@@ -78,7 +78,7 @@ enum Fate {
     /// The consumer has said goodbye.
     Left,
     /// The consumer is back, and still has these leases, in ascending order.
-    Back(Vec<Token>),
+    Back(Vec<LeaseToken>),
 }
 
 /// A pass over all leases, which ends those of consumers that are gone.
@@ -114,7 +114,7 @@ pub(super) struct Owners {
 /// Returns the error that ends the older of two streams with the same owner.
 pub(super) fn replaced() -> Failure {
     let what = "another consumer has connected to this queue with the same id; give each consumer its own id";
-    Failure::new(Kind::Conflict, reason::CONSUMER_REPLACED, what)
+    Failure::new(ErrorKind::Conflict, reason::CONSUMER_REPLACED, what)
 }
 
 impl Owners {
@@ -140,7 +140,9 @@ impl Owners {
         match (self.here.get(&owner), self.away.get(&owner)) {
             (Some(here), _) => here.renewal.map(|ttl| Verdict::Renew { ttl }),
             // If it has crashed, its tasks must not reach their time limits before we know.
-            (None, Some(away)) => away.is_managed.then_some(Verdict::Spare { ttl: Duration(2 * ABSENCE.0) }),
+            (None, Some(away)) => {
+                away.is_managed.then_some(Verdict::Spare { ttl: DurationMs(2 * ABSENCE.0) })
+            }
             // For the same reason: it has gone, perhaps before we became the leader.
             (None, None) => (owner != Owner::NONE).then_some(Verdict::Silent),
         }
@@ -169,8 +171,8 @@ impl Owners {
         owner: Owner,
         epoch: u64,
         stream: ConsumerId,
-        held: Option<Vec<Token>>,
-        renewal: Option<Duration>,
+        held: Option<Vec<LeaseToken>>,
+        renewal: Option<DurationMs>,
         may_hold: bool,
     ) -> Option<ConsumerId> {
         if owner == Owner::NONE {
@@ -195,7 +197,7 @@ impl Owners {
     }
 
     /// Notes that the first task of a lease was delivered to this stream.
-    pub(super) fn granted(&mut self, stream: ConsumerId, first: Token) {
+    pub(super) fn granted(&mut self, stream: ConsumerId, first: LeaseToken) {
         let Some(owner) = self.streams.get(&stream) else { return };
         if let Some(here) = self.here.get_mut(owner) {
             here.holds = true;
@@ -225,7 +227,7 @@ impl Owners {
                     until: Millis::NEVER,
                     is_managed: here.renewal.is_some(),
                     is_silent: how != Departure::Broken || here.has_seen_stall,
-                    absence: if is_displaced { Duration(OUTAGE_GRACE_MS) } else { ABSENCE },
+                    absence: if is_displaced { DurationMs(OUTAGE_GRACE_MS) } else { ABSENCE },
                 },
             );
             self.just_gone.push((owner, here.has_seen_stall));
@@ -246,11 +248,11 @@ impl Owners {
     /// Updates the time. Returns whether there are leases to end.
     pub(super) fn tick(&mut self, now: Millis) -> bool {
         if self.stall_grace == Millis::NEVER {
-            self.stall_grace = now + Duration(OUTAGE_GRACE_MS);
+            self.stall_grace = now + DurationMs(OUTAGE_GRACE_MS);
         }
         for (owner, has_seen_stall) in std::mem::take(&mut self.just_gone) {
             if let Some(away) = self.away.get_mut(&owner).filter(|away| away.until == Millis::NEVER) {
-                let wait = if PlantedBug::LeaseGrantedTwice.is_on() { Duration(0) } else { away.absence };
+                let wait = if PlantedBug::LeaseGrantedTwice.is_on() { DurationMs(0) } else { away.absence };
                 away.until = (now + wait).max(if has_seen_stall { self.stall_grace } else { now });
                 self.terms.insert((away.until, owner));
             }
@@ -274,7 +276,11 @@ impl Owners {
     ///
     /// # Errors
     /// If storage fails.
-    pub(super) fn look(&mut self, rows: &dyn Read, now: Millis) -> Result<Vec<Settlement>, Fault> {
+    pub(super) fn look(
+        &mut self,
+        rows: &dyn RowReader,
+        now: Millis,
+    ) -> Result<Vec<Settlement>, ReplicaFault> {
         let Some(mut pass) = self.pass.take() else { return Ok(Vec::new()) };
         let mut words = Vec::new();
         let after = z4_tasks::leases(rows, pass.after, LOOK_MAX, |lease| {
@@ -287,7 +293,7 @@ impl Owners {
             self.pass = Some(Pass { after, ..pass });
             return Ok(words);
         }
-        self.rest_until = now + Duration(pass.looked_at / LOOKED_PER_MS);
+        self.rest_until = now + DurationMs(pass.looked_at / LOOKED_PER_MS);
         Ok(words)
     }
 }
@@ -299,7 +305,7 @@ impl Pass {
         if before.is_some_and(|before| lease.token >= before) {
             return None;
         }
-        let release = Verdict::Release { delay: Duration(0) };
+        let release = Verdict::Release { delay: DurationMs(0) };
         match fate {
             Fate::Lost { is_silent: true } => Some(Verdict::Silent),
             Fate::Lost { is_silent: false } => Some(Verdict::Lost),

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 
 use super::requests::Origin;
 
 /// For how long a worker is remembered after the beginning of its last poll.
-const REMEMBERED_FOR: Duration = Duration::from_secs(15);
+const REMEMBERED_FOR: DurationMs = DurationMs::from_secs(15);
 /// How many workers are remembered in a shard, and in a queue. One might use a new name for each poll.
 const POLLERS_MAX: usize = 4_096;
 const POLLERS_PER_QUEUE_MAX: usize = 256;

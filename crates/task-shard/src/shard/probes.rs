@@ -5,8 +5,8 @@
 //! Sources: ADR-0061.
 
 use z4_store::ShardStore;
-use z4_tasks::{Fault, Machine, changes_tasks};
-use z4_types::{CaughtFault, Kind, TaskId};
+use z4_tasks::{Machine, ReplicaFault, changes_tasks};
+use z4_types::{CaughtFault, ErrorKind, TaskId};
 
 use super::{PROBED_TASKS_MAX, Pending, TaskShard};
 use crate::rows::RowsRef;
@@ -49,7 +49,7 @@ impl TaskShard {
     }
 
     /// Returns how many tasks the command changes that was the first of `pending`.
-    pub(super) fn probe(&mut self, store: &ShardStore, command: &Pending) -> Result<usize, Fault> {
+    pub(super) fn probe(&mut self, store: &ShardStore, command: &Pending) -> Result<usize, ReplicaFault> {
         let tasks_max = match self.probed.pop_front() {
             _ if store.is_damaged() => usize::MAX,
             Some(tasks) => return Ok(tasks),
@@ -60,9 +60,14 @@ impl TaskShard {
 }
 
 /// Probes a command for damage. If it hits a bug instead, it is proposed, because only all replicas may reject it.
-fn probe(machine: &Machine, store: &ShardStore, encoded: &[u8], tasks_max: usize) -> Result<usize, Fault> {
+fn probe(
+    machine: &Machine,
+    store: &ShardStore,
+    encoded: &[u8],
+    tasks_max: usize,
+) -> Result<usize, ReplicaFault> {
     match CaughtFault::catch(|| machine.probe(&RowsRef(store), encoded, tasks_max)) {
-        Err(caught) if caught.fault.kind == Kind::Corrupt && !store.is_damaged() => Ok(PROBED_TASKS_MAX),
+        Err(caught) if caught.fault.kind == ErrorKind::Corrupt && !store.is_damaged() => Ok(PROBED_TASKS_MAX),
         probed => probed.map_err(|caught| caught.fault),
     }
 }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use z4_tasks::command::Which;
-use z4_tasks::{Fault, Fields, QueueConfig, QueueReading, Settings};
-use z4_types::{BucketId, Millis, QueueName, Time};
+use z4_tasks::{Fields, QueueConfig, QueueReading, ReplicaFault, Settings};
+use z4_types::{BucketId, Millis, QueueName, ShardTime};
 
 use super::TaskShard;
 use super::requests::{ConsumerInfo, Explained, Held, QueueCounts, QueueSetup, Waiters};
@@ -40,7 +40,12 @@ impl TaskShard {
     }
 
     /// Returns why a task is not running, or None if it does not exist.
-    pub fn explain(&self, rows: &RowsRef<'_>, which: &Which, now: Time) -> Result<Option<Explained>, Fault> {
+    pub fn explain(
+        &self,
+        rows: &RowsRef<'_>,
+        which: &Which,
+        now: ShardTime,
+    ) -> Result<Option<Explained>, ReplicaFault> {
         let task = match which {
             Which::Id(id) => z4_tasks::get(rows, *id)?,
             Which::Key { queue, key } => z4_tasks::by_key(rows, queue, key)?,
@@ -52,7 +57,12 @@ impl TaskShard {
     }
 
     /// Returns what keeps the tasks of a queue from running, or None if there is no such queue.
-    pub fn held(&self, rows: &RowsRef<'_>, queue: &QueueName, now: Time) -> Result<Option<Held>, Fault> {
+    pub fn held(
+        &self,
+        rows: &RowsRef<'_>,
+        queue: &QueueName,
+        now: ShardTime,
+    ) -> Result<Option<Held>, ReplicaFault> {
         let holds = z4_tasks::explain_queue(rows, &self.machine, queue, now)?;
         Ok(holds.map(|holds| Held { holds, waiting: self.waiters(rows, queue, now.wall) }))
     }
@@ -126,8 +136,8 @@ impl TaskShard {
         &mut self,
         rows: &RowsRef<'_>,
         queue: &QueueName,
-        now: Time,
-    ) -> Result<Option<QueueCounts>, Fault> {
+        now: ShardTime,
+    ) -> Result<Option<QueueCounts>, ReplicaFault> {
         let due = self.machine.due(rows, queue, now.wall)?;
         let rates = self.activity.rates(queue, now.elapsed, &self.machine);
         let stats = self.machine.stats(queue);

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_multiraft::{Refuse, Refused};
+use z4_multiraft::{RefusableWrite, RefusalReason};
 use z4_tasks::command::Command;
 use z4_tasks::outcome::Outcome;
 use z4_tasks::{
     Body, DueCounts, EventFilter, Fields, Hold, Notice, Owner, QueueConfig, QueueStats, Revocation, Start,
     TaskInfo, Tenant, Why, encode,
 };
-use z4_types::{BucketSet, Duration, Millis, QueueName, ShardId, TaskId, Token};
+use z4_types::{BucketSet, DurationMs, LeaseToken, Millis, QueueName, ShardId, TaskId};
 
 use super::delivery::{ConsumerId, Deliver};
 use super::rates::Rates;
@@ -78,7 +78,7 @@ pub enum Write {
         /// The name of the consumer, which `explain` shows.
         name: String,
         /// The duration of the consumer's leases, or zero for that of the queue.
-        lease: Duration,
+        lease: DurationMs,
         /// Further settings of the consumer.
         terms: Terms,
         /// Receives the tasks of the consumer.
@@ -153,7 +153,7 @@ pub struct Terms {
     pub epoch: u64,
     /// If the consumer was connected before: the leases that it knows. Other leases of the same owner are given
     /// back. None: all leases of the owner stay.
-    pub held: Option<Vec<Token>>,
+    pub held: Option<Vec<LeaseToken>>,
     /// Whether the consumer wants only one delivery, with as many tasks as its credit allows.
     pub once: bool,
     /// Whether the consumer is managed (ADR-0032). Whoever has opened it must then close it if its connection falls
@@ -240,7 +240,7 @@ pub enum Departure {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Recall {
     /// These leases have ended.
-    Revoked(Vec<(Token, Revocation)>),
+    Revoked(Vec<(LeaseToken, Revocation)>),
     /// The queue was paused, so tasks that have not begun should be given back.
     Paused,
 }
@@ -341,8 +341,8 @@ impl Delivery {
     }
 }
 
-impl Refuse for Write {
-    fn refuse(self, shard: ShardId, why: Refused) {
+impl RefusableWrite for Write {
+    fn refuse(self, shard: ShardId, why: RefusalReason) {
         self.answer(Error::from_refused(why, shard));
     }
 }

@@ -9,9 +9,9 @@
 use std::collections::BTreeMap;
 
 use z4_host::{Error, Reply};
-use z4_tasks::{Fault, TaskEnd};
+use z4_tasks::{ReplicaFault, TaskEnd};
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{BucketId, BucketSet, Duration, Millis, TaskId, TaskState};
+use z4_types::{BucketId, BucketSet, DurationMs, Millis, TaskId, TaskState};
 
 use super::{TaskShard, WatcherId};
 use crate::rows::RowsRef;
@@ -65,9 +65,9 @@ impl TaskShard {
         (task, open_at): (TaskId, Millis),
         now: Millis,
         waiter: (WatcherId, Reply<TaskEnd>),
-    ) -> Result<Awaited, Fault> {
+    ) -> Result<Awaited, ReplicaFault> {
         let Some(found) = z4_tasks::get(rows, task)? else {
-            let is_certain = now < open_at + Duration(REQUEST_WINDOW_MS);
+            let is_certain = now < open_at + DurationMs(REQUEST_WINDOW_MS);
             let state =
                 self.machine.ending(rows, task)?.filter(|state| is_certain || *state != TaskState::Done);
             return Ok(state.map_or(Awaited::Unknown, |state| {

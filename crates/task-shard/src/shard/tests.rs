@@ -7,7 +7,7 @@ use z4_env::RealDisk;
 use z4_store::{Config, Store};
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::encode_create;
-use z4_types::{Duration, EntryKind};
+use z4_types::{DurationMs, EntryKind};
 
 mod budget;
 mod cold;
@@ -23,8 +23,8 @@ mod full;
 
 const SHARD: ShardId = ShardId(1);
 /// A time step that is longer than the pause after deliveries have used too much memory.
-const STEP: Duration = Duration(100);
-const LEASE: Duration = Duration(60_000);
+const STEP: DurationMs = DurationMs(100);
+const LEASE: DurationMs = DurationMs(60_000);
 
 struct Sink(Sender<Vec<Delivery>>);
 
@@ -42,7 +42,7 @@ struct Rig {
     outbox: Arc<Budget>,
     requests: Arc<Budget>,
     now: Millis,
-    packed: VecDeque<Entry>,
+    packed: VecDeque<LogEntry>,
     next_index: u64,
     next_consumer: u64,
     _dir: tempfile::TempDir,
@@ -133,7 +133,7 @@ impl Rig {
         let index = Index(self.next_index);
         self.next_index += 1;
         self.shard.proposed(index, Term(1));
-        self.packed.push_back(Entry { index, term: Term(1), kind: EntryKind::Normal, data });
+        self.packed.push_back(LogEntry { index, term: Term(1), kind: EntryKind::Normal, data });
         true
     }
 
@@ -297,14 +297,14 @@ fn a_waiting_consumer_gets_each_task_however_it_becomes_due() {
     };
     rig.create("mail", 1, &task(1));
     let delivery = expect(&mut rig, "a create");
-    rig.settle(&[delivery], &Verdict::Release { delay: Duration(0) });
+    rig.settle(&[delivery], &Verdict::Release { delay: DurationMs(0) });
     let delivery = expect(&mut rig, "a release");
     rig.settle(
         &[delivery],
-        &Verdict::Nack { delay: Some(Duration(0)), reason: String::new(), slow_group: None },
+        &Verdict::Nack { delay: Some(DurationMs(0)), reason: String::new(), slow_group: None },
     );
     let delivery = expect(&mut rig, "a nack");
-    let later = Duration(5_000);
+    let later = DurationMs(5_000);
     rig.settle(&[delivery], &Verdict::Release { delay: later });
     rig.rest();
     assert_eq!(reader.try_iter().count(), 0, "not due yet");

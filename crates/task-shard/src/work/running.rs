@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::EndedAttempt;
-use z4_types::{BucketId, BucketSet, Millis, QueueName, TaskId, Token};
+use z4_types::{BucketId, BucketSet, LeaseToken, Millis, QueueName, TaskId};
 
 use super::{RowId, Work};
 
@@ -24,7 +24,7 @@ const BATCH_BYTES: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct Running {
     /// By the number of the queue, and the first token.
-    batches: BTreeMap<(u32, Token), Batch>,
+    batches: BTreeMap<(u32, LeaseToken), Batch>,
     /// Invariant: the sum of [`Batch::bytes`].
     bytes: usize,
 }
@@ -44,7 +44,7 @@ impl Running {
         &mut self,
         work: &Work,
         (number, queue): (u32, &QueueName),
-        tasks: impl ExactSizeIterator<Item = (Token, &'a str)>,
+        tasks: impl ExactSizeIterator<Item = (LeaseToken, &'a str)>,
         now: Millis,
     ) {
         let mut table = work.0.lock();
@@ -98,7 +98,7 @@ impl Running {
 
         while let Some(attempt) = attempts.next() {
             let queue = attempt.id.queue();
-            let found = self.batches.range_mut((queue, Token(0))..=(queue, attempt.token)).next_back();
+            let found = self.batches.range_mut((queue, LeaseToken(0))..=(queue, attempt.token)).next_back();
             let Some((&(_, first), batch)) = found else {
                 count(attempt, None);
                 continue;
@@ -119,7 +119,7 @@ impl Running {
     }
 
     /// Forgets a delivery that has not reached its consumer.
-    pub(crate) fn unsent(&mut self, queue: u32, first: Token) {
+    pub(crate) fn unsent(&mut self, queue: u32, first: LeaseToken) {
         self.bytes -= self.batches.remove(&(queue, first)).map_or(0, |batch| batch.bytes());
     }
 

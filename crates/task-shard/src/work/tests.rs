@@ -1,7 +1,7 @@
 //! Each attempt is counted once, under its type if there is room, and the table stays small.
 
 use z4_tasks::AttemptOutcome;
-use z4_types::Token;
+use z4_types::LeaseToken;
 
 use super::*;
 
@@ -15,9 +15,9 @@ fn name(queue: &str) -> QueueName {
 fn ack(token: u64) -> EndedAttempt {
     EndedAttempt {
         id: TASK,
-        token: Token(token),
+        token: LeaseToken(token),
         outcome: AttemptOutcome::Succeeded,
-        waited: Some(Duration(2)),
+        waited: Some(DurationMs(2)),
         run_micros: Some(500),
         failure: None,
     }
@@ -27,7 +27,7 @@ fn ack(token: u64) -> EndedAttempt {
 fn run(work: &Work, queue: &str, types: &[impl AsRef<str>], now: u64) {
     let queue = name(queue);
     let mut running = Running::default();
-    let tasks = types.iter().enumerate().map(|(token, name)| (Token(token as u64), name.as_ref()));
+    let tasks = types.iter().enumerate().map(|(token, name)| (LeaseToken(token as u64), name.as_ref()));
     running.delivered(work, (TASK.queue(), &queue), tasks, Millis(now));
     let acks: Vec<_> = (0..types.len() as u64).rev().map(ack).collect();
     running.ended(work, acks.iter(), |_| Some(&queue), Millis(now));
@@ -45,7 +45,7 @@ fn an_attempt_that_was_not_delivered_here_or_ends_twice_counts_as_another_type()
     let work = Work::default();
     let queue = name("mail");
     let mut running = Running::default();
-    let tasks = [(Token(5), "a"), (Token(6), ""), (Token(8), "a")];
+    let tasks = [(LeaseToken(5), "a"), (LeaseToken(6), ""), (LeaseToken(8), "a")];
     running.delivered(&work, (TASK.queue(), &queue), tasks.into_iter(), Millis(0));
     running.ended(&work, [4, 5, 5, 7, 8, 6].map(ack).iter(), |_| Some(&queue), Millis(0));
 

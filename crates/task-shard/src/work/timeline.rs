@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::stats::AttemptStats;
 
@@ -40,10 +40,10 @@ struct Past {
 impl Resolution {
     /// Returns the length of a step.
     #[must_use]
-    pub const fn step(self) -> Duration {
+    pub const fn step(self) -> DurationMs {
         match self {
-            Self::Minutes => Duration::from_secs(60),
-            Self::HalfHours => Duration::from_secs(1_800),
+            Self::Minutes => DurationMs::from_secs(60),
+            Self::HalfHours => DurationMs::from_secs(1_800),
         }
     }
 

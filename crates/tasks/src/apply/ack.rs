@@ -6,18 +6,18 @@ use crate::bucket::Bucket;
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::Settled;
 use crate::rows::State;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Marks a task as done. `result` is stored only if the task is kept. The caller has
     /// checked the lease.
     pub(super) fn ack(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         result: Option<&[u8]>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         if state.phase() == TaskState::Leased {
             self.delivery_ended(store, state, None)?;
         }

@@ -5,7 +5,8 @@
 //!
 //! 1. End tasks whose TTL is over. This comes first, so that they are not delivered once more.
 //! 2. End leases that have expired. Their tasks have failed or are interrupted (`no_report.rs`).
-//! 3. Let go of groups that wait for a failed task although their order is no longer strict (`groups/release_holds.rs`).
+//! 3. Let go of groups that wait for a failed task although their order is no longer strict
+//!    (`groups/release_holds.rs`).
 //! 4. Tell tasks that others, which they had to wait for, have ended.
 //! 5. Delete old data: request ids, keys of ended tasks, finished tasks and events. This comes last, after the other
 //!    steps of all buckets.
@@ -15,7 +16,7 @@
 //!   proposes another `Advance`.
 
 use z4_machine::bug_log::WorkScope;
-use z4_types::{Millis, TaskId, Token};
+use z4_types::{LeaseToken, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::{BucketTime, Elapsed};
@@ -23,7 +24,7 @@ use crate::outcome::Settled;
 use crate::rows::head::{Point, collect_due};
 use crate::rows::prefetch::load_tasks;
 use crate::rows::{LeaseRow, State, key};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// What an `Advance` command has done in one bucket.
 #[derive(Default)]
@@ -38,13 +39,13 @@ pub(super) struct Advanced {
 
 impl Bucket {
     /// Does the urgent part of an `Advance` command: everything but deleting old data.
-    pub(super) fn advance(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
+    pub(super) fn advance(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Advanced, ReplicaFault> {
         Ok(self
             .isolated(WorkScope::Timers(self.id), |bucket| bucket.run_timers(store, limit))?
             .unwrap_or_default())
     }
 
-    fn run_timers(&mut self, store: &mut dyn Store, limit: u32) -> Result<Advanced, Fault> {
+    fn run_timers(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<Advanced, ReplicaFault> {
         let BucketTime { wall, elapsed } = self.time();
         // Without a budget, collecting and prefetching rows would be wasted.
         let limit = if self.budget.is_used_up() { 0 } else { limit };
@@ -66,7 +67,7 @@ impl Bucket {
         }
         left -= done as u32;
 
-        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), Token(token as u64));
+        let from = |(until, token): Point| key::lease(self.id, Elapsed(until), LeaseToken(token as u64));
         let first_lease = self.leases.get().low();
         let rows = self.runnable(store, Some(&self.leases));
         let expired_leases = collect_due(
@@ -106,13 +107,13 @@ impl Bucket {
     }
 
     /// Deletes up to `limit` rows of old data. Returns how many.
-    pub(super) fn clean_up(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(super) fn clean_up(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
         Ok(self
             .isolated(WorkScope::Cleanup(self.id), |bucket| bucket.evict_all_kinds(store, limit))?
             .unwrap_or(0))
     }
 
-    fn evict_all_kinds(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    fn evict_all_kinds(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
         let mut left = limit;
         left -= self.evict(store, left)?;
         left -= self.evict_keys(store, left)?;
@@ -123,7 +124,7 @@ impl Bucket {
     }
 
     /// Expires a task whose TTL is over, unless it is still needed.
-    fn end_ttl(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    fn end_ttl(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<(), ReplicaFault> {
         // A retroactive queue cannot deliver past an expired task, so its leader must stop trying.
         let blocks_queue = self.queue(id.queue())?.effective.retroactive;
         let scope = if blocks_queue { WorkScope::Queue(id.queue()) } else { WorkScope::Task(id) };
@@ -137,13 +138,20 @@ impl Bucket {
     }
 
     /// Ends the lease `token` of a task, because its time is over.
-    fn expire_lease(&mut self, store: &mut dyn Store, id: TaskId, token: Token) -> Result<Settled, Fault> {
-        let value = store
-            .get(&key::leased(id))?
-            .ok_or_else(|| Fault::corrupt(format!("a lease exists for task {id}, which is not leased")))?;
+    fn expire_lease(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        token: LeaseToken,
+    ) -> Result<Settled, ReplicaFault> {
+        let value = store.get(&key::leased(id))?.ok_or_else(|| {
+            ReplicaFault::corrupt(format!("a lease exists for task {id}, which is not leased"))
+        })?;
         let (state, _) = State::read(id, &value)?;
         if state.token != token {
-            return Err(Fault::corrupt(format!("lease {token} names task {id}, which has another lease")));
+            return Err(ReplicaFault::corrupt(format!(
+                "lease {token} names task {id}, which has another lease"
+            )));
         }
         drop(value);
         let settled = self.end_overdue(store, id, &state)?;

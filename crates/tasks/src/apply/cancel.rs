@@ -6,10 +6,14 @@ use z4_types::{ClusterVersion, TaskId};
 use crate::bucket::Bucket;
 use crate::command::{Target, Which};
 use crate::outcome::Refusal;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
-    pub(super) fn cancel(&mut self, store: &mut dyn Store, id: TaskId) -> Result<Result<(), Refusal>, Fault> {
+    pub(super) fn cancel(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         match self.find(store, id)?.filter(|found| !found.state.phase().is_finished()) {
             Some(found) => self.cancel_one(store, id, &found).map(Ok),
             None => Ok(Err(Refusal::NotFound(id))),
@@ -19,9 +23,9 @@ impl Bucket {
     /// Cancels a task that is named by its id or key. If the caller names an etag, the task must still have it.
     pub(crate) fn cancel_if(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         target: &Target,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let (id, found) = match self.target(store, target)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use z4_machine::failpoint;
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Priority, QueueName, TaskId, TaskState};
+use z4_types::{ClusterVersion, DurationMs, Priority, QueueName, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::codec::{Item, List, RawCreate, Reader, put_item};
+use crate::codec::{ByteReader, Item, List, RawCreate, put_item};
 use crate::command::{Condition, OnConflict, OnFailure, Retry};
 use crate::events::event::{EventKind, Facts};
 use crate::lifecycle::index::FoundTask;
@@ -25,7 +25,7 @@ use crate::settings::Effective;
 use crate::workflow::dependencies::{Blocker, final_end};
 use crate::workflow::link::Standings;
 use crate::workflow::unique_keys::{Claim, take_unused_key};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// In the stored answer to a batch, this stands in place of a task id if the task was refused.
 const REFUSED: TaskId = TaskId(0);
@@ -42,11 +42,11 @@ pub(crate) enum Arrival {
 impl Bucket {
     pub(crate) fn create(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         command: RawCreate<'_>,
         standings: &Standings,
         arrival: Arrival,
-    ) -> Result<Outcome, Fault> {
+    ) -> Result<Outcome, ReplicaFault> {
         if self.has_old_links(store, standings)? {
             return Ok(Outcome::LinksTooOld);
         }
@@ -96,8 +96,9 @@ impl Bucket {
                     }
                     EarlierRequest::Answered(answer) => {
                         let first = answer.ids.first();
-                        let first = first
-                            .ok_or_else(|| Fault::corrupt("the stored answer to a request has no task"))?;
+                        let first = first.ok_or_else(|| {
+                            ReplicaFault::corrupt("the stored answer to a request has no task")
+                        })?;
                         created.push(Ok(Made::from(*first)));
                         (in_a_row, new) = (false, true);
                         continue;
@@ -181,13 +182,13 @@ impl Bucket {
     /// returned.
     fn create_or_find(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         effective: &Effective,
         item: Item<'_>,
         standings: &Standings,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Made, Refusal>, Fault> {
+    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
         let mut replaced = None;
         let mut is_unused = false;
         if let Some(key) = &item.key {
@@ -258,11 +259,11 @@ impl Bucket {
     /// Frees the key of a waiting or dead task for the `new` one.
     fn give_way(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         new: &Item<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         // The other policies get here only for a dead task, and do not mean to give it up.
         let replaces = new.key.is_some_and(|key| key.on_conflict == OnConflict::Replace);
         let is_needed =
@@ -286,13 +287,13 @@ impl Bucket {
     /// Creates a task that waits until `holder`, the leased task with the same key, has ended.
     fn create_behind(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         effective: &Effective,
         item: &Item<'_>,
         key: &str,
         holder: TaskId,
-    ) -> Result<Result<TaskId, Refusal>, Fault> {
+    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
         if let Some(refusal) = self.too_many(number, effective, item, false)? {
             return Ok(Err(refusal));
         }
@@ -301,7 +302,7 @@ impl Bucket {
         (task.after, task.on_failure) = (vec![holder], OnFailure::Run);
         let mut bytes = Vec::with_capacity(item.raw.len() + 32);
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut Reader::new(&bytes))?;
+        let item = Item::read(&mut ByteReader::new(&bytes))?;
         let id = self.next_id(number);
         self.take_key_next(store, number, key, holder, id);
         self.create_one(store, number, effective, item, &[Blocker { id: holder, link: None }]).map(Ok)
@@ -315,7 +316,7 @@ impl Bucket {
         effective: &Effective,
         item: &Item<'_>,
         leaves: bool,
-    ) -> Result<Option<Refusal>, Fault> {
+    ) -> Result<Option<Refusal>, ReplicaFault> {
         if let Some(group) = item.group
             && let Some(groups) = self.groups_full(number, group)?
         {
@@ -331,10 +332,10 @@ impl Bucket {
     /// too many groups.
     pub(super) fn create_in(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         item: Item<'_>,
-    ) -> Result<Result<TaskId, Refusal>, Fault> {
+    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
         let effective = Arc::clone(&self.queue(queue)?.effective);
         if let Some(refusal) = self.too_many(queue, &effective, &item, false)? {
             return Ok(Err(refusal));
@@ -344,12 +345,12 @@ impl Bucket {
 
     fn create_one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         effective: &Effective,
         mut item: Item<'_>,
         blockers: &[Blocker],
-    ) -> Result<TaskId, Fault> {
+    ) -> Result<TaskId, ReplicaFault> {
         let id = self.next_id(queue);
         self.meta.next_counter += 1;
         self.meta.latest = self.meta.latest.max(id.created_at());
@@ -404,7 +405,7 @@ impl Bucket {
             ttl: effective
                 .ttl
                 .filter(|_| item.ttl.is_none())
-                .map(|ttl| Duration(item.deliver_at(now).since(now).0.saturating_add(ttl.0))),
+                .map(|ttl| DurationMs(item.deliver_at(now).since(now).0.saturating_add(ttl.0))),
             max_attempts: Some(effective.max_attempts)
                 .filter(|max| item.max_attempts.is_none() && *max != MAX_ATTEMPTS_DEFAULT),
             retry: Some(effective.retry).filter(|retry| item.retry.is_none() && *retry != Retry::default()),
@@ -412,7 +413,7 @@ impl Bucket {
     }
 }
 
-fn refuse_all(mut items: List<'_>, refusal: &Refusal) -> Result<Outcome, Fault> {
+fn refuse_all(mut items: List<'_>, refusal: &Refusal) -> Result<Outcome, ReplicaFault> {
     let mut refused = Vec::with_capacity(items.len());
     while items.next_item()?.is_some() {
         refused.push(Err(refusal.clone()));

@@ -4,15 +4,15 @@ use z4_types::QueueName;
 
 use crate::bucket::Bucket;
 use crate::outcome::Refusal;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn delete_queue(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         name: &str,
         etag: Option<u64>,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let queue = QueueName::new(name).expect("validated when the entry was read");
         let Some((number, record)) = self.named(name) else {
             return Ok(Err(Refusal::QueueNotFound(queue)));

@@ -23,7 +23,7 @@ use crate::command::{EraseTasks, ErasureProgress, ErasureTarget, FollowUp, Targe
 use crate::outcome::Refusal;
 use crate::rows::key::{self, Callback};
 use crate::workflow::unique_keys::holder;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// How many targets one command handles. That takes a few milliseconds.
 const TARGETS_MAX: usize = 500;
@@ -31,9 +31,9 @@ const TARGETS_MAX: usize = 500;
 impl Bucket {
     pub(super) fn erase(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         command: &EraseTasks,
-    ) -> Result<Result<ErasureProgress, Refusal>, Fault> {
+    ) -> Result<Result<ErasureProgress, Refusal>, ReplicaFault> {
         let queue = command.queue.clone();
         let Some((number, _)) = self.named(queue.as_str()) else {
             return Ok(Err(Refusal::QueueNotFound(queue)));
@@ -63,7 +63,11 @@ impl Bucket {
     }
 
     /// Returns whether the target has existed.
-    fn erase_target(&mut self, store: &mut dyn Store, target: ErasureTarget) -> Result<bool, Fault> {
+    fn erase_target(
+        &mut self,
+        store: &mut dyn RowStore,
+        target: ErasureTarget,
+    ) -> Result<bool, ReplicaFault> {
         let callback = match target {
             ErasureTarget::Task(id) => return self.erase_task(store, id),
             ErasureTarget::Outgoing(row) => return self.cancel_follow_up(store, row),
@@ -73,7 +77,7 @@ impl Bucket {
         Ok(FollowUp::take(store, &callback)?.is_some())
     }
 
-    fn erase_task(&mut self, store: &mut dyn Store, id: TaskId) -> Result<bool, Fault> {
+    fn erase_task(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
         let Some(task) = crate::get(store, id)? else { return Ok(false) };
 
         // The kept task may be the last evidence of its failure, and a task that is gone without any counts as done.

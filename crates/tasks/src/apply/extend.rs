@@ -5,7 +5,7 @@
 //! - Only the leader can move a lease past its time limit, after an outage.
 
 use z4_types::limits::{INTERRUPTIONS_TO_ISOLATE, LEASE_MS_MAX, LEASE_MS_MIN, PROGRESS_BYTES_MAX};
-use z4_types::{Duration, TaskId, TaskState};
+use z4_types::{DurationMs, TaskId, TaskState};
 
 use super::no_report::Unreported;
 use crate::bucket::Bucket;
@@ -15,7 +15,7 @@ use crate::events::event::{EventKind, Facts};
 use crate::lifecycle::{LeaseTerm, Status};
 use crate::outcome::Settled;
 use crate::rows::{Run, State, Texts};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Sets the end of a lease to `ttl` from now. Zero means the lease duration of the queue. This can also shorten
@@ -23,12 +23,12 @@ impl Bucket {
     /// reported. The caller has checked the lease.
     pub(super) fn extend(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        ttl: Duration,
+        ttl: DurationMs,
         progress: Option<&str>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         let extended = state.leased_until(self.lease_end(state, ttl)?);
         let run = if state.run == Run::Held && state.has_deadline() { Run::Begun } else { state.run };
         self.change_lease(store, id, state, &State { run, ..extended }, progress)
@@ -38,14 +38,14 @@ impl Bucket {
     /// lease, which could break a concurrency limit. Either way its consumer can still ack it.
     pub(super) fn withhold(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        span: Duration,
-    ) -> Result<Settled, Fault> {
+        span: DurationMs,
+    ) -> Result<Settled, ReplicaFault> {
         if state.phase() == TaskState::Leased {
             return match span {
-                Duration(0) => self.end_unreported(store, id, state, Unreported::Expired),
+                DurationMs(0) => self.end_unreported(store, id, state, Unreported::Expired),
                 _ => self.extend(store, id, state, span, None),
             };
         }
@@ -64,11 +64,11 @@ impl Bucket {
     /// out, or a consumer that hangs would keep it for ever.
     pub(super) fn renew(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        ttl: Duration,
-    ) -> Result<Settled, Fault> {
+        ttl: DurationMs,
+    ) -> Result<Settled, ReplicaFault> {
         let has_limit = state.time_limit.0 > 0 || self.queue(state.queue)?.effective.time_limit.is_some();
         let is_left_out =
             has_limit && !state.has_deadline() && state.interruptions >= INTERRUPTIONS_TO_ISOLATE;
@@ -79,12 +79,12 @@ impl Bucket {
     /// Extends a lease, and notes whether its task is to blame if the consumer is lost.
     pub(super) fn set_alone(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        ttl: Duration,
+        ttl: DurationMs,
         is_alone: bool,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         let extended = state.leased_until(self.lease_end(state, ttl)?);
         let mut changed = State { run: if is_alone { Run::Alone } else { Run::Begun }, ..extended };
         if is_alone && !state.has_deadline() {
@@ -96,11 +96,11 @@ impl Bucket {
     /// Makes sure that neither a lease nor its time limit ends before `ttl` from now.
     pub(super) fn spare(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        ttl: Duration,
-    ) -> Result<Settled, Fault> {
+        ttl: DurationMs,
+    ) -> Result<Settled, ReplicaFault> {
         let at = self.lease_end(state, ttl)?.max(state.lease().until);
         let now = self.time().elapsed;
         let earlier = self.absences.total(state.token, now);
@@ -115,19 +115,19 @@ impl Bucket {
         Ok(settled)
     }
 
-    fn lease_end(&self, state: &State, ttl: Duration) -> Result<Elapsed, Fault> {
+    fn lease_end(&self, state: &State, ttl: DurationMs) -> Result<Elapsed, ReplicaFault> {
         let ttl = if ttl.0 == 0 { self.queue(state.queue)?.effective.lease_duration } else { ttl };
-        Ok(self.time().elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX)))
+        Ok(self.time().elapsed + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX)))
     }
 
     fn change_lease(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         changed: &State,
         progress: Option<&str>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         if changed != state || progress.is_some() {
             let before = self.texts(store, id)?;
             let progress = progress.map_or(&*before.progress, |progress| cut(progress, PROGRESS_BYTES_MAX));

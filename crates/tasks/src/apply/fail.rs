@@ -1,7 +1,7 @@
 //! Failures: what happens to a task after a nack or an expired lease. It is tried again, or it is dead.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::command::Retry;
@@ -9,7 +9,7 @@ use crate::events::event::{EventKind, Facts};
 use crate::lifecycle::backoff;
 use crate::outcome::Settled;
 use crate::rows::{State, Texts, key, read_unlabelled_body};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// When a failed task is tried again, if it has attempts left.
 #[derive(Debug, Clone, Copy)]
@@ -17,7 +17,7 @@ pub(super) enum NextTry {
     /// The task is tried again after the back-off of its retry policy.
     ByPolicy,
     /// The task is tried again after a delay that the consumer has chosen.
-    After(Duration),
+    After(DurationMs),
     /// The task is tried again at once.
     Now,
     /// The task is not tried again: it is dead, even if it has attempts left.
@@ -30,12 +30,12 @@ impl Bucket {
     /// that one runs instead, and this one is cancelled.
     pub(super) fn fail(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         leased: &State,
         next_try: NextTry,
         texts: Texts<'_>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         let leased = &self.pass_key_on_if_needed(store, id, leased)?;
         let mut state = State { failures: leased.failures.saturating_add(1), ..*leased };
         let (mut max_attempts, policy) = leased.policy.map_or_else(|| policy(store, id), Ok)?;
@@ -48,7 +48,7 @@ impl Bucket {
         let wait = match next_try {
             NextTry::ByPolicy => backoff::wait(&policy, state.failures, id),
             NextTry::After(delay) => delay,
-            NextTry::Now | NextTry::Never => Duration(0),
+            NextTry::Now | NextTry::Never => DurationMs(0),
         };
         let due = (self.time().wall + wait).min(Millis::MAX_NAMEABLE);
         if let Some(due) = self.yield_to_next(store, id, leased, due, texts.last_error)? {
@@ -80,9 +80,10 @@ impl Bucket {
 }
 
 /// Reads from the task's body row how many attempts it has and how long it waits between them.
-fn policy(store: &dyn Store, id: TaskId) -> Result<(u32, Retry), Fault> {
-    let value =
-        store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
+fn policy(store: &dyn RowStore, id: TaskId) -> Result<(u32, Retry), ReplicaFault> {
+    let value = store
+        .get(&key::body(id))?
+        .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its body row")))?;
     let item = read_unlabelled_body(&value)?;
     Ok((item.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT), item.retry.unwrap_or_default()))
 }

@@ -10,10 +10,10 @@
 
 use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{Duration, Millis, PlantedBug, TaskId};
+use z4_types::{DurationMs, Millis, PlantedBug, TaskId};
 
 use crate::bucket::Bucket;
-use crate::codec::{Item, Reader, cut, put_item};
+use crate::codec::{ByteReader, Item, cut, put_item};
 use crate::command::{Due, Fire, Firing, RunSchedule};
 use crate::outcome::{Fired, Refusal, ScheduleRun};
 use crate::request_ids::EarlierRequest;
@@ -22,7 +22,7 @@ use crate::rows::stored_texts::StoredText;
 use crate::rows::{Definition, Progress};
 use crate::schedule::slots::definition_row;
 use crate::schedule::{LastRun, Overlap, SlotFate};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// A task that a schedule should create, and the time for which the schedule creates it.
 struct Run<'a> {
@@ -56,7 +56,7 @@ impl From<RunResult> for Fired {
 }
 
 impl Bucket {
-    pub(super) fn fire(&mut self, store: &mut dyn Store, fire: &Fire) -> Result<Fired, Fault> {
+    pub(super) fn fire(&mut self, store: &mut dyn RowStore, fire: &Fire) -> Result<Fired, ReplicaFault> {
         let name = fire.name.as_str();
         z4_machine::failpoint::reach("schedule", || fire.queue.as_str().as_bytes())?;
         let Some((number, mut progress)) = self.progress(store, fire.queue.as_str(), name)? else {
@@ -98,16 +98,16 @@ impl Bucket {
 
     pub(super) fn run_schedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         run: &RunSchedule,
-    ) -> Result<Result<ScheduleRun, Refusal>, Fault> {
+    ) -> Result<Result<ScheduleRun, Refusal>, ReplicaFault> {
         let mut stale = None;
         if let Some(request) = run.request {
             match self.recall(store, Scope::Task, request)? {
                 EarlierRequest::Answered(answer) => {
                     let first = answer.ids.first();
-                    let first =
-                        first.ok_or_else(|| Fault::corrupt("the stored answer to a request has no task"))?;
+                    let first = first
+                        .ok_or_else(|| ReplicaFault::corrupt("the stored answer to a request has no task"))?;
                     return Ok(Ok(ScheduleRun::Created(*first)));
                 }
                 EarlierRequest::TooOld(at) => stale = Some(at),
@@ -142,10 +142,10 @@ impl Bucket {
     /// Creates the task that a schedule should create, or finds out why that is not possible.
     fn run_slot(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         run: &Run<'_>,
         progress: &mut Progress,
-    ) -> Result<RunResult, Fault> {
+    ) -> Result<RunResult, ReplicaFault> {
         let &Run { number, name, slot, due, is_manual } = run;
         let value = definition_row(store, number, name)?;
         let schedule = Definition::read(&value)?.schedule;
@@ -175,15 +175,15 @@ impl Bucket {
             }
             // Otherwise the end of this task would trigger the remembered slot as well.
             self.release_buffered(store, number, name, progress, open);
-            let found = self
-                .find(store, open)?
-                .ok_or_else(|| Fault::corrupt("the last task of a schedule is open, but does not exist"))?;
+            let found = self.find(store, open)?.ok_or_else(|| {
+                ReplicaFault::corrupt("the last task of a schedule is open, but does not exist")
+            })?;
             self.cancel_one(store, open, &found)?;
         }
         task.due = Due::At(due);
         // The TTL counts from the time the task is due, so the jitter must not shorten it.
         let jitter = due.since(self.time().wall);
-        task.ttl = task.ttl.map(|ttl| Duration(ttl.0.saturating_add(jitter.0)));
+        task.ttl = task.ttl.map(|ttl| DurationMs(ttl.0.saturating_add(jitter.0)));
         (task.request, task.key) = (None, None);
         task.after.clear();
         task.metadata.retain(|(key, _)| key != SCHEDULE && key != SLOT);
@@ -192,7 +192,7 @@ impl Bucket {
         task.metadata.sort();
         let mut bytes = Vec::with_capacity(task.weight() + 64);
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut Reader::new(&bytes))?;
+        let item = Item::read(&mut ByteReader::new(&bytes))?;
         let (fate, result) = match self.create_in(store, number, item)? {
             Ok(id) => {
                 progress.last = Some(LastRun { slot, task: id });

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use z4_types::{ClusterVersion, Reader, Renewal, TaskId, TaskState, labels};
+use z4_types::{ByteReader, ClusterVersion, CounterFloor, TaskId, TaskState, labels};
 
 use crate::bucket::Bucket;
 use crate::codec::{Item, put_item};
@@ -20,7 +20,7 @@ use crate::rows::{Defaults, History, State, Texts, key, write_body};
 use crate::workflow::batch::part::batch_part;
 use crate::workflow::dependencies::Blocker;
 use crate::workflow::unique_keys::{Claim, Holder, holder};
-use crate::{EventKind, Fault, Standings, Store};
+use crate::{EventKind, ReplicaFault, RowStore, Standings};
 
 /// An import gives a task at least this revision, whatever the clock shows. Other tasks rarely reach it.
 const IMPORTED_REVISION_MIN: u32 = 1_000;
@@ -33,7 +33,11 @@ impl State {
 }
 
 impl Bucket {
-    pub(super) fn import(&mut self, store: &mut dyn Store, import: &Import) -> Result<Outcome, Fault> {
+    pub(super) fn import(
+        &mut self,
+        store: &mut dyn RowStore,
+        import: &Import,
+    ) -> Result<Outcome, ReplicaFault> {
         if self.has_old_links(store, &import.standings)? {
             return Ok(Outcome::LinksTooOld);
         }
@@ -75,12 +79,12 @@ impl Bucket {
 
     fn import_one(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         (task, past): &(NewTask, Past),
         standings: &Standings,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Made, Refusal>, Fault> {
+    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
         let (id, mut bytes) = (TaskId::new(past.id.created_at(), queue, past.id.counter()), Vec::new());
 
         // A task that cannot join its batch loses the label, or its follow-ups would be refused.
@@ -92,7 +96,7 @@ impl Bucket {
         }
 
         put_item(&mut bytes, &task);
-        let item = Item::read(&mut Reader::new(&bytes))?;
+        let item = Item::read(&mut ByteReader::new(&bytes))?;
         self.budget.allow_new_task(&item);
         let found = self.find(store, id)?;
         // Undoing a cancel is what an import is for. And a task that is kept only by default must not be in the way of
@@ -158,7 +162,7 @@ impl Bucket {
         store.put(&key::body(id), &self.buffer);
         self.note_body(queue, &item)?;
         // One for each second is above the etags that the task has had before.
-        let revision = (Renewal::floor_at(self.time().wall, 0) / 1_000_000) as u32;
+        let revision = (CounterFloor::floor_at(self.time().wall, 0) / 1_000_000) as u32;
         let mut state = State {
             deliveries: past.deliveries,
             failures: past.failures,
@@ -189,10 +193,10 @@ impl Bucket {
     /// Returns the batch of an imported task, if it can join that.
     fn batch_to_rejoin(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         task: &NewTask,
-    ) -> Result<Option<TaskId>, Fault> {
+    ) -> Result<Option<TaskId>, ReplicaFault> {
         let Some(batch) = task.batch() else { return Ok(None) };
         if self.version >= ClusterVersion::THIRD {
             return Ok(self.accepts_members(store, batch)?.then_some(batch));
@@ -204,10 +208,10 @@ impl Bucket {
     /// For a debounced or coalesced task, returns the one that it has waited behind, if that still has their key.
     fn ahead_with_key(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         queue: u32,
         task: &NewTask,
-    ) -> Result<Option<(TaskId, State)>, Fault> {
+    ) -> Result<Option<(TaskId, State)>, ReplicaFault> {
         let (Some(key), &[ahead], OnFailure::Run) = (&task.key, &task.after[..], task.on_failure) else {
             return Ok(None);
         };
@@ -233,10 +237,10 @@ impl Bucket {
     /// Removes a finished task that comes back, and returns its new history. A cancelled one keeps its attempts.
     fn remove_for_import(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut found: FoundTask,
-    ) -> Result<History, Fault> {
+    ) -> Result<History, ReplicaFault> {
         let mut kept = History::default();
         if found.state.phase() == TaskState::Cancelled {
             kept = History { recent_row: None, ..found.state.history };
@@ -250,12 +254,12 @@ impl Bucket {
     /// Gives a task that waits for no other the state that it had.
     fn resume(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut state: State,
         group: Option<&str>,
         past: &Past,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let texts = Texts { last_error: &past.last_error, progress: &past.progress, ..Texts::default() };
         if past.state == TaskState::Dead {
             return self.restore_dead(store, id, state, past.at, texts);
@@ -284,17 +288,17 @@ impl Bucket {
     /// Returns the open dependencies of an imported task. Those that were done before its export stay done.
     fn imported_blockers(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         task: &NewTask,
         past: &Past,
         standings: &Standings,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
+    ) -> Result<Result<Vec<Blocker>, Refusal>, ReplicaFault> {
         let mut pending =
             NewTask { after: task.after.clone(), on_failure: task.on_failure, ..NewTask::default() };
         pending.after.retain(|id| !past.done_dependencies.contains(id));
         let mut bytes = Vec::new();
         put_item(&mut bytes, &pending);
-        self.blockers(store, &Item::read(&mut Reader::new(&bytes))?, None, standings, known_open)
+        self.blockers(store, &Item::read(&mut ByteReader::new(&bytes))?, None, standings, known_open)
     }
 }

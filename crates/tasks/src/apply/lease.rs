@@ -18,7 +18,7 @@ use z4_types::limits::{
     CONSUMER_NAME_BYTES_MAX, EXPIRES_SOON_MS, LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX,
     TIME_LIMIT_SLACK_MS,
 };
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 use crate::bucket::Bucket;
 use crate::clock::{BucketTime, Elapsed};
@@ -34,7 +34,7 @@ use crate::queue::Line;
 use crate::rows::head::{First, Head, Point};
 use crate::rows::prefetch::{load, load_lines, load_tasks};
 use crate::rows::{Scheduled, State, key};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many payload bytes of expired tasks one command ends. It chooses all tasks before it reads any of them, so it
 /// cannot stop when the work budget is used up. The `Advance` that is due ends the others.
@@ -77,17 +77,21 @@ impl Budget {
 }
 
 impl Bucket {
-    pub(super) fn lease(&mut self, store: &mut dyn Store, command: &RawLease<'_>) -> Result<Outcome, Fault> {
+    pub(super) fn lease(
+        &mut self,
+        store: &mut dyn RowStore,
+        command: &RawLease<'_>,
+    ) -> Result<Outcome, ReplicaFault> {
         let BucketTime { wall, elapsed } = self.time();
         let named = self.named(command.queue);
         let ttl = match command.ttl {
-            Duration(0) => match named {
+            DurationMs(0) => match named {
                 Some((_, queue)) => queue.effective.lease_duration,
                 None => self.resolve(command.queue, None).lease_duration,
             },
             ttl => ttl,
         };
-        let until = elapsed + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
+        let until = elapsed + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
         let shown_until = self.time().wall_at(until);
         let (queue, room) = match named {
             Some((number, queue))
@@ -153,12 +157,12 @@ impl Bucket {
     /// groups.
     fn choose(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         in_runs: bool,
         budget: &mut Budget,
         candidates: &mut Vec<Candidate>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.write_lines(store);
         let (BucketTime { wall, elapsed: now }, ahead_ms) = (self.time(), self.time().ahead_ms());
         let heads = heads(store, number, self.queue(number)?)?;
@@ -221,7 +225,7 @@ impl Bucket {
     }
 
     /// Reads together what delivering these tasks needs. Only the leader needs their bodies, and reads them later.
-    fn prefetch_chosen(&self, store: &dyn Read, candidates: &[Candidate]) {
+    fn prefetch_chosen(&self, store: &dyn RowReader, candidates: &[Candidate]) {
         let states = candidates.iter().filter(|task| task.row.has_state).map(|task| key::state(task.id));
         load(store, states, |_, _| None);
 
@@ -235,11 +239,11 @@ impl Bucket {
     /// Leases a task, and describes it for its consumer.
     fn deliver(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         candidate: &Candidate,
         until: Elapsed,
         command: &RawLease<'_>,
-    ) -> Result<Pick, Fault> {
+    ) -> Result<Pick, ReplicaFault> {
         let Candidate { place, id, row, .. } = *candidate;
         let state = self.lease_one(store, candidate, until, command)?;
         Ok(Pick {
@@ -253,22 +257,22 @@ impl Bucket {
             has_time_limit: state.has_deadline(),
             max_attempts: state.policy.map(|(attempts, _)| attempts),
             payload_bytes: row.payload_bytes,
-            expires_soon: row.ttl_at <= self.time().wall + Duration(EXPIRES_SOON_MS),
+            expires_soon: row.ttl_at <= self.time().wall + DurationMs(EXPIRES_SOON_MS),
             time_limit: self.time_limit_of(&state)?,
         })
     }
 
     /// Returns the task's time limit, which defaults to the queue's.
-    fn time_limit_of(&self, state: &State) -> Result<Option<Duration>, Fault> {
+    fn time_limit_of(&self, state: &State) -> Result<Option<DurationMs>, ReplicaFault> {
         let own = Some(state.time_limit).filter(|limit| limit.0 > 0);
         Ok(own.or(self.queue(state.queue)?.effective.time_limit))
     }
 
     /// Sets the deadline of an attempt that begins now, if there is a time limit, and ends the lease no later. If the
     /// task `may_wait` at its consumer, it gets a little longer.
-    pub(crate) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), Fault> {
+    pub(crate) fn start_attempt(&self, state: &mut State, may_wait: bool) -> Result<(), ReplicaFault> {
         if let Some(limit) = self.time_limit_of(state)? {
-            let slack = Duration(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
+            let slack = DurationMs(if may_wait { TIME_LIMIT_SLACK_MS } else { 0 });
             let deadline = (self.time().elapsed + limit + slack).min(Elapsed::MAX_NAMEABLE);
             state.status = Status::Leased(LeaseTerm { until: state.lease().until.min(deadline), deadline });
         }
@@ -278,13 +282,13 @@ impl Bucket {
 
 /// Reads up to `count` waiting tasks without a group, starting at `from`.
 fn fetch(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     priority: u8,
     from: Point,
     count: usize,
     rows: &mut Vec<(Point, Scheduled)>,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let end = rows.len() + count;
     let from = key::schedule(queue, priority, Millis(from.0), TaskId(from.1));
     store.try_scan(&from, &key::schedule_end(queue, priority), |key, value| {
@@ -297,12 +301,12 @@ fn fetch(
 /// Adds the due tasks of one priority to `candidates`, as far as the budget allows. Notes in `line` which task comes
 /// next.
 fn collect(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     line: &Line,
     budget: &mut Budget,
     candidates: &mut Vec<Candidate>,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let (at, id) = match line.head.get().first() {
         First::Nothing => return Ok(()),
         First::At((at, _)) if Millis(at) > budget.now => return Ok(()),

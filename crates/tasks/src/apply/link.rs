@@ -1,4 +1,5 @@
-//! Link, Notify and Forget: the steps by which a task waits for a task of another bucket. `workflow/link.rs` explains them.
+//! Link, Notify and Forget: the steps by which a task waits for a task of another bucket. `workflow/link.rs` explains
+//! them.
 
 use std::iter::once;
 
@@ -7,7 +8,7 @@ use z4_types::{BucketId, Millis, PlantedBug, RequestId, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::codec::{Reader, on_failure_byte};
+use crate::codec::{ByteReader, on_failure_byte};
 use crate::command::OnFailure;
 use crate::machine::Machine;
 use crate::rows::key::{self, Scope};
@@ -15,13 +16,17 @@ use crate::rows::{Meta, Remembered};
 use crate::workflow::dependencies::{Ending, read_linked_edge, task_of};
 use crate::workflow::link::{LinkAnswer, LinkStep, Notice, Standing, Standings};
 use crate::workflow::results;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many waiting tasks one `Notify` tells. This takes a few milliseconds.
 const TOLD_PER_NOTIFY: usize = 2_000;
 
 impl Machine {
-    pub(super) fn link_step(&mut self, store: &mut dyn Store, step: LinkStep) -> Result<LinkAnswer, Fault> {
+    pub(super) fn link_step(
+        &mut self,
+        store: &mut dyn RowStore,
+        step: LinkStep,
+    ) -> Result<LinkAnswer, ReplicaFault> {
         match step {
             LinkStep::Link(to, mut tasks) => {
                 tasks.retain(|task| self.serves(task.bucket()) && task.bucket() != to);
@@ -78,7 +83,12 @@ impl Machine {
 }
 
 impl Bucket {
-    fn link(&mut self, store: &mut dyn Store, task: TaskId, to: BucketId) -> Result<Standing, Fault> {
+    fn link(
+        &mut self,
+        store: &mut dyn RowStore,
+        task: TaskId,
+        to: BucketId,
+    ) -> Result<Standing, ReplicaFault> {
         match self.phase_for_dependent(store, task)? {
             None => return Ok(Standing::Unknown),
             Some(TaskState::Done) if self.is_outcome_forgotten(store, task_of(task))? => {
@@ -99,11 +109,11 @@ impl Bucket {
     /// Turns a link of a task that has ended into a notice. `dependent` is the other end of the link's edge.
     pub(crate) fn end_link(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         (task, dependent): (TaskId, TaskId),
         bound: TaskId,
         ending: Ending,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.remove_edge(store, task, dependent)?;
         let (to, link) = (dependent.bucket(), dependent.counter());
         let notice = Notice { task, to, link, bound: bound.counter(), is_done: ending == Ending::Done };
@@ -121,7 +131,7 @@ impl Bucket {
         link
     }
 
-    pub(crate) fn add_notice(&mut self, store: &mut dyn Store, notice: Notice) {
+    pub(crate) fn add_notice(&mut self, store: &mut dyn RowStore, notice: Notice) {
         self.buffer.clear();
         notice.write(&mut self.buffer);
         store.insert(&key::notice(self.id, notice.to, notice.link), &self.buffer);
@@ -129,7 +139,12 @@ impl Bucket {
     }
 
     /// Tells up to `limit` tasks that wait for the task of a notice. Returns how many.
-    fn notify(&mut self, store: &mut dyn Store, notice: Notice, limit: usize) -> Result<usize, Fault> {
+    fn notify(
+        &mut self,
+        store: &mut dyn RowStore,
+        notice: Notice,
+        limit: usize,
+    ) -> Result<usize, ReplicaFault> {
         // Without a budget we act as if `limit` were reached, so the notice is sent again.
         if self.budget.is_used_up() {
             return Ok(limit);
@@ -155,7 +170,7 @@ impl Bucket {
     }
 
     /// Remembers the bound of a notice as long as a request id, and in the same rows.
-    fn remember_notice(&mut self, store: &mut dyn Store, notice: Notice) -> Result<(), Fault> {
+    fn remember_notice(&mut self, store: &mut dyn RowStore, notice: Notice) -> Result<(), ReplicaFault> {
         let earlier = self.notice_of(store, notice.task)?;
         if earlier.is_none_or(|(_, bound)| bound < notice.bound) {
             let (task, bound) = (RequestId(notice.task.0), TaskId(notice.bound.into()));
@@ -167,7 +182,11 @@ impl Bucket {
     }
 
     /// Called before the notice of a task is forgotten. From then on, all links below its bound count as ended.
-    pub(crate) fn raise_link_floor(&self, store: &mut dyn Store, task: TaskId) -> Result<(), Fault> {
+    pub(crate) fn raise_link_floor(
+        &self,
+        store: &mut dyn RowStore,
+        task: TaskId,
+    ) -> Result<(), ReplicaFault> {
         let floor = self.link_floor(store, task.bucket())?;
         if let Some((_, bound)) = self.notice_of(store, task)?.filter(|(_, bound)| *bound > floor) {
             store.put(&key::link_floor(self.id, task.bucket()), &bound.to_le_bytes());
@@ -176,7 +195,11 @@ impl Bucket {
     }
 
     /// Returns whether the notice of one of these links may have arrived already.
-    pub(super) fn has_old_links(&self, store: &dyn Read, standings: &Standings) -> Result<bool, Fault> {
+    pub(super) fn has_old_links(
+        &self,
+        store: &dyn RowReader,
+        standings: &Standings,
+    ) -> Result<bool, ReplicaFault> {
         for (&task, &standing) in standings {
             let Standing::Open(link) = standing else { continue };
             let bound = self.notice_of(store, task)?.map_or(0, |(_, bound)| bound);
@@ -188,15 +211,15 @@ impl Bucket {
     }
 
     /// Returns when the last notice of a task has arrived, and its bound.
-    fn notice_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<(Elapsed, u64)>, Fault> {
+    fn notice_of(&self, store: &dyn RowReader, task: TaskId) -> Result<Option<(Elapsed, u64)>, ReplicaFault> {
         let row = store.get(&key::request(self.id, Scope::Notice, RequestId(task.0)))?;
         let notice = row.map(|value| Remembered::read(&value)).transpose()?;
         Ok(notice.and_then(|notice| Some((notice.at, notice.ids.first()?.0 as u64))))
     }
 
     /// Returns the highest bound of the forgotten notices from another bucket, or 0.
-    fn link_floor(&self, store: &dyn Read, from: BucketId) -> Result<u64, Fault> {
+    fn link_floor(&self, store: &dyn RowReader, from: BucketId) -> Result<u64, ReplicaFault> {
         let row = store.get(&key::link_floor(self.id, from))?;
-        Ok(row.map_or(Ok(0), |value| Reader::new(&value).u64("link floor"))?)
+        Ok(row.map_or(Ok(0), |value| ByteReader::new(&value).u64("link floor"))?)
     }
 }

@@ -4,28 +4,28 @@
 //! says that another try is pointless, or because the queue's settings say so for this error.
 
 use z4_types::limits::{REASON_BYTES_MAX, SLOW_GROUP_MS_MAX};
-use z4_types::{Duration, TaskId};
+use z4_types::{DurationMs, TaskId};
 
 use super::fail::NextTry;
 use crate::bucket::Bucket;
 use crate::codec::cut;
 use crate::outcome::Settled;
 use crate::rows::{State, Texts};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Counts a failure of a leased task. The caller has checked the lease.
     pub(super) fn nack(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         next_try: NextTry,
-        slow_group: Option<Duration>,
+        slow_group: Option<DurationMs>,
         reason: &str,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         if let Some(span) = slow_group {
-            self.slow_group(state, span.min(Duration(SLOW_GROUP_MS_MAX)))?;
+            self.slow_group(state, span.min(DurationMs(SLOW_GROUP_MS_MAX)))?;
         }
         let reason = cut(reason, REASON_BYTES_MAX);
         if slow_group.is_none() {

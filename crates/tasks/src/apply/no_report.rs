@@ -18,7 +18,7 @@
 //! nothing else has happened to the task.
 
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{Duration, PlantedBug, TaskId};
+use z4_types::{DurationMs, PlantedBug, TaskId};
 
 use super::fail::NextTry;
 use crate::bucket::Bucket;
@@ -27,7 +27,7 @@ use crate::lifecycle::notifications::Revocation;
 use crate::outcome::Settled;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{Run, State, Texts};
-use crate::{AttemptOutcome, Fault, Store};
+use crate::{AttemptOutcome, ReplicaFault, RowStore};
 
 /// Why a lease ends without a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,17 +44,17 @@ impl Bucket {
     /// Ends a lease whose time is over.
     pub(super) fn end_overdue(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         if state.lease().until < state.lease().deadline {
             return self.end_unreported(store, id, state, Unreported::Expired);
         }
         self.revoke(store, id, state, Revocation::TimeLimit)?;
         if state.run == Run::Held {
             let state = State { interruptions: state.interruptions.saturating_add(1), ..*state };
-            return self.release(store, id, &state, Duration(0));
+            return self.release(store, id, &state, DurationMs(0));
         }
         let state = State { interruptions: 0, ..*state };
         self.fail_because(store, id, &state, NextTry::ByPolicy, |consumer| StoredText::TimeLimit { consumer })
@@ -63,11 +63,11 @@ impl Bucket {
     /// Ends a lease because of its consumer.
     pub(super) fn end_unreported(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         how: Unreported,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         self.revoke(store, id, state, Revocation::LeaseLost)?;
         let has_failed = match state.run {
             Run::Held | Run::Begun => PlantedBug::NeighboursBlamed.is_on(),
@@ -82,18 +82,18 @@ impl Bucket {
                 Unreported::Lost | Unreported::Silent => StoredText::ConsumerLost { consumer },
             })
         } else {
-            self.release(store, id, &state, Duration(0))
+            self.release(store, id, &state, DurationMs(0))
         }
     }
 
     fn fail_because(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         next_try: NextTry,
         why: impl FnOnce(&str) -> StoredText<'_>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         let before = self.texts(store, id)?;
         let last_error = why(&before.consumer).to_string();
         self.delivery_ended(store, state, Some(&last_error))?;

@@ -13,7 +13,7 @@ use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
 use crate::workflow::hand_over::{Offer, Receipt, Source};
 use crate::workflow::link::Standings;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Refusal {
     /// Returns whether a create was refused only for lack of room or time.
@@ -26,7 +26,11 @@ impl Refusal {
 }
 
 impl Bucket {
-    pub(crate) fn take_offer(&mut self, store: &mut dyn Store, offer: Offer) -> Result<Taken, Fault> {
+    pub(crate) fn take_offer(
+        &mut self,
+        store: &mut dyn RowStore,
+        offer: Offer,
+    ) -> Result<Taken, ReplicaFault> {
         let receipt_key = key::receipt(self.id, offer.source);
         let mut taken =
             Taken { receipt: Receipt::load(store, &receipt_key)?.unwrap_or_default(), ..Taken::default() };
@@ -88,11 +92,11 @@ impl Bucket {
 
     fn create_single(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: &QueueName,
         task: &NewTask,
         arrival: Arrival,
-    ) -> Result<Result<Made, Refusal>, Fault> {
+    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
         let command = encode_create(queue, None, std::slice::from_ref(task));
         match self.create(store, read_create(&command)?, &Standings::new(), arrival)? {
             Outcome::Created(mut made) => Ok(made.remove(0)),
@@ -103,10 +107,10 @@ impl Bucket {
     /// Creates a task whose key is taken as a dead one, without the key.
     fn create_dead(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: &QueueName,
         mut task: NewTask,
-    ) -> Result<Result<Made, Refusal>, Fault> {
+    ) -> Result<Result<Made, Refusal>, ReplicaFault> {
         let key = task.surrender_key(self.version).unwrap_or_default();
         task.after.clear();
         let made = self.create_single(store, queue, &task, Arrival::FollowUp)?;

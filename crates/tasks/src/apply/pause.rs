@@ -12,14 +12,14 @@ use crate::command::Pause;
 use crate::outcome::Refusal;
 use crate::queue::paused::Paused;
 use crate::rows::Served;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn pause(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         pause: &Pause,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let Some((number, queue)) = self.named(pause.queue.as_str()) else {
             return Ok(Err(Refusal::QueueNotFound(pause.queue.clone())));
         };

@@ -13,15 +13,15 @@ use crate::queue::paused::Paused;
 use crate::rows::Definition;
 use crate::schedule::SlotFate;
 use crate::schedule::slots::definition_row;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Pauses a schedule or ends its pause, and returns its new etag.
     pub(super) fn pause_schedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         pause: &PauseSchedule,
-    ) -> Result<Result<u64, Refusal>, Fault> {
+    ) -> Result<Result<u64, Refusal>, ReplicaFault> {
         let name = pause.name.as_str();
         let found = self.checked_schedule(store, pause.queue.as_str(), name, pause.etag)?;
         let (number, mut progress) = match found {

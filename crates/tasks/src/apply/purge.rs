@@ -21,14 +21,14 @@ use z4_types::limits::PURGE_TASKS_MAX;
 use z4_types::{Millis, TaskId, TaskState, TaskStates};
 
 use crate::bucket::Bucket;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::command::{IN_GROUPS, KEYS, LEASED, Purge, PurgeCursor, Target, WALK};
 use crate::groups::chunks;
 use crate::lifecycle::recent::recent_tasks;
 use crate::outcome::{Purged, Refusal};
 use crate::rows::key;
 use crate::workflow::unique_keys::Holder;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many rows one `Purge` command looks at, including those of tasks that are too new to be purged.
 const ROWS_MAX: usize = 10_000;
@@ -49,9 +49,9 @@ struct Batch {
 impl Bucket {
     pub(super) fn purge(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         purge: &Purge,
-    ) -> Result<Result<Purged, Refusal>, Fault> {
+    ) -> Result<Result<Purged, Refusal>, ReplicaFault> {
         let Some((number, _)) = self.named(purge.queue.as_str()) else {
             return Ok(Err(Refusal::QueueNotFound(purge.queue.clone())));
         };
@@ -75,7 +75,12 @@ impl Bucket {
     }
 
     /// Purges tasks until the work budget is used up. Returns how many.
-    fn purge_tasks(&mut self, store: &mut dyn Store, queue: u32, ids: &[TaskId]) -> Result<usize, Fault> {
+    fn purge_tasks(
+        &mut self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        ids: &[TaskId],
+    ) -> Result<usize, ReplicaFault> {
         let mut count = 0;
         for ids in ids.chunks(if self.is_metered() { READ_AT_ONCE } else { usize::MAX }) {
             if self.budget.is_used_up() {
@@ -89,7 +94,7 @@ impl Bucket {
             // wait for it are told later.
             count += self.each_within_budget(store, ids, |bucket, store, id| {
                 let found = all.get(&id).ok_or_else(|| {
-                    Fault::corrupt(format!("an index contains task {id}, which does not exist"))
+                    ReplicaFault::corrupt(format!("an index contains task {id}, which does not exist"))
                 })?;
                 bucket.purge_one(store, id, found)
             })?;
@@ -98,17 +103,21 @@ impl Bucket {
     }
 
     /// Returns the tasks that `purge` would remove now.
-    pub(crate) fn purged_by(&self, store: &dyn Read, purge: &Purge) -> Result<Vec<TaskId>, Fault> {
+    pub(crate) fn purged_by(
+        &self,
+        store: &dyn RowReader,
+        purge: &Purge,
+    ) -> Result<Vec<TaskId>, ReplicaFault> {
         let Some((number, _)) = self.named(purge.queue.as_str()) else { return Ok(Vec::new()) };
         self.next_batch(store, number, purge).map(|(batch, _)| batch.found)
     }
 
     fn next_batch(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         number: u32,
         purge: &Purge,
-    ) -> Result<(Batch, Option<PurgeCursor>), Fault> {
+    ) -> Result<(Batch, Option<PurgeCursor>), ReplicaFault> {
         let mut batch = Batch {
             queue: number,
             before: purge.before,
@@ -136,9 +145,9 @@ impl Bucket {
     /// Purges one task, if it still has its etag.
     pub(super) fn purge_if(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         target: &Target,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let (id, found) = match self.target_in(store, target, TaskStates::ALL)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
@@ -158,11 +167,11 @@ impl Batch {
     /// reached, and `None` at the end of the rows.
     fn walk(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         bucket: &Bucket,
         place: u8,
         from: &[u8],
-    ) -> Result<Option<Vec<u8>>, Fault> {
+    ) -> Result<Option<Vec<u8>>, ReplicaFault> {
         // Recent tasks come first. They need no cursor, because those of earlier batches are gone.
         if let Some(state) = TaskState::from_number(place).filter(|state| state.is_finished()) {
             for task in recent_tasks(store, self.queue)? {
@@ -214,7 +223,7 @@ impl Batch {
         key: &[u8],
         value: &[u8],
         from: &[u8],
-    ) -> Result<Option<Vec<u8>>, Malformed> {
+    ) -> Result<Option<Vec<u8>>, MalformedBytes> {
         let mut stopped = None;
         chunks::read_row(key, value, &mut |line, (at, id), _| {
             let place = key::in_group(line.queue, line.group.0, line.priority, Millis(at), TaskId(id));
@@ -232,7 +241,7 @@ impl Batch {
     }
 
     /// Collects a key that is still reserved although its task has ended.
-    fn note_key(&mut self, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
+    fn note_key(&mut self, key: &[u8], value: &[u8]) -> Result<(), MalformedBytes> {
         let holder = Holder::read(value)?;
         if !holder.is_open() && holder.id.counter() < self.before.counter() {
             self.keys.push(key::read_task_key(key)?.to_owned());
@@ -242,6 +251,6 @@ impl Batch {
 }
 
 /// Reads the task id at the end of a row key.
-fn id_of_key(key: &[u8]) -> Result<TaskId, Malformed> {
+fn id_of_key(key: &[u8]) -> Result<TaskId, MalformedBytes> {
     key::read_schedule(key).map(|(_, id)| id)
 }

@@ -4,21 +4,21 @@
 //! of its queue. So if somebody raises them after an incident and then redrives, the tasks get the new values. The
 //! last error stays until there is a new one. The task has no TTL any more.
 
-use z4_types::{Duration, Millis, TaskState};
+use z4_types::{DurationMs, Millis, TaskState};
 
 use crate::bucket::Bucket;
 use crate::command::Target;
 use crate::outcome::Refusal;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Makes a dead task due again after `delay`, and returns that time.
     pub(crate) fn redrive(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         target: &Target,
-        delay: Duration,
-    ) -> Result<Result<Millis, Refusal>, Fault> {
+        delay: DurationMs,
+    ) -> Result<Result<Millis, Refusal>, ReplicaFault> {
         let (id, dead) = match self.target(store, target)? {
             Ok((id, found)) if found.state.phase() == TaskState::Dead => (id, found.state),
             Ok((id, _)) => return Ok(Err(Refusal::TaskNotDead(id))),

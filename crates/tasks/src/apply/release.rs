@@ -6,25 +6,25 @@
 //! If a lease never reached its consumer, or that has not begun the task, it is taken back in the same way. Then it
 //! does not count as a delivery either, and does not use up the rate limit.
 
-use z4_types::{ClusterVersion, Duration, Millis, TaskId};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::RawReport;
 use crate::events::event::{EventKind, Facts};
 use crate::outcome::Settled;
 use crate::rows::State;
-use crate::{AttemptOutcome, Fault, Store};
+use crate::{AttemptOutcome, ReplicaFault, RowStore};
 
 impl Bucket {
     /// Puts a leased task back into its queue. This counts as a delivery but not as a failure. The caller has
     /// checked the lease.
     pub(super) fn release(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        delay: Duration,
-    ) -> Result<Settled, Fault> {
+        delay: DurationMs,
+    ) -> Result<Settled, ReplicaFault> {
         // With a delay, the consumer has put the task off on purpose.
         let now = self.time().wall;
         if let Some(queue) = self.queues.get_mut(state.queue).filter(|_| delay.0 == 0) {
@@ -40,10 +40,10 @@ impl Bucket {
     /// queue's total number of leases. The caller has checked the lease.
     pub(super) fn unsent(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         self.refund(state)?;
 
         // An imported count can be saturated, in which case the lease did not increment it.
@@ -51,16 +51,16 @@ impl Bucket {
         let deliveries = state.deliveries.saturating_sub(1).max(deliveries_min);
         let mut state = State { deliveries, ..*state };
         state.history.undo_attempt(store, id)?;
-        self.give_back(store, id, &state, Duration(0))
+        self.give_back(store, id, &state, DurationMs(0))
     }
 
     fn give_back(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-        delay: Duration,
-    ) -> Result<Settled, Fault> {
+        delay: DurationMs,
+    ) -> Result<Settled, ReplicaFault> {
         let texts = self.texts(store, id)?;
         let now = self.time().wall;
         let due = match delay.0 {

@@ -1,11 +1,11 @@
 //! After a rescue or a restore, a shard has forgotten a part of its past, but its clients have not. So it raises the
 //! numbers that they compare: lease tokens and etags (ADR-0038).
 
-use z4_types::{PlantedBug, Renewal};
+use z4_types::{CounterFloor, PlantedBug};
 
 use crate::bucket::Bucket;
 use crate::rows::{Definition, Meta, key};
-use crate::{Fault, Machine, Policies, Store};
+use crate::{Machine, Policies, ReplicaFault, RowStore};
 
 /// The counter of task ids has 48 bits, so it cannot follow the floor. It skips more ids than can have been lost.
 const SKIPPED_IDS: u64 = 1 << 32;
@@ -17,9 +17,9 @@ impl Machine {
     /// As [`Machine::apply`].
     pub fn renew(
         &mut self,
-        store: &mut dyn Store,
-        Renewal { floor, is_restore }: Renewal,
-    ) -> Result<(), Fault> {
+        store: &mut dyn RowStore,
+        CounterFloor { floor, is_restore }: CounterFloor,
+    ) -> Result<(), ReplicaFault> {
         // A running copy would miss these writes, so it has to start again.
         self.stop_copying();
         self.start(store, self.time)?;
@@ -44,7 +44,7 @@ impl Meta {
 
 impl Bucket {
     /// Raises all numbers to the floor of the policies.
-    pub(crate) fn raise(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn raise(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let floor = self.policies.floor;
         if !self.raise_counters(store)? {
             return Ok(());
@@ -73,7 +73,7 @@ impl Bucket {
     }
 
     /// Raises the bucket's counters to the floor of the policies. Returns false if that was done before.
-    pub(crate) fn raise_counters(&mut self, store: &mut dyn Store) -> Result<bool, Fault> {
+    pub(crate) fn raise_counters(&mut self, store: &mut dyn RowStore) -> Result<bool, ReplicaFault> {
         let first_skipped = self.meta.next_counter;
         let is_raised = self.meta.raise(self.policies.floor);
         // Lost tasks have such ids, and must not pass for tasks that were done.

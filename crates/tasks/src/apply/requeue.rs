@@ -6,7 +6,7 @@ use crate::bucket::Bucket;
 use crate::command::Target;
 use crate::outcome::Refusal;
 use crate::workflow::requeue::{Requeue, RequeueState, RequeueStep};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// How many requeues a queue remembers.
 const KEPT_MAX: usize = 10;
@@ -14,10 +14,10 @@ const KEPT_MAX: usize = 10;
 impl Bucket {
     pub(super) fn requeue(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         name: &QueueName,
         step: RequeueStep,
-    ) -> Result<Result<Requeue, Refusal>, Fault> {
+    ) -> Result<Result<Requeue, Refusal>, ReplicaFault> {
         let Some((number, queue)) = self.named(name.as_str()) else {
             return Ok(Err(Refusal::QueueNotFound(name.clone())));
         };

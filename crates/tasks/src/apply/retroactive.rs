@@ -8,23 +8,27 @@
 //!
 //! Sources: ADR-0064.
 
-use z4_types::{Millis, Reader, TaskId, TaskState};
+use z4_types::{ByteReader, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::lifecycle::index::FoundTask;
 use crate::rows::{key, read_unlabelled_body};
 use crate::settings::Effective;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 impl Bucket {
     /// Returns the `max_attempts` of a task's queue, if the task follows that.
-    pub(super) fn present_max_attempts(&self, store: &dyn Read, id: TaskId) -> Result<Option<u32>, Fault> {
+    pub(super) fn present_max_attempts(
+        &self,
+        store: &dyn RowReader,
+        id: TaskId,
+    ) -> Result<Option<u32>, ReplicaFault> {
         Ok(self.followed(store, id, |own| own.max_attempts.is_some())?.map(|settings| settings.max_attempts))
     }
 
     /// Gives a task whose TTL is over the longer one that its queue has now. Returns whether it has done so.
-    pub(super) fn prolong(&mut self, store: &mut dyn Store, id: TaskId) -> Result<bool, Fault> {
+    pub(super) fn prolong(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
         let Some(settings) = self.followed(store, id, |own| own.ttl.is_some())? else { return Ok(false) };
         let Some(FoundTask { state: before, has_state }) = self.find(store, id)? else { return Ok(false) };
         let since = before.deliver_at.max(id.created_at());
@@ -59,16 +63,16 @@ impl Bucket {
     /// Returns the settings of a task's queue if they are retroactive, unless its creator has set the limit itself.
     fn followed(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         id: TaskId,
         has_own: fn(&Item<'_>) -> bool,
-    ) -> Result<Option<&Effective>, Fault> {
+    ) -> Result<Option<&Effective>, ReplicaFault> {
         let settings = &*self.queue(id.queue())?.effective;
         if !settings.retroactive {
             return Ok(None);
         }
         let Some(body) = store.get(&key::body(id))? else { return Ok(None) };
-        let as_created = Item::read_without_labels(&mut Reader::new(read_unlabelled_body(&body)?.raw))?;
+        let as_created = Item::read_without_labels(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?;
         Ok((!has_own(&as_created)).then_some(settings))
     }
 }

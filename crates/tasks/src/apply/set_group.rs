@@ -8,14 +8,14 @@ use crate::command::SetGroup;
 use crate::outcome::Refusal;
 use crate::rows::{key, write_group_settings};
 use crate::settings::GroupSettings;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn set_group(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         set: &SetGroup,
-    ) -> Result<Result<GroupSettings, Refusal>, Fault> {
+    ) -> Result<Result<GroupSettings, Refusal>, ReplicaFault> {
         let Some((number, queue)) = self.named(set.queue.as_str()) else {
             return Ok(Err(Refusal::QueueNotFound(set.queue.clone())));
         };

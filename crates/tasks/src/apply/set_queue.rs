@@ -6,14 +6,14 @@
 use crate::bucket::Bucket;
 use crate::command::{SetMode, SetQueue};
 use crate::outcome::{QueueSet, Refusal};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn set_queue(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         set: &SetQueue,
-    ) -> Result<Result<QueueSet, Refusal>, Fault> {
+    ) -> Result<Result<QueueSet, Refusal>, ReplicaFault> {
         let name = set.queue.as_str();
         let exists = self.names.contains_key(name);
         let refusal = match set.mode {

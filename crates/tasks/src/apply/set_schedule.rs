@@ -13,14 +13,14 @@ use crate::outcome::{Refusal, ScheduleSet};
 use crate::rows::{Definition, Progress, key};
 use crate::schedule::Overlap;
 use crate::schedule::slots::definition_row;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn set_schedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         set: SetSchedule,
-    ) -> Result<Result<ScheduleSet, Refusal>, Fault> {
+    ) -> Result<Result<ScheduleSet, Refusal>, ReplicaFault> {
         let SetSchedule { queue, name, mode, etag, seen, schedule, next } = set;
         let named = || (queue.clone(), name.clone());
         let Some((number, mut progress)) = self.progress(store, queue.as_str(), &name)? else {
@@ -86,11 +86,11 @@ impl Bucket {
     /// Deletes a schedule and its history. The tasks that it has created stay.
     pub(super) fn delete_schedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: &str,
         name: &str,
         etag: Option<u64>,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let (number, mut progress) = match self.checked_schedule(store, queue, name, etag)? {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
@@ -112,11 +112,11 @@ impl Bucket {
     /// or does not have the etag that the caller expects.
     pub(super) fn checked_schedule(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         queue: &str,
         name: &str,
         etag: Option<u64>,
-    ) -> Result<Result<(u32, Progress), Refusal>, Fault> {
+    ) -> Result<Result<(u32, Progress), Refusal>, ReplicaFault> {
         let names = || {
             let queue = QueueName::new(queue).expect("validated when the entry was read");
             (queue, name.to_owned())

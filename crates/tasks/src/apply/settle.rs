@@ -15,14 +15,14 @@ use crate::codec::{RawReport, RawSettlement, RawVerdict};
 use crate::lifecycle::index::state_row;
 use crate::outcome::{Refusal, Settled};
 use crate::rows::{State, key};
-use crate::{AttemptOutcome, Fault, News, Store};
+use crate::{AttemptOutcome, News, ReplicaFault, RowStore};
 
 impl Bucket {
     pub(super) fn settle(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         settlement: RawSettlement<'_>,
-    ) -> Result<Result<Settled, Refusal>, Fault> {
+    ) -> Result<Result<Settled, Refusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = settlement;
         let settled = self.isolated(WorkScope::Task(id), |bucket| bucket.settle_task(store, settlement))?;
         Ok(settled.unwrap_or_else(|| {
@@ -44,9 +44,9 @@ impl Bucket {
     #[inline]
     fn settle_task(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         settlement: RawSettlement<'_>,
-    ) -> Result<Result<Settled, Refusal>, Fault> {
+    ) -> Result<Result<Settled, Refusal>, ReplicaFault> {
         let RawSettlement { id, verdict, report, .. } = settlement;
         let state = match self.held(store, &settlement)? {
             Err(refusal) => return Ok(Err(refusal)),
@@ -73,12 +73,12 @@ impl Bucket {
 
     fn carry_out(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut state: State,
         verdict: RawVerdict<'_>,
         report: &RawReport<'_>,
-    ) -> Result<Settled, Fault> {
+    ) -> Result<Settled, ReplicaFault> {
         let reported = match verdict {
             RawVerdict::Ack { .. } | RawVerdict::AckIfLeased => Some((AttemptOutcome::Succeeded, "")),
             RawVerdict::Nack { reason, .. } | RawVerdict::NackDead { reason } => {
@@ -115,9 +115,9 @@ impl Bucket {
     /// and this lease must not have ended.
     fn held(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         settlement: &RawSettlement<'_>,
-    ) -> Result<Result<State, Refusal>, Fault> {
+    ) -> Result<Result<State, Refusal>, ReplicaFault> {
         let RawSettlement { id, token, verdict, .. } = *settlement;
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;

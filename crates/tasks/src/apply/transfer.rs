@@ -5,19 +5,19 @@
 use std::sync::Arc;
 
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{BucketId, BucketSet, Duration, PlantedBug};
+use z4_types::{BucketId, BucketSet, DurationMs, PlantedBug};
 
 use crate::machine::Machine;
 use crate::rows::key;
 use crate::transfer::HALTED;
 use crate::transfer::copy::{Chunk, Copier, is_row_of, walk};
 use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// One step deletes at most this many rows, even if it asks for more. This takes a few milliseconds.
 const DELETED_MAX: u32 = 10_000;
 /// How much longer the pause of a move can have been than the part of it that the target has seen.
-const UNSEEN_MAX: Duration = Duration::from_secs(1);
+const UNSEEN_MAX: DurationMs = DurationMs::from_secs(1);
 
 impl Machine {
     /// Returns what the shard knows about moves.
@@ -46,11 +46,11 @@ impl Machine {
     /// If storage fails.
     pub fn next_chunk(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         attempt: Attempt,
         number: u64,
         limit: u32,
-    ) -> Result<Option<Chunk>, Fault> {
+    ) -> Result<Option<Chunk>, ReplicaFault> {
         if !self.is_sending(attempt) {
             return Ok(None);
         }
@@ -82,7 +82,11 @@ impl Machine {
     }
 
     /// Applies a step if it fits, and returns the state afterwards.
-    pub(super) fn take_step(&mut self, store: &mut dyn Store, step: MoveStep) -> Result<MoveState, Fault> {
+    pub(super) fn take_step(
+        &mut self,
+        store: &mut dyn RowStore,
+        step: MoveStep,
+    ) -> Result<MoveState, ReplicaFault> {
         let (MoveStep { attempt, step }, finished) = (step, self.active.len());
         match &step {
             Step::Start(buckets) => self.start_attempt(store, attempt.number, buckets)?,
@@ -108,10 +112,10 @@ impl Machine {
 
     fn start_attempt(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u64,
         buckets: &BucketSet,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let last = self.transfer.attempt;
         let count = match self.transfer.phase.clone() {
             Phase::Done if number > last.number => 1,
@@ -131,7 +135,7 @@ impl Machine {
         Ok(())
     }
 
-    fn settle(&mut self, store: &mut dyn Store, own: &BucketSet) -> Result<(), Fault> {
+    fn settle(&mut self, store: &mut dyn RowStore, own: &BucketSet) -> Result<(), ReplicaFault> {
         let others = self.used_buckets().without(own);
         others.iter().for_each(|id| self.release(id));
         self.transfer.closed = self.transfer.closed.union(&others);
@@ -155,7 +159,12 @@ impl Machine {
         }
     }
 
-    fn next_phase(&mut self, store: &mut dyn Store, phase: Phase, step: Step) -> Result<Phase, Fault> {
+    fn next_phase(
+        &mut self,
+        store: &mut dyn RowStore,
+        phase: Phase,
+        step: Step,
+    ) -> Result<Phase, ReplicaFault> {
         let (buckets, now) = (self.transfer.buckets, self.time);
         Ok(match (phase, step) {
             (Phase::Clearing(from), Step::Prepare(_, limit)) => delete(store, &buckets, &from, limit)?
@@ -192,13 +201,18 @@ impl Machine {
         })
     }
 
-    fn thaw(&mut self, store: &mut dyn Store, frozen: Frozen) -> Result<(), Fault> {
+    fn thaw(&mut self, store: &mut dyn RowStore, frozen: Frozen) -> Result<(), ReplicaFault> {
         let paused = self.time.elapsed.since(frozen.at.elapsed);
         self.reopen(store, frozen, paused)
     }
 
     /// Starts to serve the buckets of the move, which have been frozen for the time `paused`.
-    fn reopen(&mut self, store: &mut dyn Store, frozen: Frozen, paused: Duration) -> Result<(), Fault> {
+    fn reopen(
+        &mut self,
+        store: &mut dyn RowStore,
+        frozen: Frozen,
+        paused: DurationMs,
+    ) -> Result<(), ReplicaFault> {
         // A new shard may not have the policies yet. Without them it would delete tasks and events that should be kept.
         self.set_policies(store, frozen.policies.clone())?;
         let (buckets, policies) = (self.transfer.buckets, Arc::new(frozen.policies));
@@ -207,7 +221,7 @@ impl Machine {
     }
 }
 
-fn write(store: &mut dyn Store, rows: &[CopiedRow]) {
+fn write(store: &mut dyn RowStore, rows: &[CopiedRow]) {
     for (key, value) in rows {
         match value {
             Some(value) => store.put(key, value),
@@ -218,11 +232,11 @@ fn write(store: &mut dyn Store, rows: &[CopiedRow]) {
 
 /// Deletes up to `limit` rows of the buckets, beginning at the key `from`. Returns the next key, if there are more.
 fn delete(
-    store: &mut dyn Store,
+    store: &mut dyn RowStore,
     buckets: &BucketSet,
     from: &[u8],
     limit: u32,
-) -> Result<Option<Vec<u8>>, Fault> {
+) -> Result<Option<Vec<u8>>, ReplicaFault> {
     let mut keys = Vec::new();
     let next = walk(store, buckets, from, limit.min(DELETED_MAX), ENTRY_BYTES_TARGET, |key, _| {
         keys.push(key.to_vec())

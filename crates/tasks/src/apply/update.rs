@@ -6,17 +6,17 @@
 //! revision there counts the changes.
 
 use z4_types::limits::MAX_ATTEMPTS_DEFAULT;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState, TaskStates, labels};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState, TaskStates, labels};
 
 use crate::bucket::Bucket;
-use crate::codec::{Item, Reader, put_item};
+use crate::codec::{ByteReader, Item, put_item};
 use crate::command::{Due, NewTask, Retry, Target, UpdateTask, Which};
 use crate::events::event::{EventKind, Facts};
 use crate::lifecycle::index::FoundTask;
 use crate::outcome::{Refusal, Updated};
 use crate::rows::{State, key, read_body, read_defaults, read_unlabelled_body, write_body};
 use crate::workflow::dependencies::first_blockers;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// The new times of an open task that was changed by another create request with the same key.
 #[derive(Debug, Clone, Copy)]
@@ -33,9 +33,9 @@ pub(crate) struct Debounced {
 impl Bucket {
     pub(crate) fn update(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         update: &UpdateTask,
-    ) -> Result<Result<Updated, Refusal>, Fault> {
+    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
         let may_correct = self.version >= ClusterVersion::SECOND && update.due.is_none();
         match self.change(store, update, None)? {
             Err(Refusal::TaskDead(id)) if may_correct => match self.refuse_if_moving(store, id)? {
@@ -49,10 +49,10 @@ impl Bucket {
     /// Changes the content of a dead task, so that it can succeed after a redrive.
     fn correct_dead(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         update: &UpdateTask,
-    ) -> Result<Updated, Fault> {
+    ) -> Result<Updated, ReplicaFault> {
         let dead = self.find(store, id)?.expect("the task was just found to be dead").state;
         let texts = self.texts(store, id)?;
 
@@ -72,10 +72,10 @@ impl Bucket {
     /// `None` if somebody asked for the change.
     pub(crate) fn change(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         update: &UpdateTask,
         debounced: Option<Debounced>,
-    ) -> Result<Result<Updated, Refusal>, Fault> {
+    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
         let (id, found) = match self.waiting(store, &update.target)? {
             Ok(found) => found,
             Err(refusal) => return Ok(Err(refusal)),
@@ -137,11 +137,11 @@ impl Bucket {
     /// earlier.
     pub(crate) fn wait_longer(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         until: Millis,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut state = found.state;
         self.postpone_ttl(store, id, &mut state, until);
         (state.next_try, state.is_dated) = (until, false);
@@ -151,9 +151,9 @@ impl Bucket {
     }
 
     /// Postpones the end of a task's TTL: if the task is tried later than planned, it also expires that much later.
-    fn postpone_ttl(&mut self, store: &mut dyn Store, id: TaskId, state: &mut State, due: Millis) {
+    fn postpone_ttl(&mut self, store: &mut dyn RowStore, id: TaskId, state: &mut State, due: Millis) {
         let later = due.since(state.tried_at(self.time()).max(self.time().wall));
-        if state.ttl_at != Millis::NEVER && later > Duration(0) {
+        if state.ttl_at != Millis::NEVER && later > DurationMs(0) {
             let ttl_at = (state.ttl_at + later).min(Millis::MAX_NAMEABLE);
             self.set_ttl(store, id, state, ttl_at);
         }
@@ -161,9 +161,9 @@ impl Bucket {
 
     pub(super) fn run_now(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         target: Target,
-    ) -> Result<Result<Updated, Refusal>, Fault> {
+    ) -> Result<Result<Updated, Refusal>, ReplicaFault> {
         let (id, state) = match self.waiting(store, &target)? {
             Err(refusal) => return Ok(Err(refusal)),
             Ok((id, found)) => (id, found.state),
@@ -184,19 +184,19 @@ impl Bucket {
     /// Returns a task that has not finished. Refuses if the caller expects an etag and the task has another one.
     pub(crate) fn target(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         target: &Target,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
         self.target_in(store, target, TaskStates::OPEN)
     }
 
     /// Does the same as [`Bucket::target`] for a task in one of `states`.
     pub(super) fn target_in(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         target: &Target,
         states: TaskStates,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
         let id = match &target.which {
             Which::Id(id) => *id,
             Which::Key { queue, key } => match self.open_by_key(store, queue, key)? {
@@ -214,10 +214,10 @@ impl Bucket {
     }
 
     /// Returns the refusal for a change that is not possible while a task waits for others.
-    fn blocked(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Refusal, Fault> {
+    fn blocked(&self, store: &dyn RowStore, id: TaskId, state: &State) -> Result<Refusal, ReplicaFault> {
         let first = first_blockers(store, id, 1)?.first().copied();
-        let first =
-            first.ok_or_else(|| Fault::corrupt(format!("task {id} is blocked, but waits for no task")))?;
+        let first = first
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} is blocked, but waits for no task")))?;
         Ok(Refusal::TaskBlocked { id, blockers: state.blockers(), first })
     }
 
@@ -225,9 +225,9 @@ impl Bucket {
     /// finished.
     fn waiting(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         target: &Target,
-    ) -> Result<Result<(TaskId, FoundTask), Refusal>, Fault> {
+    ) -> Result<Result<(TaskId, FoundTask), Refusal>, ReplicaFault> {
         Ok(self.target(store, target)?.and_then(|(id, found)| match found.state.phase() {
             TaskState::Leased => {
                 Err(Refusal::TaskLeased { id, until: self.time().wall_at(found.state.lease().until) })
@@ -240,12 +240,12 @@ impl Bucket {
     /// Writes the changed priority, payload and metadata into the task's body row, and updates `state` to match.
     fn rewrite_body(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         update: &UpdateTask,
         is_debounced: bool,
         state: &mut State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let has_own_labels = self.version >= ClusterVersion::SECOND;
         self.edit_body(store, id, state, |task| {
             task.priority = update.priority.or(task.priority);
@@ -266,14 +266,14 @@ impl Bucket {
     /// Changes the task in a body row, and updates `state` to match.
     pub(crate) fn edit_body(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &mut State,
         edit: impl FnOnce(&mut NewTask),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let value = store
             .get(&key::body(id))?
-            .ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its body row")))?;
         let item = read_body(&value)?;
         let defaults = read_defaults(&value)?;
         let mut task = item.to_new_task();
@@ -286,7 +286,7 @@ impl Bucket {
         drop(value);
         let mut raw = Vec::new();
         put_item(&mut raw, &task);
-        let item = Item::read(&mut Reader::new(&raw))?;
+        let item = Item::read(&mut ByteReader::new(&raw))?;
         self.note_body(state.queue, &item)?;
         let stats = &mut self.queue_mut(state.queue)?.stats;
         stats.forget_payload(state.payload_bytes);
@@ -303,13 +303,13 @@ impl Bucket {
     /// queue and from what its creator specified. Returns `None` if its body row contains the same values.
     pub(crate) fn policy_now(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         queue: u32,
-    ) -> Result<Option<(u32, Retry)>, Fault> {
+    ) -> Result<Option<(u32, Retry)>, ReplicaFault> {
         let value = store
             .get(&key::body(id))?
-            .ok_or_else(|| Fault::corrupt(format!("task {id} lost its body row")))?;
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its body row")))?;
         let item = read_unlabelled_body(&value)?;
         let defaults = read_defaults(&value)?;
         let before = (item.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT), item.retry.unwrap_or_default());

@@ -12,7 +12,7 @@ use crate::counts::stats::QueueStats;
 use crate::rows::{State, key};
 use crate::workflow::dependencies::{read_edge, read_ending, read_linked_edge};
 use crate::workflow::link::Notice;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// Compares the dependencies between tasks (edges) of a bucket with its tasks, one task at a time.
 pub(super) struct Seen {
@@ -29,7 +29,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    pub(super) fn read(bucket: BucketId, store: &dyn Read) -> Result<Self, Fault> {
+    pub(super) fn read(bucket: BucketId, store: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let (mut edges, mut endings) = (BTreeMap::new(), BTreeMap::new());
         for (key, value) in rows(store, b'A', bucket)? {
             edges.insert(key::read_edge(&key)?, read_edge(&value)?);
@@ -40,7 +40,7 @@ impl Seen {
         for (key, value) in rows(store, b'o', bucket)? {
             let notice @ Notice { task, to, link, bound, .. } = Notice::read_row(&value)?;
             if key != key::notice(task.bucket(), to, link) || (link >= bound && !notice.is_result_query()) {
-                return Err(Fault::corrupt(format!("the notice of link {link} does not fit its row")));
+                return Err(ReplicaFault::corrupt(format!("the notice of link {link} does not fit its row")));
             }
         }
         for (key, value) in rows(store, b'Y', bucket)? {

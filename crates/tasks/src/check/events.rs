@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::rows;
 use crate::bucket::Bucket;
 use crate::rows::{ClosedStream, StreamRow, key, read_event};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 impl Bucket {
     /// Checks that the event stream of each queue has exactly the rows that it should have, and that the state
     /// machine's data in memory agrees with them.
-    pub(super) fn check_events(&self, store: &dyn Read) -> Result<(), String> {
-        let text = |malformed: crate::codec::Malformed| Fault::from(malformed).what;
+    pub(super) fn check_events(&self, store: &dyn RowReader) -> Result<(), String> {
+        let text = |malformed: crate::codec::MalformedBytes| ReplicaFault::from(malformed).what;
         let mut spans: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         let (mut streams, mut remains, mut surplus) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         let mut found: BTreeMap<u64, Vec<u64>> = BTreeMap::new();

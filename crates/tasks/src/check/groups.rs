@@ -6,13 +6,13 @@ use z4_types::{TaskId, TaskState};
 
 use super::{check_head, rows};
 use crate::bucket::Bucket;
-use crate::codec::{Item, Malformed};
+use crate::codec::{Item, MalformedBytes};
 use crate::counts::prompt::{self, block_of, is_prompt, point_of};
 use crate::fair::Number;
 use crate::groups::chunks::{self, GroupLine};
 use crate::rows::head::Point;
 use crate::rows::{Member, Scheduled, State, key, read_group_settings};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// What is known about the waiting tasks of a group that have the same priority: how many there are, and the first
 /// one.
@@ -41,7 +41,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    pub(super) fn read(bucket: &Bucket, store: &dyn Read) -> Result<Self, Fault> {
+    pub(super) fn read(bucket: &Bucket, store: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let mut in_group = BTreeMap::new();
         for (key, value) in rows(store, b'F', bucket.id)? {
             chunks::read_row(&key, &value, &mut |line, point, row| {
@@ -133,13 +133,13 @@ impl Seen {
 
 impl Bucket {
     /// Checks the groups in memory, after all tasks were checked.
-    pub(super) fn check_groups(&self, store: &dyn Read, seen: &mut Seen) -> Result<(), String> {
+    pub(super) fn check_groups(&self, store: &dyn RowReader, seen: &mut Seen) -> Result<(), String> {
         ensure!(self.chunks.is_written(), "the lines of groups were not written");
         ensure!(seen.in_group.is_empty(), "{} tasks in lines of groups do not exist", seen.in_group.len());
         ensure!(seen.timed.is_empty(), "{} rows by due time without a task", seen.timed.len());
         let counted: Result<BTreeMap<_, _>, _> =
             seen.prompt.iter().map(|(key, value)| Ok((key.clone(), prompt::read_count(value)?))).collect();
-        let counted = counted.map_err(|malformed: Malformed| Fault::from(malformed).what)?;
+        let counted = counted.map_err(|malformed: MalformedBytes| ReplicaFault::from(malformed).what)?;
         ensure!(
             counted == seen.prompt_found,
             "tasks that were due when created: the rows count {counted:?}, but there are {:?}",
@@ -155,7 +155,7 @@ impl Bucket {
             for (group, settings) in &queue.group_settings {
                 let row = set.remove(&key::group_settings(number, group));
                 let row = row.map(|row| read_group_settings(&row)).transpose();
-                let row = row.map_err(|malformed| Fault::from(malformed).what)?;
+                let row = row.map_err(|malformed| ReplicaFault::from(malformed).what)?;
                 ensure!(
                     row.as_ref() == Some(settings),
                     "group {group} of queue {name} has other settings on disk than in memory"
@@ -209,7 +209,7 @@ impl Bucket {
             let mut rows = counted.keys().filter(|key| key[1..5] == number.to_be_bytes());
             let (first, last) = (rows.clone().next(), rows.next_back());
             let last = last.map(|key| key::read_prompt(key)).transpose();
-            let head = queue.prompt.check(last.map_err(|malformed| Fault::from(malformed).what)?)?;
+            let head = queue.prompt.check(last.map_err(|malformed| ReplicaFault::from(malformed).what)?)?;
             check_head("prompt", head, first, |key| key::read_prompt(key).map(point_of))?;
         }
         ensure!(

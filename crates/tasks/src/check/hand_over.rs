@@ -9,11 +9,15 @@ use crate::bucket::Bucket;
 use crate::codec::Stored as _;
 use crate::rows::{State, key};
 use crate::workflow::hand_over::Outgoing;
-use crate::{BatchCounts, Fault, Part, QueueStats, Read, RowId};
+use crate::{BatchCounts, Part, QueueStats, ReplicaFault, RowId, RowReader};
 
 impl Bucket {
-    pub(super) fn check_jobs(&self, store: &dyn Read, states: &BTreeMap<TaskId, State>) -> Result<(), Fault> {
-        let require = |holds: bool, what: &str| if holds { Ok(()) } else { Err(Fault::corrupt(what)) };
+    pub(super) fn check_jobs(
+        &self,
+        store: &dyn RowReader,
+        states: &BTreeMap<TaskId, State>,
+    ) -> Result<(), ReplicaFault> {
+        let require = |holds: bool, what: &str| if holds { Ok(()) } else { Err(ReplicaFault::corrupt(what)) };
         let phase = |task| states.get(&task).map_or(TaskState::Waiting, |state: &State| state.phase());
         let mut parts = BTreeMap::<TaskId, BatchCounts>::new();
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use z4_types::{TaskId, TaskState};
 
 use super::rows;
-use crate::Read;
+use crate::RowReader;
 use crate::bucket::Bucket;
 use crate::lifecycle::recent::read_rows;
 use crate::rows::{State, key};
@@ -14,7 +14,7 @@ impl Bucket {
     /// `states` has the state rows of all tasks.
     pub(super) fn check_recent(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         states: &BTreeMap<TaskId, State>,
     ) -> Result<(), String> {
         let size_of = |key: &[u8]| store.get(key).ok().flatten().map_or(0, |value| value.len());
@@ -66,7 +66,7 @@ impl Bucket {
 
     pub(super) fn check_attempts(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         states: &BTreeMap<TaskId, State>,
     ) -> Result<(), String> {
         for (row, _) in rows(store, b'b', self.id).map_err(|fault| fault.what)? {

@@ -7,18 +7,18 @@ use z4_types::{TaskId, TaskState};
 
 use super::{check_head, rows};
 use crate::bucket::Bucket;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::rows::key::{self, Waits};
 use crate::rows::{Definition, Progress, read_fate};
 use crate::schedule::slots::read_watch;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
-fn text(malformed: Malformed) -> String {
-    Fault::from(malformed).what
+fn text(malformed: MalformedBytes) -> String {
+    ReplicaFault::from(malformed).what
 }
 
 impl Bucket {
-    pub(super) fn check_schedules(&self, store: &dyn Read) -> Result<(), String> {
+    pub(super) fn check_schedules(&self, store: &dyn RowReader) -> Result<(), String> {
         let read = |letter| rows(store, letter, self.id).map_err(|fault| fault.what);
         let (mut definitions, mut waiting, mut watches) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         for (key, value) in read(b's')? {
@@ -117,7 +117,7 @@ impl Bucket {
         Ok(())
     }
 
-    fn check_open(&self, store: &dyn Read, task: TaskId) -> Result<(), String> {
+    fn check_open(&self, store: &dyn RowReader, task: TaskId) -> Result<(), String> {
         let info = crate::get(store, task).map_err(|fault| fault.what)?;
         let info = info.ok_or_else(|| format!("a schedule waits for task {task}, which does not exist"))?;
         let is_open = info.state != TaskState::Dead && !info.state.is_finished();

@@ -37,13 +37,17 @@ use crate::clock::BucketTime;
 use crate::lifecycle::index::FoundTask;
 use crate::reads::in_line;
 use crate::rows::{StepBack, key};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Notes that somebody has changed the wall clock. Waiting tasks are sorted by due time, so some are now in the
     /// wrong place; the next log entries move them. `before` is the time before the change, as this bucket counts
     /// it.
-    pub(crate) fn clock_changed(&mut self, store: &mut dyn Store, before: BucketTime) -> Result<(), Fault> {
+    pub(crate) fn clock_changed(
+        &mut self,
+        store: &mut dyn RowStore,
+        before: BucketTime,
+    ) -> Result<(), ReplicaFault> {
         let time = self.time();
         // What the wall clock would show now if nobody had changed it.
         let unset = before.wall_at(time.elapsed);
@@ -72,7 +76,11 @@ impl Bucket {
 
     /// Moves some of the tasks that are in the wrong place in the order by due time, because the wall clock was
     /// changed. Looks at no more than `limit` tasks, and returns how many it looked at.
-    pub(crate) fn move_some(&mut self, store: &mut dyn Store, limit: usize) -> Result<usize, Fault> {
+    pub(crate) fn move_some(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: usize,
+    ) -> Result<usize, ReplicaFault> {
         if let Some(from) = self.meta.moves.retries {
             return self.move_retries(store, from, limit);
         }
@@ -85,7 +93,12 @@ impl Bucket {
         Ok(looked_at)
     }
 
-    fn move_retries(&mut self, store: &mut dyn Store, from: TaskId, limit: usize) -> Result<usize, Fault> {
+    fn move_retries(
+        &mut self,
+        store: &mut dyn RowStore,
+        from: TaskId,
+        limit: usize,
+    ) -> Result<usize, ReplicaFault> {
         let mut found = Vec::new();
         store.try_scan(&key::retry(from), &key::span(b'r', self.id)[1], |key, _| {
             found.push(key::read_id(key)?);
@@ -97,7 +110,7 @@ impl Bucket {
             let task = task.filter(|task| task.state.phase() == TaskState::Waiting);
             let (retry_at, task) =
                 task.and_then(|task| Some((task.state.retry_at?, task))).ok_or_else(|| {
-                    Fault::corrupt(format!("task {id} is listed as waiting for a retry, but is not"))
+                    ReplicaFault::corrupt(format!("task {id} is listed as waiting for a retry, but is not"))
                 })?;
             let place = self.time().wall_at(retry_at).min(Millis::MAX_NAMEABLE);
             self.replace(store, id, &task, place)?;
@@ -117,10 +130,10 @@ impl Bucket {
     /// how many tasks were checked, and what remains to be done.
     fn move_back(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         step: StepBack,
         limit: usize,
-    ) -> Result<(usize, Option<StepBack>), Fault> {
+    ) -> Result<(usize, Option<StepBack>), ReplicaFault> {
         if step.queue - self.first_queue() >= self.queues.given_out() {
             return Ok((0, None));
         }
@@ -134,7 +147,7 @@ impl Bucket {
         for &(_, id) in &found {
             let task = self.find(store, id)?;
             let task = task.ok_or_else(|| {
-                Fault::corrupt(format!("task {id} is listed as waiting, but does not exist"))
+                ReplicaFault::corrupt(format!("task {id} is listed as waiting, but does not exist"))
             })?;
             let state = &task.state;
             // A failed task that holds up its serial group moves too, or later tasks of the group would overtake
@@ -154,11 +167,11 @@ impl Bucket {
     /// Changes the due time of a waiting task, which also changes its place in the order of its queue.
     fn replace(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         task: &FoundTask,
         place: Millis,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut state = task.state;
         if state.next_try == place {
             return Ok(());

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use z4_types::{
-    Malformed, Millis, Reader, TaskId, TaskState, put_len, put_long_bytes, put_long_text, put_u32, put_u64,
-    put_u128,
+    ByteReader, MalformedBytes, Millis, TaskId, TaskState, put_len, put_long_bytes, put_long_text, put_u32,
+    put_u64, put_u128,
 };
 
 use super::fields::{owned_queue, put_queue, queue_name};
@@ -43,7 +43,7 @@ impl Import {
         }
     }
 
-    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(mut reader: ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let (queue, standings) = (owned_queue(queue_name(&mut reader)?), link::read_standings(&mut reader)?);
         let tasks = (0..reader.u32("tasks")?)
             .map(|_| Ok((Item::read(&mut reader)?.to_new_task(), read_past(&mut reader)?)));
@@ -52,14 +52,14 @@ impl Import {
     }
 }
 
-fn read_past(reader: &mut Reader<'_>) -> Result<Past, Malformed> {
+fn read_past(reader: &mut ByteReader<'_>) -> Result<Past, MalformedBytes> {
     let (id, state) = (TaskId(reader.u128("id")?), reader.u8("state")?);
     let mut past = Past {
         id,
         state: TaskState::ALL
             .into_iter()
             .find(|each| *each as u8 == state)
-            .ok_or(Malformed("unknown state"))?,
+            .ok_or(MalformedBytes("unknown state"))?,
         at: Millis(reader.u64("time")?),
         deliveries: reader.u32("deliveries")?,
         failures: reader.u32("failures")?,

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use z4_types::limits::{AFTER_TASKS_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX};
 use z4_types::{
-    Duration, Malformed, Millis, Priority, Reader, RequestId, TaskId, cut, put_len, put_long_text, put_u32,
-    put_u64, put_u128,
+    ByteReader, DurationMs, MalformedBytes, Millis, Priority, RequestId, TaskId, cut, put_len, put_long_text,
+    put_u32, put_u64, put_u128,
 };
 
 use crate::rows::signature::Signature;
@@ -48,8 +48,8 @@ pub(crate) struct RawKey<'a> {
     /// The text of the key, 1 to `KEY_BYTES_MAX` bytes.
     pub(crate) name: &'a str,
     pub(crate) on_conflict: OnConflict,
-    pub(crate) window: Duration,
-    pub(crate) max_wait: Option<Duration>,
+    pub(crate) window: DurationMs,
+    pub(crate) max_wait: Option<DurationMs>,
 }
 
 /// The ids of the tasks that a new task must wait for. They are read from the encoded bytes without copying them.
@@ -70,11 +70,11 @@ impl<'a> RawAfter<'a> {
         self.ids.as_chunks().0.iter().map(|id| TaskId(u128::from_le_bytes(*id)))
     }
 
-    fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let count = reader.u32("predecessors")? as usize;
         let on_failure = read_on_failure(reader.u8("on_failure")?)?;
         if count == 0 || count > AFTER_TASKS_MAX {
-            return Err(Malformed("no number of predecessors"));
+            return Err(MalformedBytes("no number of predecessors"));
         }
         Ok(Self { ids: reader.bytes(count * 16, "predecessors")?, on_failure })
     }
@@ -90,9 +90,9 @@ pub(crate) struct Item<'a> {
     pub(crate) priority: Option<Priority>,
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry: Option<Retry>,
-    pub(crate) ttl: Option<Duration>,
-    pub(crate) time_limit: Option<Duration>,
-    pub(crate) keep: Option<Duration>,
+    pub(crate) ttl: Option<DurationMs>,
+    pub(crate) time_limit: Option<DurationMs>,
+    pub(crate) keep: Option<DurationMs>,
     pub(crate) request: Option<RequestId>,
     /// The name of the group, 1 to 255 bytes.
     pub(crate) group: Option<&'a str>,
@@ -105,7 +105,7 @@ pub(crate) struct Item<'a> {
 
 impl<'a> Item<'a> {
     /// Reads a task from the front of `reader`.
-    pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let item = Self::read_unchecked(reader)?;
         check_metadata(item.metadata, item.pairs)?;
         Ok(item)
@@ -113,12 +113,12 @@ impl<'a> Item<'a> {
 
     /// Reads a task as if it had no labels, although they still count towards its size. Validating a megabyte of UTF-8
     /// takes milliseconds, and everything else takes constant time.
-    pub(crate) fn read_without_labels(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub(crate) fn read_without_labels(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         Ok(Self { pairs: 0, ..Self::read_unchecked(reader)? })
     }
 
     #[inline(always)]
-    fn read_unchecked(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    fn read_unchecked(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let all = reader.rest();
         let flags = reader.u8("item flags")?;
         let named = Priority(reader.u8("item priority")?);
@@ -126,21 +126,21 @@ impl<'a> Item<'a> {
         if more & !(GROUP | KEY | AFTER | TIME_LIMIT | KEEP_FOR | MAX_WAIT) != 0
             || (flags & MORE != 0 && more == 0)
         {
-            return Err(Malformed("unknown item flags"));
+            return Err(MalformedBytes("unknown item flags"));
         }
         let priority = (flags & OPEN_PRIORITY == 0).then_some(named);
         let due = match flags & (DUE_AT | DUE_AFTER) {
             0 => Due::Now,
             DUE_AT => Due::At(Millis(reader.u64("deliver_at")?)),
-            DUE_AFTER => Due::After(Duration(reader.u64("delay")?)),
-            _ => return Err(Malformed("both deliver_at and delay")),
+            DUE_AFTER => Due::After(DurationMs(reader.u64("delay")?)),
+            _ => return Err(MalformedBytes("both deliver_at and delay")),
         };
         let max_attempts = if flags & MAX_ATTEMPTS != 0 { Some(reader.u32("max_attempts")?) } else { None };
         let retry = if flags & RETRY != 0 { Some(read_retry(reader)?) } else { None };
-        let ttl = if flags & TTL != 0 { Some(Duration(reader.u64("ttl")?)) } else { None };
+        let ttl = if flags & TTL != 0 { Some(DurationMs(reader.u64("ttl")?)) } else { None };
         let request = if flags & REQUEST != 0 { Some(RequestId(reader.u128("item request")?)) } else { None };
         let group = if more & GROUP != 0 { Some(read_group(reader)?) } else { None };
-        let mut span = |flag, what| (more & flag != 0).then(|| reader.u64(what).map(Duration)).transpose();
+        let mut span = |flag, what| (more & flag != 0).then(|| reader.u64(what).map(DurationMs)).transpose();
         let (time_limit, keep, max_wait) =
             (span(TIME_LIMIT, "time limit")?, span(KEEP_FOR, "keep")?, span(MAX_WAIT, "max wait")?);
         let key = if more & KEY != 0 { Some(RawKey::read(reader, max_wait)?) } else { None };
@@ -176,7 +176,7 @@ impl<'a> Item<'a> {
 
     /// Returns the metadata without copying it.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
-        let mut reader = Reader::new(self.metadata);
+        let mut reader = ByteReader::new(self.metadata);
         let mut text = move || reader.long_text("metadata").expect("checked by read");
         (0..self.pairs).map(move |_| (text(), text()))
     }
@@ -211,7 +211,7 @@ impl<'a> Item<'a> {
     }
 
     fn raw_pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
-        let mut reader = Reader::new(self.metadata);
+        let mut reader = ByteReader::new(self.metadata);
         let mut next =
             move || reader.u32("").and_then(|len| reader.bytes(len as usize, "")).expect("checked by read");
         (0..self.pairs).map(move |_| (next(), next()))
@@ -261,7 +261,7 @@ impl<'a> Item<'a> {
 }
 
 impl<'a> RawKey<'a> {
-    fn read(reader: &mut Reader<'a>, max_wait: Option<Duration>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'a>, max_wait: Option<DurationMs>) -> Result<Self, MalformedBytes> {
         Ok(Self {
             name: read_key(reader)?,
             on_conflict: match reader.u8("on conflict")? {
@@ -270,9 +270,9 @@ impl<'a> RawKey<'a> {
                 REPLACE => OnConflict::Replace,
                 DEBOUNCE => OnConflict::Debounce,
                 COALESCE => OnConflict::Coalesce,
-                _ => return Err(Malformed("unknown on conflict")),
+                _ => return Err(MalformedBytes("unknown on conflict")),
             },
-            window: Duration(reader.u64("key window")?),
+            window: DurationMs(reader.u64("key window")?),
             max_wait,
         })
     }
@@ -288,7 +288,7 @@ impl<'a> RawKey<'a> {
 }
 
 /// Returns the encoded pairs of a task's metadata.
-fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Malformed> {
+fn read_metadata<'a>(reader: &mut ByteReader<'a>, pairs: u32) -> Result<&'a [u8], MalformedBytes> {
     let before = reader.rest();
     for _ in 0..2 * u64::from(pairs) {
         let len = reader.u32("metadata")?;
@@ -298,10 +298,10 @@ fn read_metadata<'a>(reader: &mut Reader<'a>, pairs: u32) -> Result<&'a [u8], Ma
 }
 
 /// Checks that all keys and values are UTF-8.
-fn check_metadata(metadata: &[u8], pairs: u32) -> Result<(), Malformed> {
+fn check_metadata(metadata: &[u8], pairs: u32) -> Result<(), MalformedBytes> {
     // Usually all bytes are ASCII, even those of the lengths. One test for that is much faster than one for each text.
     if !metadata.is_ascii() {
-        let mut texts = Reader::new(metadata);
+        let mut texts = ByteReader::new(metadata);
         for _ in 0..pairs {
             texts.long_text("metadata key")?;
             texts.long_text("metadata value")?;
@@ -318,10 +318,10 @@ pub(crate) fn put_key(out: &mut Vec<u8>, name: &str) {
 }
 
 /// Reads the name of a task's key.
-pub(crate) fn read_key<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Malformed> {
+pub(crate) fn read_key<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, MalformedBytes> {
     let len = reader.u8("key length")?;
     let name = reader.text(len.into(), "key")?;
-    if name.is_empty() { Err(Malformed("empty key")) } else { Ok(name) }
+    if name.is_empty() { Err(MalformedBytes("empty key")) } else { Ok(name) }
 }
 
 /// Appends a retry policy.
@@ -333,10 +333,10 @@ pub(crate) fn put_retry(out: &mut Vec<u8>, retry: &Retry) {
 }
 
 /// Reads a retry policy.
-pub(crate) fn read_retry(reader: &mut Reader<'_>) -> Result<Retry, Malformed> {
+pub(crate) fn read_retry(reader: &mut ByteReader<'_>) -> Result<Retry, MalformedBytes> {
     Ok(Retry {
-        initial: Duration(reader.u64("retry initial")?),
-        cap: Duration(reader.u64("retry cap")?),
+        initial: DurationMs(reader.u64("retry initial")?),
+        cap: DurationMs(reader.u64("retry cap")?),
         multiplier_percent: reader.u32("retry multiplier")?,
         jitter_percent: reader.u8("retry jitter")?,
     })
@@ -350,10 +350,10 @@ pub(crate) fn put_group(out: &mut Vec<u8>, group: &str) {
 }
 
 /// Reads the name of a group.
-pub(crate) fn read_group<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Malformed> {
+pub(crate) fn read_group<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, MalformedBytes> {
     let len = reader.u8("group length")?;
     let group = reader.text(len.into(), "group")?;
-    if group.is_empty() { Err(Malformed("empty group")) } else { Ok(group) }
+    if group.is_empty() { Err(MalformedBytes("empty group")) } else { Ok(group) }
 }
 
 /// Appends an encoded task.
@@ -445,12 +445,12 @@ pub(crate) fn on_failure_byte(on_failure: OnFailure) -> u8 {
 }
 
 /// Reads an `on_failure` policy from its byte.
-pub(crate) fn read_on_failure(byte: u8) -> Result<OnFailure, Malformed> {
+pub(crate) fn read_on_failure(byte: u8) -> Result<OnFailure, MalformedBytes> {
     match byte {
         CANCEL => Ok(OnFailure::Cancel),
         RUN => Ok(OnFailure::Run),
         WAIT => Ok(OnFailure::Wait),
-        _ => Err(Malformed("unknown on_failure")),
+        _ => Err(MalformedBytes("unknown on_failure")),
     }
 }
 
@@ -462,7 +462,9 @@ mod tests {
     fn metadata_must_be_utf8_but_need_not_be_ascii() {
         let read = |value: &[u8]| {
             let pair = [&[1, 0, 0, 0, b'k', value.len() as u8, 0, 0, 0], value].concat();
-            read_metadata(&mut Reader::new(&pair), 1).and_then(|metadata| check_metadata(metadata, 1)).is_ok()
+            read_metadata(&mut ByteReader::new(&pair), 1)
+                .and_then(|metadata| check_metadata(metadata, 1))
+                .is_ok()
         };
         assert!(read(b"plain") && read("zoë".as_bytes()) && read(&[b'x'; 200]));
         assert!(!read(b"zo\xc3"));

@@ -1,9 +1,9 @@
 //! The bytes of links between buckets: their steps and notices (`docs/FORMATS.md`, "Links between buckets").
 
-use z4_types::{Malformed, Reader, TaskId, put_len, put_u64, put_u128};
+use z4_types::{ByteReader, MalformedBytes, TaskId, put_len, put_u64, put_u128};
 
 use super::fields::{read_bucket, read_list};
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::workflow::link::{LinkStep, Notice, Standing, Standings};
 
 impl LinkStep {
@@ -25,17 +25,17 @@ impl LinkStep {
     ///
     /// # Errors
     /// If they are damaged, or if a newer version wrote them.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        Ok(Self::read(Reader::new(bytes))?)
+    pub fn decode(bytes: &[u8]) -> Result<Self, ReplicaFault> {
+        Ok(Self::read(ByteReader::new(bytes))?)
     }
 
-    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(mut reader: ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let reader = &mut reader;
         let step = match reader.u8("step of a link")? {
             1 => Self::Link(read_bucket(reader)?, read_list(reader, read_task)?),
             2 => Self::Notify(read_list(reader, Notice::read)?),
             3 => Self::Forget(read_list(reader, Notice::read)?),
-            _ => return Err(Malformed("unknown step of a link")),
+            _ => return Err(MalformedBytes("unknown step of a link")),
         };
         reader.end("bytes behind a step of a link").map(|()| step)
     }
@@ -50,18 +50,18 @@ impl Notice {
         out.push(if self.is_done { 1 } else { 2 });
     }
 
-    pub(crate) fn read_row(value: &[u8]) -> Result<Self, Malformed> {
-        let reader = &mut Reader::new(value);
+    pub(crate) fn read_row(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let reader = &mut ByteReader::new(value);
         let notice = Self::read(reader)?;
         reader.end("bytes behind a notice").map(|()| notice)
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let (task, to) = (read_task(reader)?, read_bucket(reader)?);
         let (link, bound) = (reader.u64("link")?, reader.u64("bound of a notice")?);
         match reader.u8("ending")? {
             ending @ (1 | 2) => Ok(Self { task, to, link, bound, is_done: ending == 1 }),
-            _ => Err(Malformed("unknown ending")),
+            _ => Err(MalformedBytes("unknown ending")),
         }
     }
 }
@@ -83,7 +83,7 @@ pub(super) fn put_standings(out: &mut Vec<u8>, standings: &Standings) {
     }
 }
 
-pub(super) fn read_standings(reader: &mut Reader<'_>) -> Result<Standings, Malformed> {
+pub(super) fn read_standings(reader: &mut ByteReader<'_>) -> Result<Standings, MalformedBytes> {
     read_list(reader, |reader| {
         let task = read_task(reader)?;
         match reader.u8("standing")? {
@@ -92,7 +92,7 @@ pub(super) fn read_standings(reader: &mut Reader<'_>) -> Result<Standings, Malfo
             2 => Ok((task, Standing::Failed)),
             3 => Ok((task, Standing::Unknown)),
             4 => Ok((task, Standing::Forgotten)),
-            _ => Err(Malformed("unknown standing")),
+            _ => Err(MalformedBytes("unknown standing")),
         }
     })
 }
@@ -103,6 +103,6 @@ fn put_notices(out: &mut Vec<u8>, kind: u8, notices: &[Notice]) {
     notices.iter().for_each(|notice| notice.write(out));
 }
 
-fn read_task(reader: &mut Reader<'_>) -> Result<TaskId, Malformed> {
+fn read_task(reader: &mut ByteReader<'_>) -> Result<TaskId, MalformedBytes> {
     reader.u128("task id").map(TaskId)
 }

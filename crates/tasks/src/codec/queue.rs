@@ -2,7 +2,7 @@
 
 use z4_types::limits::NOTE_BYTES_MAX;
 use z4_types::{
-    Malformed, QueueName, Reader, TaskId, TaskStates, cut, put_long_text, put_u32, put_u64, put_u128,
+    ByteReader, MalformedBytes, QueueName, TaskId, TaskStates, cut, put_long_text, put_u32, put_u64, put_u128,
 };
 
 use super::fields::{owned_queue, put_queue, queue_name, read_flag};
@@ -18,7 +18,7 @@ pub(super) fn put_etag(out: &mut Vec<u8>, etag: Option<u64>) {
     }
 }
 
-pub(super) fn read_etag(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
+pub(super) fn read_etag(reader: &mut ByteReader<'_>) -> Result<Option<u64>, MalformedBytes> {
     Ok(if read_flag(reader, "etag flags")? { Some(reader.u64("etag")?) } else { None })
 }
 
@@ -34,14 +34,14 @@ pub(super) fn put_set(out: &mut Vec<u8>, set: &SetQueue) {
     set.patch.put(out);
 }
 
-pub(super) fn read_set(mut reader: Reader<'_>) -> Result<SetQueue, Malformed> {
+pub(super) fn read_set(mut reader: ByteReader<'_>) -> Result<SetQueue, MalformedBytes> {
     let set = SetQueue {
         queue: owned_queue(queue_name(&mut reader)?),
         mode: match reader.u8("set mode")? {
             1 => SetMode::Create,
             2 => SetMode::Update,
             3 => SetMode::Upsert,
-            _ => return Err(Malformed("unknown set mode")),
+            _ => return Err(MalformedBytes("unknown set mode")),
         },
         etag: read_etag(&mut reader)?,
         patch: Patch::read(&mut reader)?,
@@ -57,7 +57,7 @@ pub(super) fn put_set_group(out: &mut Vec<u8>, set: &SetGroup) {
     set.patch.put(out);
 }
 
-pub(super) fn read_set_group(mut reader: Reader<'_>) -> Result<SetGroup, Malformed> {
+pub(super) fn read_set_group(mut reader: ByteReader<'_>) -> Result<SetGroup, MalformedBytes> {
     let set = SetGroup {
         queue: owned_queue(queue_name(&mut reader)?),
         group: read_group(&mut reader)?.to_owned(),
@@ -73,7 +73,7 @@ pub(super) fn put_delete(out: &mut Vec<u8>, queue: &QueueName, etag: Option<u64>
     put_etag(out, etag);
 }
 
-pub(super) fn read_delete(mut reader: Reader<'_>) -> Result<(&str, Option<u64>), Malformed> {
+pub(super) fn read_delete(mut reader: ByteReader<'_>) -> Result<(&str, Option<u64>), MalformedBytes> {
     let delete = (queue_name(&mut reader)?, read_etag(&mut reader)?);
     reader.end("bytes behind a delete queue")?;
     Ok(delete)
@@ -84,7 +84,7 @@ pub(super) fn put_policies(out: &mut Vec<u8>, policies: &Policies) {
     policies.put(out);
 }
 
-pub(super) fn read_policies(mut reader: Reader<'_>) -> Result<Policies, Malformed> {
+pub(super) fn read_policies(mut reader: ByteReader<'_>) -> Result<Policies, MalformedBytes> {
     let policies = Policies::read(&mut reader)?;
     reader.end("bytes behind policies")?;
     Ok(policies)
@@ -98,7 +98,7 @@ pub(super) fn put_pause(out: &mut Vec<u8>, pause: &Pause) {
     put_long_text(out, cut(&pause.author, NOTE_BYTES_MAX));
 }
 
-pub(super) fn read_pause(mut reader: Reader<'_>) -> Result<Pause, Malformed> {
+pub(super) fn read_pause(mut reader: ByteReader<'_>) -> Result<Pause, MalformedBytes> {
     let pause = Pause {
         queue: owned_queue(queue_name(&mut reader)?),
         paused: read_flag(&mut reader, "paused")?,
@@ -125,10 +125,10 @@ pub(super) fn put_purge(out: &mut Vec<u8>, purge: &Purge) {
     }
 }
 
-pub(super) fn read_purge(mut reader: Reader<'_>) -> Result<Purge, Malformed> {
+pub(super) fn read_purge(mut reader: ByteReader<'_>) -> Result<Purge, MalformedBytes> {
     let queue = owned_queue(queue_name(&mut reader)?);
     let states =
-        TaskStates::from_bits(reader.u8("purge states")?).ok_or(Malformed("unknown state to purge"))?;
+        TaskStates::from_bits(reader.u8("purge states")?).ok_or(MalformedBytes("unknown state to purge"))?;
     let before = TaskId(reader.u128("purge before")?);
     let limit = reader.u32("purge limit")?;
     let after = if read_flag(&mut reader, "purge flags")? {

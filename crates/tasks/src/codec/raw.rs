@@ -1,6 +1,6 @@
 //! Commands as the state machine reads them: in place, without allocating memory.
 
-use z4_types::{BucketId, Duration, Malformed, QueueName, Reader, RequestId, TaskId, Token};
+use z4_types::{BucketId, ByteReader, DurationMs, LeaseToken, MalformedBytes, QueueName, RequestId, TaskId};
 
 use super::item::{ITEM_BYTES_MIN, Item, read_key};
 use bytes::Bytes;
@@ -143,14 +143,14 @@ pub(crate) struct RawLease<'a> {
     pub(crate) in_runs: bool,
     pub(crate) max: u32,
     pub(crate) max_bytes: u64,
-    pub(crate) ttl: Duration,
+    pub(crate) ttl: DurationMs,
 }
 
 /// A [`Settlement`] whose texts are slices of the log entry.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RawSettlement<'a> {
     pub(crate) id: TaskId,
-    pub(crate) token: Token,
+    pub(crate) token: LeaseToken,
     pub(crate) verdict: RawVerdict<'a>,
     pub(crate) report: RawReport<'a>,
     /// The encoded follow-ups of an ack. Empty if there are none.
@@ -170,35 +170,35 @@ pub(crate) struct RawReport<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum RawVerdict<'a> {
     Ack { result: Option<&'a [u8]> },
-    Nack { delay: Option<Duration>, slow_group: Option<Duration>, reason: &'a str },
+    Nack { delay: Option<DurationMs>, slow_group: Option<DurationMs>, reason: &'a str },
     NackDead { reason: &'a str },
-    Release { delay: Duration },
+    Release { delay: DurationMs },
     Unsent,
     Lost,
     Silent,
     Overdue,
-    Spare { ttl: Duration },
-    Renew { ttl: Duration },
-    Alone { ttl: Duration, is_alone: bool },
-    Extend { ttl: Duration, progress: Option<&'a str> },
+    Spare { ttl: DurationMs },
+    Renew { ttl: DurationMs },
+    Alone { ttl: DurationMs, is_alone: bool },
+    Extend { ttl: DurationMs, progress: Option<&'a str> },
     AckIfLeased,
-    Withhold { span: Duration },
+    Withhold { span: DurationMs },
 }
 
 /// A list in encoded form, whose elements are decoded one by one when they are needed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct List<'a> {
     left: u32,
-    reader: Reader<'a>,
+    reader: ByteReader<'a>,
 }
 
 impl<'a> List<'a> {
     /// Reads the number of elements. Returns an error if so many elements cannot fit into the remaining bytes. So
     /// it is safe to allocate memory for them.
-    fn read(mut reader: Reader<'a>, element_bytes_min: usize) -> Result<Self, Malformed> {
+    fn read(mut reader: ByteReader<'a>, element_bytes_min: usize) -> Result<Self, MalformedBytes> {
         let left = reader.u32("list count")?;
         if (left as usize).saturating_mul(element_bytes_min) > reader.rest().len() {
-            return Err(Malformed("list count exceeds its bytes"));
+            return Err(MalformedBytes("list count exceeds its bytes"));
         }
         Ok(Self { left, reader })
     }
@@ -210,8 +210,8 @@ impl<'a> List<'a> {
 
     fn next<T>(
         &mut self,
-        read: impl FnOnce(&mut Reader<'a>) -> Result<T, Malformed>,
-    ) -> Result<Option<T>, Malformed> {
+        read: impl FnOnce(&mut ByteReader<'a>) -> Result<T, MalformedBytes>,
+    ) -> Result<Option<T>, MalformedBytes> {
         if self.left == 0 {
             self.reader.end("bytes behind a list")?;
             return Ok(None);
@@ -220,39 +220,39 @@ impl<'a> List<'a> {
         read(&mut self.reader).map(Some)
     }
 
-    pub(crate) fn next_item(&mut self) -> Result<Option<Item<'a>>, Malformed> {
+    pub(crate) fn next_item(&mut self) -> Result<Option<Item<'a>>, MalformedBytes> {
         self.next(Item::read)
     }
 
-    pub(crate) fn next_id(&mut self) -> Result<Option<TaskId>, Malformed> {
+    pub(crate) fn next_id(&mut self) -> Result<Option<TaskId>, MalformedBytes> {
         self.next(|reader| reader.u128("task id").map(TaskId))
     }
 
-    pub(crate) fn next_target(&mut self) -> Result<Option<Target>, Malformed> {
+    pub(crate) fn next_target(&mut self) -> Result<Option<Target>, MalformedBytes> {
         self.next(update::read_target)
     }
 
-    pub(crate) fn next_redrive(&mut self) -> Result<Option<(Target, Duration)>, Malformed> {
-        self.next(|reader| Ok((update::read_target(reader)?, Duration(reader.u64("delay")?))))
+    pub(crate) fn next_redrive(&mut self) -> Result<Option<(Target, DurationMs)>, MalformedBytes> {
+        self.next(|reader| Ok((update::read_target(reader)?, DurationMs(reader.u64("delay")?))))
     }
 
-    pub(crate) fn next_settlement(&mut self) -> Result<Option<RawSettlement<'a>>, Malformed> {
+    pub(crate) fn next_settlement(&mut self) -> Result<Option<RawSettlement<'a>>, MalformedBytes> {
         self.next(RawSettlement::read)
     }
 }
 
 impl<'a> RawCreate<'a> {
-    fn read(mut reader: Reader<'a>) -> Result<Self, Malformed> {
+    fn read(mut reader: ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let queue = queue_name(&mut reader)?;
         let request = match reader.u8("create flags")? {
             0 => None,
             1 => Some(RequestId(reader.u128("request")?)),
-            _ => return Err(Malformed("unknown create flags")),
+            _ => return Err(MalformedBytes("unknown create flags")),
         };
         Ok(Self { queue, request, condition: None, items: List::read(reader, ITEM_BYTES_MIN)? })
     }
 
-    fn tasks(mut self) -> Result<Vec<NewTask>, Malformed> {
+    fn tasks(mut self) -> Result<Vec<NewTask>, MalformedBytes> {
         let mut tasks = Vec::with_capacity(self.items.len());
         while let Some(item) = self.items.next_item()? {
             tasks.push(item.to_new_task());
@@ -262,9 +262,9 @@ impl<'a> RawCreate<'a> {
 }
 
 impl<'a> RawSettlement<'a> {
-    fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         let id = TaskId(reader.u128("task id")?);
-        let token = Token(reader.u64("token")?);
+        let token = LeaseToken(reader.u64("token")?);
 
         let mut report = RawReport::default();
         let mut kind = reader.u8("verdict")?;
@@ -284,7 +284,7 @@ impl<'a> RawSettlement<'a> {
             follow_ups = reader.long_bytes("follow-ups")?;
             kind = reader.u8("verdict")?;
             if !matches!(kind, ACK | ACK_WITH) {
-                return Err(Malformed("follow-ups without an ack"));
+                return Err(MalformedBytes("follow-ups without an ack"));
             }
         }
 
@@ -296,52 +296,53 @@ impl<'a> RawSettlement<'a> {
             }
             NACK => RawVerdict::Nack { delay: None, slow_group: None, reason: reader.long_text("reason")? },
             NACK_DELAY => RawVerdict::Nack {
-                delay: Some(Duration(reader.u64("delay")?)),
+                delay: Some(DurationMs(reader.u64("delay")?)),
                 slow_group: None,
                 reason: reader.long_text("reason")?,
             },
             NACK_SLOW => {
-                let slow_group = Some(Duration(reader.u64("slow group")?));
+                let slow_group = Some(DurationMs(reader.u64("slow group")?));
                 let delay = match reader.u8("nack flags")? {
                     0 => None,
-                    1 => Some(Duration(reader.u64("delay")?)),
-                    _ => return Err(Malformed("unknown nack flags")),
+                    1 => Some(DurationMs(reader.u64("delay")?)),
+                    _ => return Err(MalformedBytes("unknown nack flags")),
                 };
                 RawVerdict::Nack { delay, slow_group, reason: reader.long_text("reason")? }
             }
-            RELEASE => RawVerdict::Release { delay: Duration(reader.u64("delay")?) },
+            RELEASE => RawVerdict::Release { delay: DurationMs(reader.u64("delay")?) },
             ACK_IF_LEASED => RawVerdict::AckIfLeased,
-            WITHHOLD => RawVerdict::Withhold { span: Duration(reader.u64("span")?) },
+            WITHHOLD => RawVerdict::Withhold { span: DurationMs(reader.u64("span")?) },
             UNSENT => RawVerdict::Unsent,
             LOST => RawVerdict::Lost,
             SILENT => RawVerdict::Silent,
             OVERDUE => RawVerdict::Overdue,
-            RENEW => RawVerdict::Renew { ttl: Duration(reader.u64("ttl")?) },
-            SPARE => RawVerdict::Spare { ttl: Duration(reader.u64("ttl")?) },
-            ALONE => {
-                RawVerdict::Alone { ttl: Duration(reader.u64("ttl")?), is_alone: read_flag(reader, "alone")? }
-            }
-            EXTEND => RawVerdict::Extend { ttl: Duration(reader.u64("ttl")?), progress: None },
+            RENEW => RawVerdict::Renew { ttl: DurationMs(reader.u64("ttl")?) },
+            SPARE => RawVerdict::Spare { ttl: DurationMs(reader.u64("ttl")?) },
+            ALONE => RawVerdict::Alone {
+                ttl: DurationMs(reader.u64("ttl")?),
+                is_alone: read_flag(reader, "alone")?,
+            },
+            EXTEND => RawVerdict::Extend { ttl: DurationMs(reader.u64("ttl")?), progress: None },
             EXTEND_WITH => RawVerdict::Extend {
-                ttl: Duration(reader.u64("ttl")?),
+                ttl: DurationMs(reader.u64("ttl")?),
                 progress: Some(reader.long_text("progress")?),
             },
             NACK_DEAD => RawVerdict::NackDead { reason: reader.long_text("reason")? },
-            _ => return Err(Malformed("unknown verdict")),
+            _ => return Err(MalformedBytes("unknown verdict")),
         };
         Ok(Self { id, token, verdict, report, follow_ups })
     }
 
     #[inline]
-    pub(crate) fn follow_ups(&self) -> Result<Vec<FollowUp>, Malformed> {
+    pub(crate) fn follow_ups(&self) -> Result<Vec<FollowUp>, MalformedBytes> {
         if self.follow_ups.is_empty() {
             Ok(Vec::new())
         } else {
-            Stored::read_all(Reader::new(self.follow_ups))
+            Stored::read_all(ByteReader::new(self.follow_ups))
         }
     }
 
-    fn to_settlement(self) -> Result<Settlement, Malformed> {
+    fn to_settlement(self) -> Result<Settlement, MalformedBytes> {
         let verdict = match self.verdict {
             RawVerdict::Ack { result } if !self.follow_ups.is_empty() => Verdict::AckThen {
                 result: Bytes::copy_from_slice(result.unwrap_or_default()),
@@ -380,8 +381,8 @@ impl<'a> RawSettlement<'a> {
 
 impl<'a> Raw<'a> {
     /// Reads one command, without its length prefix.
-    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
+    pub(crate) fn read(bytes: &'a [u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(bytes);
         match reader.u8("command kind")? {
             CREATE => RawCreate::read(reader).map(Self::Create),
             LEASE => {
@@ -392,7 +393,7 @@ impl<'a> Raw<'a> {
                     is_managed: read_flag(&mut reader, "managed")?,
                     max: reader.u32("max")?,
                     max_bytes: reader.u64("max_bytes")?,
-                    ttl: Duration(reader.u64("ttl")?),
+                    ttl: DurationMs(reader.u64("ttl")?),
                     in_runs: reader.rest() == [1] && read_flag(&mut reader, "in runs")?,
                 };
                 reader.end("bytes behind a lease")?;
@@ -442,20 +443,20 @@ impl<'a> Raw<'a> {
             REQUEUE => Stored::read_all(reader).map(|(queue, step)| Self::Requeue(queue, step)),
             CREATE_IF => match (Some(Condition::read(&mut reader)?), reader.u8("command kind")?) {
                 (condition, CREATE) => Ok(Self::Create(RawCreate { condition, ..RawCreate::read(reader)? })),
-                _ => Err(Malformed("a condition without a create")),
+                _ => Err(MalformedBytes("a condition without a create")),
             },
             LINK => LinkStep::read(reader).map(Self::Link),
             IMPORT => crate::command::Import::read(reader).map(|import| Self::Import(Box::new(import))),
             CREATE_LINKED => match (link::read_standings(&mut reader)?, reader.u8("command kind")?) {
                 (standings, CREATE) => Ok(Self::CreateLinked(standings, RawCreate::read(reader)?)),
-                _ => Err(Malformed("links without a create")),
+                _ => Err(MalformedBytes("links without a create")),
             },
-            _ => Err(Malformed("unknown command kind")),
+            _ => Err(MalformedBytes("unknown command kind")),
         }
     }
 
     /// Copies the command into a [`Command`].
-    pub(crate) fn into_command(self) -> Result<Command, Malformed> {
+    pub(crate) fn into_command(self) -> Result<Command, MalformedBytes> {
         Ok(match self {
             Self::Create(create @ RawCreate { queue, condition: Some(condition), .. }) => {
                 Command::CreateIf(owned_queue(queue), condition, create.tasks()?)

@@ -2,7 +2,8 @@
 
 use z4_types::limits::{CRON_BYTES_MAX, NOTE_BYTES_MAX, SCHEDULE_NAME_BYTES_MAX, ZONE_NAME_BYTES_MAX};
 use z4_types::{
-    Duration, Malformed, Millis, QueueName, Reader, RequestId, cut, put_long_text, put_u64, put_u128,
+    ByteReader, DurationMs, MalformedBytes, Millis, QueueName, RequestId, cut, put_long_text, put_u64,
+    put_u128,
 };
 
 use super::fields::{owned_queue, put_queue, queue_name, read_flag};
@@ -23,9 +24,9 @@ pub(crate) fn put_some_time(out: &mut Vec<u8>, at: Option<Millis>) {
 
 /// Reads a time. `Millis::NEVER` is returned as `None`.
 pub(crate) fn read_some_time(
-    reader: &mut Reader<'_>,
+    reader: &mut ByteReader<'_>,
     what: &'static str,
-) -> Result<Option<Millis>, Malformed> {
+) -> Result<Option<Millis>, MalformedBytes> {
     let at = Millis(reader.u64(what)?);
     Ok((at != Millis::NEVER).then_some(at))
 }
@@ -39,13 +40,13 @@ pub(crate) struct RawSchedule<'a> {
     pub(crate) start: Option<Millis>,
     pub(crate) end: Option<Millis>,
     pub(crate) overlap: Overlap,
-    pub(crate) catch_up: Duration,
-    pub(crate) jitter: Duration,
+    pub(crate) catch_up: DurationMs,
+    pub(crate) jitter: DurationMs,
     pub(crate) template: Item<'a>,
 }
 
 impl<'a> RawSchedule<'a> {
-    pub(crate) fn read(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'a>) -> Result<Self, MalformedBytes> {
         Ok(Self {
             cron: reader.long_text("cron")?,
             zone: reader.long_text("zone")?,
@@ -57,10 +58,10 @@ impl<'a> RawSchedule<'a> {
                 2 => Overlap::Skip,
                 3 => Overlap::BufferOne,
                 4 => Overlap::CancelPrevious,
-                _ => return Err(Malformed("unknown overlap policy")),
+                _ => return Err(MalformedBytes("unknown overlap policy")),
             },
-            catch_up: Duration(reader.u64("catch-up")?),
-            jitter: Duration(reader.u64("jitter")?),
+            catch_up: DurationMs(reader.u64("catch-up")?),
+            jitter: DurationMs(reader.u64("jitter")?),
             template: Item::read(reader)?,
         })
     }
@@ -106,10 +107,10 @@ fn put_name(out: &mut Vec<u8>, name: &str) {
 }
 
 /// Reads the name of a schedule.
-fn read_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, Malformed> {
+fn read_name<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, MalformedBytes> {
     let len = reader.u8("schedule name length")?;
     let name = reader.text(len.into(), "schedule name")?;
-    if name.is_empty() { Err(Malformed("empty schedule name")) } else { Ok(name) }
+    if name.is_empty() { Err(MalformedBytes("empty schedule name")) } else { Ok(name) }
 }
 
 fn put_both(out: &mut Vec<u8>, kind: u8, queue: &QueueName, name: &str) {
@@ -118,7 +119,7 @@ fn put_both(out: &mut Vec<u8>, kind: u8, queue: &QueueName, name: &str) {
     put_name(out, name);
 }
 
-fn read_both(reader: &mut Reader<'_>) -> Result<(QueueName, String), Malformed> {
+fn read_both(reader: &mut ByteReader<'_>) -> Result<(QueueName, String), MalformedBytes> {
     Ok((owned_queue(queue_name(reader)?), read_name(reader)?.to_owned()))
 }
 
@@ -135,13 +136,13 @@ pub(super) fn put_set(out: &mut Vec<u8>, set: &SetSchedule) {
     put_schedule(out, &set.schedule);
 }
 
-pub(super) fn read_set(mut reader: Reader<'_>) -> Result<SetSchedule, Malformed> {
+pub(super) fn read_set(mut reader: ByteReader<'_>) -> Result<SetSchedule, MalformedBytes> {
     let (queue, name) = read_both(&mut reader)?;
     let mode = match reader.u8("set mode")? {
         1 => SetMode::Create,
         2 => SetMode::Update,
         3 => SetMode::Upsert,
-        _ => return Err(Malformed("unknown set mode")),
+        _ => return Err(MalformedBytes("unknown set mode")),
     };
     let etag = read_etag(&mut reader)?;
     let seen = read_some_time(&mut reader, "seen slot")?;
@@ -156,7 +157,9 @@ pub(super) fn put_delete(out: &mut Vec<u8>, queue: &QueueName, name: &str, etag:
     put_etag(out, etag);
 }
 
-pub(super) fn read_delete<'a>(mut reader: Reader<'a>) -> Result<(&'a str, &'a str, Option<u64>), Malformed> {
+pub(super) fn read_delete<'a>(
+    mut reader: ByteReader<'a>,
+) -> Result<(&'a str, &'a str, Option<u64>), MalformedBytes> {
     let delete = (queue_name(&mut reader)?, read_name(&mut reader)?, read_etag(&mut reader)?);
     reader.end("bytes behind a delete schedule")?;
     Ok(delete)
@@ -171,7 +174,7 @@ pub(super) fn put_pause(out: &mut Vec<u8>, pause: &PauseSchedule) {
     put_some_time(out, pause.next);
 }
 
-pub(super) fn read_pause(mut reader: Reader<'_>) -> Result<PauseSchedule, Malformed> {
+pub(super) fn read_pause(mut reader: ByteReader<'_>) -> Result<PauseSchedule, MalformedBytes> {
     let (queue, name) = read_both(&mut reader)?;
     let pause = PauseSchedule {
         queue,
@@ -194,7 +197,7 @@ pub(super) fn put_run(out: &mut Vec<u8>, run: &RunSchedule) {
     }
 }
 
-pub(super) fn read_run(mut reader: Reader<'_>) -> Result<RunSchedule, Malformed> {
+pub(super) fn read_run(mut reader: ByteReader<'_>) -> Result<RunSchedule, MalformedBytes> {
     let (queue, name) = read_both(&mut reader)?;
     let request =
         if read_flag(&mut reader, "run flags")? { Some(RequestId(reader.u128("request")?)) } else { None };
@@ -225,7 +228,7 @@ pub(super) fn put_fire(out: &mut Vec<u8>, fire: &Fire) {
     }
 }
 
-pub(super) fn read_fire(mut reader: Reader<'_>) -> Result<Fire, Malformed> {
+pub(super) fn read_fire(mut reader: ByteReader<'_>) -> Result<Fire, MalformedBytes> {
     let (queue, name) = read_both(&mut reader)?;
     let etag = reader.u64("etag")?;
     let slot = Millis(reader.u64("slot")?);
@@ -239,7 +242,7 @@ pub(super) fn read_fire(mut reader: Reader<'_>) -> Result<Fire, Malformed> {
             next: read_some_time(&mut reader, "next slot")?,
         },
         FIRE_BUFFERED => Firing::Buffered { due: Millis(reader.u64("due")?) },
-        _ => return Err(Malformed("unknown firing")),
+        _ => return Err(MalformedBytes("unknown firing")),
     };
     reader.end("bytes behind a fire")?;
     Ok(Fire { queue, name, etag, slot, firing })

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use z4_types::{
-    BucketId, Duration, Malformed, Millis, QueueName, Reader, RequestId, TaskId, put_len, put_long_text,
+    BucketId, ByteReader, DurationMs, MalformedBytes, Millis, QueueName, RequestId, TaskId, put_len,
+    put_long_text,
 };
 
 use super::fields::{owned_queue, put_queue, queue_name, read_bucket, read_flag, read_list};
@@ -15,17 +16,17 @@ use crate::task::{Condition, FollowUp, NewTask};
 use crate::workflow::batch::{Batch, BatchCounts, BatchStep, OpenBatch, Part};
 use crate::workflow::hand_over::{Content, Offer, Outgoing, Receipt, RowId, Source};
 use crate::workflow::requeue::{Requeue, RequeueOrder, RequeueState, RequeueStep};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 const ROW_VERSION: u8 = 1;
 
 /// A value that can be a field of a command, or a row.
 pub(crate) trait Stored: Sized {
     fn put(&self, out: &mut Vec<u8>);
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes>;
 
     /// Reads a value that takes all remaining bytes.
-    fn read_all(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    fn read_all(mut reader: ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let value = Self::read(&mut reader)?;
         reader.end("bytes behind a value").map(|()| value)
     }
@@ -36,27 +37,32 @@ pub(crate) trait Stored: Sized {
         value
     }
 
-    fn from_row(value: &[u8]) -> Result<Self, Malformed> {
-        Self::read_all(Reader::new(
-            value.strip_prefix(&[ROW_VERSION]).ok_or(Malformed("unknown row version"))?,
+    fn from_row(value: &[u8]) -> Result<Self, MalformedBytes> {
+        Self::read_all(ByteReader::new(
+            value.strip_prefix(&[ROW_VERSION]).ok_or(MalformedBytes("unknown row version"))?,
         ))
     }
 
-    fn save(&self, store: &mut dyn Store, key: &[u8]) {
+    fn save(&self, store: &mut dyn RowStore, key: &[u8]) {
         store.put(key, &self.to_row());
     }
 
-    fn load(store: &dyn Read, key: &[u8]) -> Result<Option<Self>, Fault> {
+    fn load(store: &dyn RowReader, key: &[u8]) -> Result<Option<Self>, ReplicaFault> {
         Ok(store.get(key)?.map(|value| Self::from_row(&value)).transpose()?)
     }
 
     /// Returns a row and deletes it.
-    fn take(store: &mut dyn Store, key: &[u8]) -> Result<Option<Self>, Fault> {
+    fn take(store: &mut dyn RowStore, key: &[u8]) -> Result<Option<Self>, ReplicaFault> {
         Ok(Self::load(store, key)?.inspect(|_| store.delete(key)))
     }
 
     /// Returns the first `limit` rows of a range, with their keys.
-    fn scan(store: &dyn Read, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Vec<u8>, Self)>, Fault> {
+    fn scan(
+        store: &dyn RowReader,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Vec<u8>, Self)>, ReplicaFault> {
         let mut rows = Vec::new();
         if limit > 0 && from < to {
             store.scan(from, Some(to), &mut |key, value| {
@@ -77,7 +83,7 @@ macro_rules! plain {
                 $put
             }
 
-            fn read($reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+            fn read($reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
                 $read
             }
         }
@@ -108,7 +114,7 @@ macro_rules! enums {
                     $(let $inner = Stored::read(reader)?;)?
                     Ok(Self::$variant $(($inner))? $({ $($field: Stored::read(reader)?),* })?)
                 })*
-                _ => Err(Malformed("unknown variant")),
+                _ => Err(MalformedBytes("unknown variant")),
             };
         }
     )*};
@@ -176,7 +182,7 @@ plain! {
     u64: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u64("number");
     u128: |value, out| out.extend(value.to_le_bytes()), |reader| reader.u128("id");
     Millis: |value, out| value.0.put(out), |reader| reader.u64("time").map(Self);
-    Duration: |value, out| value.0.put(out), |reader| reader.u64("span").map(Self);
+    DurationMs: |value, out| value.0.put(out), |reader| reader.u64("span").map(Self);
     BTreeMap<String, String>: |value, out| Vec::from_iter(value.clone()).put(out),
         |reader| read_list(reader, <(String, String)>::read);
     TaskId: |value, out| value.0.put(out), |reader| reader.u128("task id").map(Self);
@@ -201,7 +207,7 @@ impl Stored for Part {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok(Self {
             counts: Stored::read(reader)?,
             revision: Stored::read(reader)?,
@@ -221,7 +227,7 @@ impl<T: Stored> Stored for Option<T> {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         bool::read(reader)?.then(|| T::read(reader)).transpose()
     }
 }
@@ -232,7 +238,7 @@ impl<T: Stored> Stored for Vec<T> {
         self.iter().for_each(|value| value.put(out));
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         read_list(reader, T::read)
     }
 }
@@ -243,7 +249,7 @@ impl<A: Stored, B: Stored> Stored for (A, B) {
         self.1.put(out);
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok((A::read(reader)?, B::read(reader)?))
     }
 }

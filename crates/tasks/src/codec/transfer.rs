@@ -1,9 +1,9 @@
 //! The bytes of the steps of a move, and of a shard's state in it (`docs/FORMATS.md`, "Moving buckets").
 
 use bytes::Bytes;
-use z4_types::{BucketSet, Malformed, Millis, Reader, Time, put_len, put_u32, put_u64};
+use z4_types::{BucketSet, ByteReader, MalformedBytes, Millis, ShardTime, put_len, put_u32, put_u64};
 
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::settings::Policies;
 use crate::transfer::{Attempt, CopiedRow, Frozen, MoveState, MoveStep, Phase, Step};
 
@@ -41,11 +41,11 @@ impl MoveStep {
     ///
     /// # Errors
     /// If they are damaged, or if a newer version wrote them.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        Ok(Self::read(Reader::new(bytes))?)
+    pub fn decode(bytes: &[u8]) -> Result<Self, ReplicaFault> {
+        Ok(Self::read(ByteReader::new(bytes))?)
     }
 
-    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(mut reader: ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let reader = &mut reader;
         let attempt = read_attempt(reader)?;
         let step = match reader.u8("step of a move")? {
@@ -62,7 +62,7 @@ impl MoveStep {
             8 => Step::Delete(reader.u32("limit")?),
             9 => Step::Halt,
             10 => Step::Settle(read_buckets(reader)?),
-            _ => return Err(Malformed("unknown step of a move")),
+            _ => return Err(MalformedBytes("unknown step of a move")),
         };
         reader.end("bytes behind the step of a move")?;
         Ok(Self { attempt, step })
@@ -98,10 +98,10 @@ impl MoveState {
     ///
     /// # Errors
     /// If they are damaged, or if a newer version wrote them.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Fault> {
-        let reader = &mut Reader::new(bytes);
+    pub fn decode(bytes: &[u8]) -> Result<Self, ReplicaFault> {
+        let reader = &mut ByteReader::new(bytes);
         if reader.u8("move version")? != STATE_VERSION {
-            return Err(Malformed("unknown move version").into());
+            return Err(MalformedBytes("unknown move version").into());
         }
         let (closed, buckets, attempt) =
             (read_buckets(reader)?, read_buckets(reader)?, read_attempt(reader)?);
@@ -113,7 +113,7 @@ impl MoveState {
             4 => Phase::Deleting(read_bytes(reader)?.to_vec()),
             5 => Phase::Clearing(read_bytes(reader)?.to_vec()),
             6 => Phase::Receiving(reader.u64("chunks")?, Millis(reader.u64("time of the last chunk")?)),
-            _ => return Err(Malformed("unknown phase of a move").into()),
+            _ => return Err(MalformedBytes("unknown phase of a move").into()),
         };
         reader.end("bytes behind the state of a move")?;
         Ok(Self { closed, attempt, buckets, phase })
@@ -130,7 +130,7 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-fn read_bytes<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
+fn read_bytes<'a>(reader: &mut ByteReader<'a>) -> Result<&'a [u8], MalformedBytes> {
     let len = reader.u32("length of a key or value")? as usize;
     reader.bytes(len, "key or value")
 }
@@ -140,7 +140,7 @@ fn put_attempt(out: &mut Vec<u8>, attempt: Attempt) {
     put_u64(out, attempt.count);
 }
 
-fn read_attempt(reader: &mut Reader<'_>) -> Result<Attempt, Malformed> {
+fn read_attempt(reader: &mut ByteReader<'_>) -> Result<Attempt, MalformedBytes> {
     Ok(Attempt { number: reader.u64("move number")?, count: reader.u64("attempt")? })
 }
 
@@ -150,25 +150,26 @@ fn put_frozen(out: &mut Vec<u8>, frozen: &Frozen) {
     frozen.policies.put(out);
 }
 
-fn read_frozen(reader: &mut Reader<'_>) -> Result<Frozen, Malformed> {
-    let at = Time { elapsed: Millis(reader.u64("elapsed time")?), wall: Millis(reader.u64("wall clock")?) };
+fn read_frozen(reader: &mut ByteReader<'_>) -> Result<Frozen, MalformedBytes> {
+    let at =
+        ShardTime { elapsed: Millis(reader.u64("elapsed time")?), wall: Millis(reader.u64("wall clock")?) };
     Ok(Frozen { at, policies: Policies::read(reader)? })
 }
 
-fn read_buckets(reader: &mut Reader<'_>) -> Result<BucketSet, Malformed> {
-    BucketSet::from_bytes(reader.bytes(BucketSet::BYTES, "buckets")?).ok_or(Malformed("buckets"))
+fn read_buckets(reader: &mut ByteReader<'_>) -> Result<BucketSet, MalformedBytes> {
+    BucketSet::from_bytes(reader.bytes(BucketSet::BYTES, "buckets")?).ok_or(MalformedBytes("buckets"))
 }
 
 /// Reads the rows of a chunk. They share one allocation.
-fn read_rows(bytes: &[u8]) -> Result<Vec<CopiedRow>, Malformed> {
+fn read_rows(bytes: &[u8]) -> Result<Vec<CopiedRow>, MalformedBytes> {
     let all = Bytes::copy_from_slice(bytes);
-    let (mut reader, mut rows) = (Reader::new(&all), Vec::new());
+    let (mut reader, mut rows) = (ByteReader::new(&all), Vec::new());
     while !reader.rest().is_empty() {
         let key = all.slice_ref(read_bytes(&mut reader)?);
         rows.push(match reader.u8("row flag")? {
             0 => (key, None),
             1 => (key, Some(all.slice_ref(read_bytes(&mut reader)?))),
-            _ => return Err(Malformed("unknown row flag")),
+            _ => return Err(MalformedBytes("unknown row flag")),
         });
     }
     Ok(rows)

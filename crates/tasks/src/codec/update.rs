@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use z4_types::{
-    Duration, Malformed, Millis, Priority, Reader, TaskId, put_len, put_long_text, put_u64, put_u128,
+    ByteReader, DurationMs, MalformedBytes, Millis, Priority, TaskId, put_len, put_long_text, put_u64,
+    put_u128,
 };
 
 use super::fields::{owned_queue, put_queue, queue_name};
@@ -29,7 +30,7 @@ impl super::Stored for Target {
         put_target(out, self);
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         read_target(reader)
     }
 }
@@ -52,10 +53,10 @@ pub(super) fn put_target(out: &mut Vec<u8>, target: &Target) {
     }
 }
 
-pub(super) fn read_target(reader: &mut Reader<'_>) -> Result<Target, Malformed> {
+pub(super) fn read_target(reader: &mut ByteReader<'_>) -> Result<Target, MalformedBytes> {
     let flags = reader.u8("target flags")?;
     if flags & !(ETAG | BY_KEY) != 0 {
-        return Err(Malformed("unknown target flags"));
+        return Err(MalformedBytes("unknown target flags"));
     }
     let which = if flags & BY_KEY != 0 {
         Which::Key { queue: owned_queue(queue_name(reader)?), key: read_key(reader)?.to_owned() }
@@ -102,19 +103,19 @@ pub(super) fn put_update(out: &mut Vec<u8>, update: &UpdateTask) {
     }
 }
 
-pub(super) fn read_update(mut reader: Reader<'_>) -> Result<UpdateTask, Malformed> {
+pub(super) fn read_update(mut reader: ByteReader<'_>) -> Result<UpdateTask, MalformedBytes> {
     let target = read_target(&mut reader)?;
     let flags = reader.u8("update flags")?;
     let has = |bit| flags & bit != 0;
     if flags & !(DUE_NOW | DUE_AT | DUE_AFTER | PRIORITY | PAYLOAD | METADATA) != 0 {
-        return Err(Malformed("unknown update flags"));
+        return Err(MalformedBytes("unknown update flags"));
     }
     let due = match flags & (DUE_NOW | DUE_AT | DUE_AFTER) {
         0 => None,
         DUE_NOW => Some(Due::Now),
         DUE_AT => Some(Due::At(Millis(reader.u64("deliver_at")?))),
-        DUE_AFTER => Some(Due::After(Duration(reader.u64("delay")?))),
-        _ => return Err(Malformed("an update is due twice")),
+        DUE_AFTER => Some(Due::After(DurationMs(reader.u64("delay")?))),
+        _ => return Err(MalformedBytes("an update is due twice")),
     };
     let priority = if has(PRIORITY) { Some(Priority(reader.u8("priority")?)) } else { None };
     let payload = if has(PAYLOAD) {
@@ -128,11 +129,11 @@ pub(super) fn read_update(mut reader: Reader<'_>) -> Result<UpdateTask, Malforme
     Ok(UpdateTask { target, due, priority, payload, metadata })
 }
 
-fn read_pairs(reader: &mut Reader<'_>) -> Result<Vec<(String, String)>, Malformed> {
+fn read_pairs(reader: &mut ByteReader<'_>) -> Result<Vec<(String, String)>, MalformedBytes> {
     let count = reader.u32("metadata pairs")? as usize;
     // Each pair takes at least eight bytes. So a damaged count cannot make us allocate a lot of memory.
     if count > reader.rest().len() / 8 {
-        return Err(Malformed("pair count exceeds its bytes"));
+        return Err(MalformedBytes("pair count exceeds its bytes"));
     }
     let mut pair = || Ok((reader.long_text("key")?.to_owned(), reader.long_text("value")?.to_owned()));
     (0..count).map(|_| pair()).collect()

@@ -156,7 +156,7 @@ mod tests {
         let result = |len| {
             Settlement::new(
                 z4_types::TaskId(1),
-                z4_types::Token(1),
+                z4_types::LeaseToken(1),
                 Verdict::AckWith { result: vec![0; len].into() },
             )
         };

@@ -5,7 +5,7 @@ use z4_types::limits::{
     CATCH_UP_MS_MAX, CATCH_UP_MS_MIN, CRON_BYTES_MAX, JITTER_MS_MAX, METADATA_BYTES_MAX, METADATA_KEYS_MAX,
     SCHEDULE_NAME_BYTES_MAX, ZONE_NAME_BYTES_MAX,
 };
-use z4_types::{Duration, Millis, QueueName, RequestId};
+use z4_types::{DurationMs, Millis, QueueName, RequestId};
 
 use super::SetMode;
 use crate::schedule::Schedule;
@@ -247,7 +247,7 @@ fn check_text(field: &'static str, text: &str, max: usize) -> Result<(), Invalid
     Ok(())
 }
 
-fn check_between(field: &'static str, span: Duration, min: u64, max: u64) -> Result<(), Invalid> {
+fn check_between(field: &'static str, span: DurationMs, min: u64, max: u64) -> Result<(), Invalid> {
     if (min..=max).contains(&span.0) {
         return Ok(());
     }

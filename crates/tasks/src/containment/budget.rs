@@ -26,7 +26,7 @@ use z4_types::ClusterVersion;
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::containment::meter::{ACCESS, MeteredStore, WRITTEN_BYTE};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The free work of a step. That is enough for the ack of a small task with a key, a group and a follower.
 const STEP_ALLOWANCE: u64 = 32 * ACCESS;
@@ -108,7 +108,7 @@ impl WorkBudget {
 
     /// Charges the work since the previous step. An unused allowance is lost, so cheap steps cannot pay for others.
     #[inline]
-    pub(crate) fn end_step(&mut self, store: &dyn Read) {
+    pub(crate) fn end_step(&mut self, store: &dyn RowReader) {
         if self.kind.is_none() {
             return;
         }
@@ -142,9 +142,9 @@ impl Bucket {
     #[inline]
     pub(crate) fn metered<T>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         kind: WorkKind,
-        run: impl FnOnce(&mut Self, &mut dyn Store) -> T,
+        run: impl FnOnce(&mut Self, &mut dyn RowStore) -> T,
     ) -> T {
         if !self.is_metered() {
             return run(self, store);
@@ -165,10 +165,10 @@ impl Bucket {
     /// Runs a step for each of `items`, until the budget is used up. Returns how many are done.
     pub(crate) fn each_within_budget<T: Copy>(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         items: &[T],
-        mut step: impl FnMut(&mut Self, &mut dyn Store, T) -> Result<(), Fault>,
-    ) -> Result<usize, Fault> {
+        mut step: impl FnMut(&mut Self, &mut dyn RowStore, T) -> Result<(), ReplicaFault>,
+    ) -> Result<usize, ReplicaFault> {
         for (done, &item) in items.iter().enumerate() {
             if self.budget.is_used_up() {
                 return Ok(done);

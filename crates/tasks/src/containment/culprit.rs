@@ -1,8 +1,8 @@
 //! Names the work in which an entry has failed, so that the replicas can leave it out (ADR-0067).
 //!
 //! A failure leaves the machine where it has stopped: it still knows its command, and the bucket still knows its unit
-//! of work (`containment/quarantine.rs`). The unit is the better culprit, because one command can hold the acks of a thousand
-//! tasks, or the timers of the whole shard.
+//! of work (`containment/quarantine.rs`). The unit is the better culprit, because one command can hold the acks of a
+//! thousand tasks, or the timers of the whole shard.
 //!
 //! # Not here
 //! - Rolling back, and searching for a culprit that the machine cannot name: `containment.rs` in `z4-multiraft`.
@@ -11,21 +11,21 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64;
 use z4_machine::bug_log::{FailedWork, WorkScope};
-use z4_types::{BucketId, TaskId, Time};
+use z4_types::{BucketId, ShardTime, TaskId};
 
 use crate::codec::{EntryReader, List, Raw, encode, plain_entry};
 use crate::command::{Command, Target, Which};
 use crate::machine::Machine;
 use crate::rows::key;
 use crate::workflow::link::LinkStep;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 impl Machine {
     /// Reads the rows again after a rollback. The commands at the positions `rejected` are left out of the next entry.
     ///
     /// # Errors
     /// As [`Machine::open`].
-    pub fn recover(&mut self, store: &dyn Read, rejected: &BTreeSet<u32>) -> Result<(), Fault> {
+    pub fn recover(&mut self, store: &dyn RowReader, rejected: &BTreeSet<u32>) -> Result<(), ReplicaFault> {
         *self = Self::open(store)?;
         self.rejected.clone_from(rejected);
         Ok(())
@@ -35,10 +35,10 @@ impl Machine {
     ///
     /// # Errors
     /// If the bytes are not an entry.
-    pub fn outline(&self, entry: &[u8]) -> Result<(Time, u32), Fault> {
+    pub fn outline(&self, entry: &[u8]) -> Result<(ShardTime, u32), ReplicaFault> {
         let entry = plain_entry(entry)?;
         let commands = EntryReader::read(&entry)?;
-        let time = Time::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
+        let time = ShardTime::new(commands.time.elapsed.max(self.time.elapsed), commands.time.ahead_ms());
         Ok((time, commands.len() as u32))
     }
 

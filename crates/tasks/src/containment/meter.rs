@@ -1,14 +1,15 @@
 //! Measures work where it reaches storage, so that no command needs a cost formula.
 //!
 //! The unit is the time to read one byte. [`MeteredStore`] wraps a store and adds up the cost of each access, and
-//! [`Read::work`] returns the sum. An access never fails because of the meter: loops look at it between two tasks.
+//! [`RowReader::work`] returns the sum. An access never fails because of the meter: loops look at it between two tasks.
 //!
 //! Replicas must arrive at the same sum, but they do not make the same reads. One knows the first row of an index
-//! (`rows/head.rs`), another has just restarted and must scan for it, and a third has a cold disk and reads ahead. So we
-//! count all writes, which replicas compare anyway, and only the reads of rows that the machine never caches.
+//! (`rows/head.rs`), another has just restarted and must scan for it, and a third has a cold disk and reads ahead. So
+//! we count all writes, which replicas compare anyway, and only the reads of rows that the machine never caches.
 //!
 //! # Invariants
-//! - Whether `apply` reads one of the [`COUNTED_ROWS`] depends only on the log. Prefetches use [`Read::read_ahead`].
+//! - Whether `apply` reads one of the [`COUNTED_ROWS`] depends only on the log. Prefetches use
+//!   [`RowReader::read_ahead`].
 //! # Not here
 //! - How much work a log entry may do: `containment/budget.rs`. Short pages: `reads/prompt.rs`.
 //! # Caveats
@@ -20,7 +21,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 
-use crate::{Fault, Read, Store, Visit};
+use crate::{ReplicaFault, RowReader, RowStore, RowVisitor};
 
 /// The cost of finding, writing or deleting a row, besides its bytes. That takes about a microsecond.
 pub(crate) const ACCESS: u64 = 1 << 10;
@@ -64,14 +65,14 @@ impl<S> MeteredStore<S> {
     }
 }
 
-impl<S: Deref<Target: Read>> Read for MeteredStore<S> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl<S: Deref<Target: RowReader>> RowReader for MeteredStore<S> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         let value = self.store.get(key)?;
         self.count_read(key, ACCESS + value.as_ref().map_or(0, |value| value.len() as u64));
         Ok(value)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.count_read(from, ACCESS);
         self.store.scan(from, to, &mut |key, value| {
             self.count_read(key, SCANNED_ROW + value.len() as u64);
@@ -79,7 +80,7 @@ impl<S: Deref<Target: Read>> Read for MeteredStore<S> {
         })
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         // The keys are sorted, so this costs about as much as a scan.
         self.store.get_many(keys, &mut |at, value| {
             self.count_read(keys[at], SCANNED_ROW + value.len() as u64);
@@ -104,7 +105,7 @@ impl<S: Deref<Target: Read>> Read for MeteredStore<S> {
     }
 }
 
-impl<S: DerefMut<Target: Store>> Store for MeteredStore<S> {
+impl<S: DerefMut<Target: RowStore>> RowStore for MeteredStore<S> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.count_write(value);
         self.store.insert(key, value);

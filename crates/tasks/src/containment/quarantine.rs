@@ -24,11 +24,11 @@ use crate::rows::head::Head;
 use crate::rows::{LeaseRow, key};
 use crate::workflow::dependencies::task_of;
 use crate::workflow::link::Notice;
-use crate::{Fault, Read, Visit};
+use crate::{ReplicaFault, RowReader, RowVisitor};
 
 /// Rows whose scans leave out the timers of quarantined work.
 pub(crate) struct UnquarantinedRows<'a> {
-    rows: &'a dyn Read,
+    rows: &'a dyn RowReader,
     quarantine: &'a Quarantine,
 }
 
@@ -38,8 +38,8 @@ impl Bucket {
     pub(crate) fn isolated<T>(
         &mut self,
         scope: WorkScope,
-        work: impl FnOnce(&mut Self) -> Result<T, Fault>,
-    ) -> Result<Option<T>, Fault> {
+        work: impl FnOnce(&mut Self) -> Result<T, ReplicaFault>,
+    ) -> Result<Option<T>, ReplicaFault> {
         if self.quarantine.covers(scope) {
             return Ok(None);
         }
@@ -53,7 +53,7 @@ impl Bucket {
     #[inline]
     pub(crate) fn runnable<'a>(
         &'a self,
-        rows: &'a dyn Read,
+        rows: &'a dyn RowReader,
         head: Option<&Cell<Head>>,
     ) -> UnquarantinedRows<'a> {
         if let Some(head) = head.filter(|_| !self.quarantine.is_empty()) {
@@ -68,7 +68,7 @@ impl Bucket {
     /// Marks a failpoint whose subject is the name of a queue.
     #[inline]
     #[track_caller]
-    pub(crate) fn failpoint(&self, site: &str, queue: u32) -> Result<(), Fault> {
+    pub(crate) fn failpoint(&self, site: &str, queue: u32) -> Result<(), ReplicaFault> {
         failpoint::reach(site, || self.queues.get(queue).map_or(&[], |queue| queue.name.as_str().as_bytes()))
     }
 
@@ -110,16 +110,16 @@ impl Machine {
     }
 }
 
-impl Read for UnquarantinedRows<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for UnquarantinedRows<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.rows.get(key)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.rows.get_many(keys, found)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         if self.quarantine.is_empty() {
             return self.rows.scan(from, to, visit);
         }

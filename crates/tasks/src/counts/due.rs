@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use z4_machine::ReadExt as _;
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 
 use crate::bucket::Bucket;
 use crate::counts::due_counts::{STEP_MS, read_count, step_of};
 use crate::counts::stats::DueCounts;
 use crate::rows::{Counted, key};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// Tasks are counted by due time in steps of ten seconds. This is how many tasks of the current step are read at
 /// most, to find out which of them are due already.
@@ -21,7 +21,7 @@ const LOOKED_AT_MAX: u64 = 1_000;
 impl Bucket {
     /// Corrects the number of due tasks of a queue after the wall clock was set back: tasks that were due may not
     /// be due any more.
-    pub(crate) fn recount(&mut self, store: &dyn Read, number: u32) -> Result<(), Fault> {
+    pub(crate) fn recount(&mut self, store: &dyn RowReader, number: u32) -> Result<(), ReplicaFault> {
         let present = step_of(self.time().wall);
         let Counted { step, passed, current } = self.queue(number)?.steps.counted;
         if step <= present {
@@ -29,9 +29,9 @@ impl Bucket {
         }
         let mut counts = self.due_between(store, number, present, step)?;
         let later: u64 = counts.values().sum();
-        let passed = (passed + current)
-            .checked_sub(later)
-            .ok_or_else(|| Fault::corrupt(format!("queue {number} has more waiting tasks than it counts")))?;
+        let passed = (passed + current).checked_sub(later).ok_or_else(|| {
+            ReplicaFault::corrupt(format!("queue {number} has more waiting tasks than it counts"))
+        })?;
         let current = counts.remove(&present).unwrap_or(0);
         let steps = &mut self.queue_mut(number)?.steps;
         steps.counted = Counted { step: present, passed, current };
@@ -45,11 +45,11 @@ impl Bucket {
     /// `last`. Steps without tasks are left out.
     fn due_between(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         number: u32,
         first: u64,
         last: u64,
-    ) -> Result<BTreeMap<u64, u64>, Fault> {
+    ) -> Result<BTreeMap<u64, u64>, ReplicaFault> {
         let (from, to) = (Millis(first * STEP_MS), Millis((last + 1) * STEP_MS));
         let mut counts = BTreeMap::new();
         let mut add = |at: Millis, count: u64| {
@@ -75,7 +75,12 @@ impl Bucket {
     }
 
     /// Returns how many tasks of a queue are due by the end of the ten-second step that contains `now`.
-    pub(crate) fn due_at_most(&self, store: &dyn Read, queue: &QueueName, now: Millis) -> Result<u64, Fault> {
+    pub(crate) fn due_at_most(
+        &self,
+        store: &dyn RowReader,
+        queue: &QueueName,
+        now: Millis,
+    ) -> Result<u64, ReplicaFault> {
         let Some((number, queue)) = self.named(queue.as_str()) else { return Ok(0) };
         Ok(queue.steps.counts(store, number, step_of(now))?.values().sum())
     }
@@ -88,22 +93,27 @@ impl Bucket {
     /// If storage fails.
     pub(crate) fn due(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         queue: &QueueName,
         now: Millis,
-    ) -> Result<Option<DueCounts>, Fault> {
+    ) -> Result<Option<DueCounts>, ReplicaFault> {
         self.named(queue.as_str()).map(|(number, _)| self.due_of(store, number, now)).transpose()
     }
 
     /// Does the same as [`Bucket::due`] for the queue with this number.
-    pub(crate) fn due_of(&self, store: &dyn Read, number: u32, now: Millis) -> Result<DueCounts, Fault> {
+    pub(crate) fn due_of(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+        now: Millis,
+    ) -> Result<DueCounts, ReplicaFault> {
         let queue = self.queue(number)?;
         if queue.stats.waiting == 0 {
             return Ok(DueCounts::default());
         }
         let now = now.max(self.time().wall);
         let present = step_of(now);
-        let within = |minutes: u64| step_of(now + Duration::from_secs(60 * minutes));
+        let within = |minutes: u64| step_of(now + DurationMs::from_secs(60 * minutes));
         let lasts = [present.saturating_sub(1), present, within(1), within(5), within(60)];
         let [passed, by_present, by_1_minute, by_5_minutes, by_60_minutes] =
             queue.steps.sums(store, number, lasts)?;
@@ -130,16 +140,16 @@ impl Bucket {
 /// Returns how many tasks will become due between `now` and the end of the current step of ten seconds. `priorities`
 /// are those of the waiting tasks without a group. Stops counting at [`LOOKED_AT_MAX`].
 pub(crate) fn due_later_in_step(
-    store: &dyn Read,
+    store: &dyn RowReader,
     number: u32,
     priorities: impl Iterator<Item = u8>,
     has_groups: bool,
     now: Millis,
-) -> Result<u64, Fault> {
+) -> Result<u64, ReplicaFault> {
     let end = Millis((step_of(now) + 1) * STEP_MS);
     let mut found = 0;
     for priority in priorities {
-        let from = key::schedule(number, priority, now + Duration(1), z4_types::TaskId(0));
+        let from = key::schedule(number, priority, now + DurationMs(1), z4_types::TaskId(0));
         let to = key::schedule(number, priority, end, z4_types::TaskId(0));
         store.scan(&from, Some(&to), &mut |_, _| {
             found += 1;
@@ -150,7 +160,7 @@ pub(crate) fn due_later_in_step(
         }
     }
     if has_groups {
-        let from = key::timed(number, now + Duration(1), z4_types::TaskId(0));
+        let from = key::timed(number, now + DurationMs(1), z4_types::TaskId(0));
         store.scan(&from, Some(&key::timed(number, end, z4_types::TaskId(0))), &mut |_, _| {
             found += 1;
             found < LOOKED_AT_MAX

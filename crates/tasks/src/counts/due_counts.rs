@@ -30,9 +30,9 @@ use std::collections::BTreeMap;
 use z4_machine::ReadExt as _;
 use z4_types::Millis;
 
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 use crate::rows::{Counted, key};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The length of the steps in which waiting tasks are counted by due time, in milliseconds.
 pub(crate) const STEP_MS: u64 = 10_000;
@@ -75,10 +75,10 @@ pub(crate) fn step_of(at: Millis) -> u64 {
     at.0 / STEP_MS
 }
 
-fn plus(count: &mut u64, change: i64) -> Result<(), Fault> {
+fn plus(count: &mut u64, change: i64) -> Result<(), ReplicaFault> {
     *count = count
         .checked_add_signed(change)
-        .ok_or_else(|| Fault::corrupt("there are more waiting tasks than were counted by due time"))?;
+        .ok_or_else(|| ReplicaFault::corrupt("there are more waiting tasks than were counted by due time"))?;
     Ok(())
 }
 
@@ -86,7 +86,7 @@ impl Steps {
     /// Adds `change` to the count of the tasks that are due at `at`: 1 when a task begins to wait, -1 when it stops
     /// waiting.
     #[inline]
-    pub(crate) fn count(&mut self, at: Millis, change: i64) -> Result<(), Fault> {
+    pub(crate) fn count(&mut self, at: Millis, change: i64) -> Result<(), ReplicaFault> {
         let step = step_of(at);
         if let Some(sums) = self.sums.get_mut() {
             for sum in sums {
@@ -109,7 +109,12 @@ impl Steps {
     }
 
     /// Makes the step that contains `now` the current one, and writes the counts that have changed.
-    pub(crate) fn write(&mut self, store: &mut dyn Store, queue: u32, now: Millis) -> Result<(), Fault> {
+    pub(crate) fn write(
+        &mut self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        now: Millis,
+    ) -> Result<(), ReplicaFault> {
         let present = step_of(now);
         if present > self.counted.step {
             self.fold(store, queue, present)?;
@@ -133,7 +138,7 @@ impl Steps {
     /// Tasks are counted in steps of ten seconds. Makes `present` the current step, and adds the counts of all
     /// steps before it together. If there are more than one log entry may read, an earlier step becomes the current
     /// one.
-    fn fold(&mut self, store: &mut dyn Store, queue: u32, present: u64) -> Result<(), Fault> {
+    fn fold(&mut self, store: &mut dyn RowStore, queue: u32, present: u64) -> Result<(), ReplicaFault> {
         let mut rows = rows(store, queue, self.counted.step + 1, present, FOLDED_PER_ENTRY + 1)?;
         let step = if rows.len() > FOLDED_PER_ENTRY {
             rows.truncate(FOLDED_PER_ENTRY);
@@ -160,10 +165,10 @@ impl Steps {
     /// steps before the current one are counted together, under the step just before the current one.
     pub(crate) fn counts(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         queue: u32,
         last: u64,
-    ) -> Result<BTreeMap<u64, u64>, Fault> {
+    ) -> Result<BTreeMap<u64, u64>, ReplicaFault> {
         let Counted { step, passed, current } = self.counted;
         let mut counts: BTreeMap<u64, u64> =
             rows(store, queue, step + 1, last, usize::MAX)?.into_iter().collect();
@@ -179,10 +184,10 @@ impl Steps {
     /// none may be before the last step that has passed. Call this only between log entries.
     pub(crate) fn sums(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         queue: u32,
         lasts: [u64; SUMS],
-    ) -> Result<[u64; SUMS], Fault> {
+    ) -> Result<[u64; SUMS], ReplicaFault> {
         let Counted { step, passed, current } = self.counted;
         // The rows of earlier steps are gone, so no sum can go on from there.
         let mut known = Sum { step, tasks: passed + current, next: step + 1 };
@@ -201,7 +206,12 @@ impl Steps {
 
     /// Compares the counts by due time with `due`, the true number of tasks in each ten-second step. Returns an
     /// error that describes the first difference.
-    pub(crate) fn check(&self, store: &dyn Read, queue: u32, due: &BTreeMap<u64, u64>) -> Result<(), String> {
+    pub(crate) fn check(
+        &self,
+        store: &dyn RowReader,
+        queue: u32,
+        due: &BTreeMap<u64, u64>,
+    ) -> Result<(), String> {
         let Counted { step, passed, current } = self.counted;
         let sum = |range: &mut dyn Iterator<Item = (&u64, &u64)>| range.map(|(_, count)| count).sum::<u64>();
         let rows = rows(store, queue, 0, u64::MAX, usize::MAX).map_err(|fault| fault.what)?;
@@ -232,7 +242,7 @@ impl Steps {
 
 impl Sum {
     /// Returns the sum for the step `last`, which is not before the step of this one.
-    fn up_to(self, store: &dyn Read, queue: u32, last: u64) -> Result<Self, Fault> {
+    fn up_to(self, store: &dyn RowReader, queue: u32, last: u64) -> Result<Self, ReplicaFault> {
         if last < self.next {
             return Ok(Self { step: last, ..self });
         }
@@ -251,7 +261,13 @@ impl Sum {
 
 /// Returns how many tasks are stored as due in each ten-second step from `from` to `last`, as pairs of step and
 /// count. Returns at most `limit` pairs.
-fn rows(store: &dyn Read, queue: u32, from: u64, last: u64, limit: usize) -> Result<Vec<(u64, u64)>, Fault> {
+fn rows(
+    store: &dyn RowReader,
+    queue: u32,
+    from: u64,
+    last: u64,
+    limit: usize,
+) -> Result<Vec<(u64, u64)>, ReplicaFault> {
     let mut rows = Vec::new();
     each_row(store, queue, from, last, |step, count| {
         rows.push((step, count));
@@ -262,12 +278,12 @@ fn rows(store: &dyn Read, queue: u32, from: u64, last: u64, limit: usize) -> Res
 
 /// Visits the stored steps from `from` to `last` with their counts, as long as `visit` returns true.
 pub(crate) fn each_row(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     from: u64,
     last: u64,
     mut visit: impl FnMut(u64, u64) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let to = match last.checked_add(1) {
         Some(end) => key::step(queue, end),
         None => key::step(queue + 1, 0),
@@ -280,6 +296,6 @@ pub(crate) fn each_row(
     })
 }
 
-pub(crate) fn read_count(value: &[u8]) -> Result<u64, Malformed> {
-    Reader::new(value).u64("step count")
+pub(crate) fn read_count(value: &[u8]) -> Result<u64, MalformedBytes> {
+    ByteReader::new(value).u64("step count")
 }

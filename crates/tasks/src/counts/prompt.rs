@@ -23,12 +23,12 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 use crate::rows::head::{Head, Point, locate};
 use crate::rows::key;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Number of consecutive task ids in a block. For each block, a row counts the tasks that were due as soon as they
 /// were created (prompt tasks). To find one of them, a list reads at most this many tasks.
@@ -59,8 +59,8 @@ pub(crate) fn block_of(id: TaskId) -> TaskId {
 }
 
 /// Reads the stored number of prompt tasks in a block of ids (tasks that were due as soon as they were created).
-pub(crate) fn read_count(value: &[u8]) -> Result<u64, Malformed> {
-    Reader::new(value).u64("prompt tasks")
+pub(crate) fn read_count(value: &[u8]) -> Result<u64, MalformedBytes> {
+    ByteReader::new(value).u64("prompt tasks")
 }
 
 impl Prompt {
@@ -72,7 +72,7 @@ impl Prompt {
     /// Creates the counts of prompt tasks for a queue after a restart, when they have not been read from storage
     /// yet. No task was created after `latest`.
     pub(crate) fn unknown(latest: Millis) -> Self {
-        let last = TaskId(TaskId::new(latest + Duration(1), 0, 0).0 - 1);
+        let last = TaskId(TaskId::new(latest + DurationMs(1), 0, 0).0 - 1);
         Self { last, head: Cell::new(Head::UNKNOWN), ..Self::empty() }
     }
 
@@ -84,7 +84,7 @@ impl Prompt {
     }
 
     /// Writes the counts that have changed to storage.
-    pub(crate) fn write(&mut self, store: &mut dyn Store, queue: u32) -> Result<(), Fault> {
+    pub(crate) fn write(&mut self, store: &mut dyn RowStore, queue: u32) -> Result<(), ReplicaFault> {
         for (block, change) in std::mem::take(&mut self.changes) {
             if change == 0 {
                 continue;
@@ -93,7 +93,7 @@ impl Prompt {
             let before = if block > self.last { None } else { store.get(&key)? };
             let count = before.map_or(Ok(0), |value| read_count(&value))?;
             let count = count.checked_add_signed(change).ok_or_else(|| {
-                Fault::corrupt(format!(
+                ReplicaFault::corrupt(format!(
                     "there are more waiting tasks with a group near {block} than were counted"
                 ))
             })?;
@@ -112,7 +112,7 @@ impl Prompt {
 
     /// Returns when the first waiting task is due, of those that have a group and were due as soon as they were
     /// created.
-    pub(crate) fn first(&self, store: &dyn Read, queue: u32) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn first(&self, store: &dyn RowReader, queue: u32) -> Result<Option<Millis>, ReplicaFault> {
         let read = |key: &[u8]| key::read_prompt(key).map(point_of);
         let from = |(_, block): Point| key::prompt(queue, TaskId(block));
         locate(store, &self.head, from, &key::prompt_end(queue), read)

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{GROUPS_PER_SHARD_MAX, QUEUES_PER_SHARD_MAX, SCHEDULES_PER_SHARD_MAX};
-use z4_types::{Failure, Kind, Millis, QueueName, reason};
+use z4_types::{ErrorKind, Failure, Millis, QueueName, reason};
 
 use crate::codec::decode;
 use crate::command::{Command, SetMode};
@@ -108,7 +108,7 @@ impl Scarce {
         let limit = self.limit();
         let what =
             format!("you have {own} {name} in this shard, which is your share of its {limit}; {advice}");
-        Err(Failure::new(Kind::Overloaded, reason, what)
+        Err(Failure::new(ErrorKind::Overloaded, reason, what)
             .with_retry_after(std::time::Duration::from_secs(seconds)))
     }
 }

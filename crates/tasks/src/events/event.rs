@@ -4,9 +4,9 @@
 //! - Storing and deleting events: `events.rs`. Their encoding: `rows/event.rs`.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Millis, Priority, TaskId, TaskState, Token};
+use z4_types::{LeaseToken, Millis, Priority, TaskId, TaskState};
 
-use crate::codec::{Malformed, cut};
+use crate::codec::{MalformedBytes, cut};
 use crate::rows::State;
 
 /// The largest number of bytes of an error message that an event contains. The task itself has the whole message.
@@ -52,8 +52,8 @@ impl EventKind {
         Self::Released,
     ];
 
-    pub(crate) fn from_byte(byte: u8) -> Result<Self, Malformed> {
-        Self::ALL.into_iter().find(|kind| *kind as u8 == byte).ok_or(Malformed("unknown event kind"))
+    pub(crate) fn from_byte(byte: u8) -> Result<Self, MalformedBytes> {
+        Self::ALL.into_iter().find(|kind| *kind as u8 == byte).ok_or(MalformedBytes("unknown event kind"))
     }
 }
 
@@ -79,7 +79,7 @@ pub struct Event {
     /// The name of the consumer that got the task. Set for: leased.
     pub consumer: Option<String>,
     /// The token of the lease. Set for: leased, and for the event that ended the lease.
-    pub token: Option<Token>,
+    pub token: Option<LeaseToken>,
     /// How many times the task has been delivered so far. Set for: leased.
     pub deliveries: Option<u32>,
     /// How many times the task has failed so far. Set for: failed, dead.
@@ -98,7 +98,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) group: Option<&'a str>,
     pub(crate) key: Option<&'a str>,
     pub(crate) consumer: Option<&'a str>,
-    pub(crate) token: Option<Token>,
+    pub(crate) token: Option<LeaseToken>,
     pub(crate) deliveries: Option<u32>,
     pub(crate) failures: Option<u32>,
     pub(crate) until: Option<Millis>,

@@ -12,7 +12,7 @@ use z4_types::TaskId;
 use super::event::{Event, Facts};
 use crate::bucket::Bucket;
 use crate::rows::{key, read_event, read_event_head, write_event};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// How many events one command reads. That takes a few milliseconds.
 const EVENTS_MAX: u64 = 10_000;
@@ -21,11 +21,11 @@ impl Bucket {
     /// Redacts the events of `tasks`, beginning at the sequence number `from`. Returns the numbers that are unread.
     pub(crate) fn redact_events(
         &self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         tasks: &BTreeSet<TaskId>,
         from: u64,
-    ) -> Result<Range<u64>, Fault> {
+    ) -> Result<Range<u64>, ReplicaFault> {
         let Some(row) = self.queue(queue)?.stream.as_ref().map(|stream| stream.row) else { return Ok(0..0) };
         let start = from.clamp(row.first, row.next);
         let end = row.next.min(start + EVENTS_MAX);

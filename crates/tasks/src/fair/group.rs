@@ -8,12 +8,12 @@
 
 use std::sync::Arc;
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::Number;
 use super::limits::{Gate, GroupLimits, TokenBucket};
 use super::small_vec::SmallVec;
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::clock::Elapsed;
 use crate::rows::head::Point;
 
@@ -56,13 +56,13 @@ impl Line {
 
     /// Returns how urgent the first task is at `now`: its priority after ageing. Also returns when this priority
     /// will change. The task is due at `due`.
-    fn class(&self, ageing: Option<Duration>, due: Elapsed, now: Elapsed) -> (u8, Elapsed) {
+    fn class(&self, ageing: Option<DurationMs>, due: Elapsed, now: Elapsed) -> (u8, Elapsed) {
         let Some(span) = ageing else { return (self.priority, Elapsed::NEVER) };
         let span = span.0.max(1);
         let gained = now.since(due).0 / span;
         let class = u8::try_from(gained).map_or(0, |gained| self.priority.saturating_sub(gained));
         let next =
-            if class == 0 { Elapsed::NEVER } else { due + Duration((gained + 1).saturating_mul(span)) };
+            if class == 0 { Elapsed::NEVER } else { due + DurationMs((gained + 1).saturating_mul(span)) };
         (class, next)
     }
 }
@@ -267,17 +267,23 @@ impl Group {
     }
 
     /// Removes the first waiting task of a priority. `next` is the one that follows.
-    pub(super) fn advance(&mut self, number: Number, priority: u8, next: Option<Point>) -> Result<(), Fault> {
+    pub(super) fn advance(
+        &mut self,
+        number: Number,
+        priority: u8,
+        next: Option<Point>,
+    ) -> Result<(), ReplicaFault> {
         let at = self.lines.iter().position(|line| line.priority == priority);
-        let at =
-            at.ok_or_else(|| Fault::corrupt(format!("the group with number {} has no such line", number.0)))?;
+        let at = at.ok_or_else(|| {
+            ReplicaFault::corrupt(format!("the group with number {} has no such line", number.0))
+        })?;
         let line = &mut self.lines[at];
         line.waiting -= 1;
         match next {
             Some(next) if line.waiting > 0 && next > line.head() => line.set_head(next),
             None if line.waiting == 0 => self.lines.remove(at),
             _ => {
-                return Err(Fault::corrupt(format!(
+                return Err(ReplicaFault::corrupt(format!(
                     "the group with number {} should have {} more tasks of priority {priority}, but its rows say otherwise",
                     number.0, line.waiting
                 )));
@@ -296,7 +302,7 @@ impl Group {
     pub(super) fn eligibility(
         &self,
         number: u32,
-        ageing: Option<Duration>,
+        ageing: Option<DurationMs>,
         ahead_ms: i64,
         now: Elapsed,
     ) -> Eligibility {

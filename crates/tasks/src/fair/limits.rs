@@ -170,7 +170,7 @@ impl GroupLimits {
 
 #[cfg(test)]
 mod tests {
-    use z4_types::Duration;
+    use z4_types::DurationMs;
 
     use super::*;
 
@@ -194,7 +194,7 @@ mod tests {
             assert_eq!(bucket.tokens(rate, DAY), rate.burst.into());
             let mut taken = 0;
             for round in 0..10_000_u64 {
-                let now = DAY + Duration(round * step);
+                let now = DAY + DurationMs(round * step);
                 let tokens = bucket.tokens(rate, now);
                 bucket.take(rate, now, tokens);
                 taken += tokens;
@@ -225,10 +225,10 @@ mod tests {
         let mut bucket = TokenBucket::default();
         bucket.take(rate, DAY, 2);
         let at = bucket.next_token(rate);
-        assert_eq!(at, DAY + Duration(334));
-        assert_eq!(bucket.tokens(rate, at - Duration(1)), 0);
+        assert_eq!(at, DAY + DurationMs(334));
+        assert_eq!(bucket.tokens(rate, at - DurationMs(1)), 0);
         assert_eq!(bucket.tokens(rate, at), 1);
-        assert_eq!(bucket.full_from(Some(rate)), DAY + Duration(667));
+        assert_eq!(bucket.full_from(Some(rate)), DAY + DurationMs(667));
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
         bucket.take(rate(1, 1), DAY, 1);
         let fast = rate(10_000, 5);
         bucket.clamp(fast, DAY);
-        assert_eq!(bucket.next_token(fast), DAY + Duration(100));
+        assert_eq!(bucket.next_token(fast), DAY + DurationMs(100));
     }
 
     #[test]

@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use super::{Choice, Groups, Number};
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::rows::cached_map::CachedMap;
 use crate::rows::head::Point;
 
@@ -56,15 +56,15 @@ impl<T: Copy> ReadAhead<T> {
         groups: &Groups,
         choice: &Choice,
         left: usize,
-        mut fetch: impl FnMut(&Choice, Point, usize, &mut Vec<(Point, T)>) -> Result<(), Fault>,
-    ) -> Result<(T, Option<Point>), Fault> {
+        mut fetch: impl FnMut(&Choice, Point, usize, &mut Vec<(Point, T)>) -> Result<(), ReplicaFault>,
+    ) -> Result<(T, Option<Point>), ReplicaFault> {
         let make = || {
             // Assume that all ready groups get the same number of tasks. We need one row more, to know what
             // follows, and another one because the shares are not exactly equal.
             let next = left / groups.ready.len().max(1) + 2;
             let waiting = groups.get(choice.group).map_or(0, |group| group.waiting_in(choice.priority));
             let left = usize::try_from(waiting).unwrap_or(usize::MAX);
-            Ok::<_, Fault>(Rows { at: 0..0, left, next: next.min(AHEAD_MAX) })
+            Ok::<_, ReplicaFault>(Rows { at: 0..0, left, next: next.min(AHEAD_MAX) })
         };
         let rows = self.lines.get_or_create((choice.group, choice.priority), choice.group.0, make)?;
         if rows.at.len() < 2 && rows.left > 0 {
@@ -84,7 +84,7 @@ impl<T: Copy> ReadAhead<T> {
                 rows.at.start += 1;
                 Ok((row, behind.first().map(|(next, _)| *next)))
             }
-            _ => Err(Fault::corrupt(format!(
+            _ => Err(ReplicaFault::corrupt(format!(
                 "the first task of a line is not the one that the group with number {} has chosen",
                 choice.group.0
             ))),

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 use super::group::{Group, Hold, Line, Tags};
 use super::limits::{GroupLimits, TokenBucket};
 use super::{Groups, NUMBERS_MAX, Number};
 use crate::clock::Elapsed;
-use crate::codec::{Malformed, Reader, put_u32, put_u64, put_u128};
+use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64, put_u128};
 
 const VERSION: u8 = 1;
 
@@ -69,12 +69,12 @@ impl Groups {
     /// # Errors
     /// If a row is damaged.
     pub(crate) fn rebuild<'r>(
-        ageing: Option<Duration>,
+        ageing: Option<DurationMs>,
         ahead_ms: i64,
         rows: impl Iterator<Item = (Number, &'r [u8])>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
         now: Elapsed,
-    ) -> Result<Self, Malformed> {
+    ) -> Result<Self, MalformedBytes> {
         let mut groups = Self::new(ageing, ahead_ms);
         // Building the sets at once is four times as fast as a million insertions.
         let (mut ready, mut timers, mut idle) = (Vec::new(), Vec::new(), Vec::new());
@@ -84,7 +84,7 @@ impl Groups {
                 let eligibility = group.eligibility(number.0, ageing, ahead_ms, now);
                 (group.ready, group.recheck_at) = (eligibility.ready, eligibility.recheck_at);
                 if groups.number(&group.name).is_some() {
-                    return Err(Malformed("two groups have the same name"));
+                    return Err(MalformedBytes("two groups have the same name"));
                 }
                 groups.names.insert(&group.name, number.0);
                 if group.has_needless_hold() {
@@ -109,24 +109,24 @@ impl Groups {
         number: Number,
         row: &[u8],
         limits: impl Fn(&str) -> Arc<GroupLimits>,
-    ) -> Result<Group, Malformed> {
-        let mut reader = Reader::new(row);
+    ) -> Result<Group, MalformedBytes> {
+        let mut reader = ByteReader::new(row);
         let group = read_group(&mut reader, limits)?;
         if number == Number::UNGROUPED {
             self.virtual_times = read_tags(&mut reader)?;
             reader.end("trailing bytes in a group row")?;
             if !group.name.is_empty() || group.is_open() {
-                return Err(Malformed("the row of group 0 has a name or tasks"));
+                return Err(MalformedBytes("the row of group 0 has a name or tasks"));
             }
             return Ok(group);
         }
         reader.end("trailing bytes in a group row")?;
         let known = u32::try_from(self.slots.len()).expect("numbers are 32 bits");
         if number.0 < known || number.0 >= NUMBERS_MAX || group.name.is_empty() {
-            return Err(Malformed("invalid group number or name"));
+            return Err(MalformedBytes("invalid group number or name"));
         }
         if group.is_open() != (group.keep_until == Elapsed(0)) {
-            return Err(Malformed("a group is kept although it has tasks, or the other way around"));
+            return Err(MalformedBytes("a group is kept although it has tasks, or the other way around"));
         }
         // Numbers without a row are free.
         self.free.extend(known..number.0);
@@ -162,15 +162,15 @@ fn write_group(group: &Group, ungrouped: bool, out: &mut Vec<u8>) {
 }
 
 fn read_group(
-    reader: &mut Reader<'_>,
+    reader: &mut ByteReader<'_>,
     limits: impl Fn(&str) -> Arc<GroupLimits>,
-) -> Result<Group, Malformed> {
+) -> Result<Group, MalformedBytes> {
     if reader.u8("group version")? != VERSION {
-        return Err(Malformed("unknown group version"));
+        return Err(MalformedBytes("unknown group version"));
     }
     let flags = reader.u8("group flags")?;
     if flags & !IS_HELD != 0 {
-        return Err(Malformed("unknown group flags"));
+        return Err(MalformedBytes("unknown group flags"));
     }
     let len = reader.u8("group name length")?;
     let name = reader.text(len.into(), "group name")?;
@@ -186,7 +186,7 @@ fn read_group(
         let waiting = reader.u64("group line count")?;
         let head = (reader.u64("group line head")?, reader.u128("group line head")?);
         if waiting == 0 || lines.last().is_some_and(|line| line.priority >= priority) {
-            return Err(Malformed("group lines"));
+            return Err(MalformedBytes("group lines"));
         }
         lines.push(Line::new(priority, waiting, head));
     }
@@ -196,7 +196,7 @@ fn read_group(
         let priority = reader.u8("group hold priority")?;
         let point = (reader.u64("group hold place")?, reader.u128("group hold place")?);
         if group.head(priority).is_none_or(|head| head > point) {
-            return Err(Malformed("a group waits for a failed task that it does not have"));
+            return Err(MalformedBytes("a group waits for a failed task that it does not have"));
         }
         group.hold = Some(Box::new(Hold { priority, point, until: Elapsed(reader.u64("group hold end")?) }));
     }
@@ -211,12 +211,12 @@ fn write_tags(tags: &Tags, out: &mut Vec<u8>) {
     }
 }
 
-fn read_tags(reader: &mut Reader<'_>) -> Result<Tags, Malformed> {
+fn read_tags(reader: &mut ByteReader<'_>) -> Result<Tags, MalformedBytes> {
     let mut set: Vec<(u8, u64)> = Vec::new();
     for _ in 0..reader.u16("group tags")? {
         let tag = (reader.u8("group tag class")?, reader.u64("group tag")?);
         if tag.1 == 0 || set.last().is_some_and(|last| last.0 >= tag.0) {
-            return Err(Malformed("group tags"));
+            return Err(MalformedBytes("group tags"));
         }
         set.push(tag);
     }

@@ -2,7 +2,7 @@
 //! forgotten.
 
 use super::{Groups, Number};
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::clock::Elapsed;
 
 impl Groups {
@@ -68,7 +68,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn slow(&mut self, number: Number, until: Elapsed, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn slow(&mut self, number: Number, until: Elapsed, now: Elapsed) -> Result<(), ReplicaFault> {
         if number == Number::UNGROUPED {
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Corrupt`, if there is no such group.
-    pub(crate) fn end_slowdown(&mut self, number: Number, now: Elapsed) -> Result<(), Fault> {
+    pub(crate) fn end_slowdown(&mut self, number: Number, now: Elapsed) -> Result<(), ReplicaFault> {
         let group = self.group_mut(number)?;
         if group.slowed_until > now {
             group.slowed_until = now;

@@ -7,7 +7,7 @@ impl Groups {
     /// this name. Takes O(n log n).
     pub(crate) fn retune(
         &mut self,
-        ageing: Option<Duration>,
+        ageing: Option<DurationMs>,
         limits: impl Fn(&str) -> Arc<GroupLimits>,
         now: Elapsed,
     ) {

@@ -33,12 +33,12 @@ mod fronts;
 use z4_machine::ReadExt as _;
 use z4_types::{Millis, TaskId};
 
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::fair::Number;
 use crate::rows::cached_map::CachedMap;
 use crate::rows::head::Point;
 use crate::rows::{Scheduled, key};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 use fronts::Fronts;
 
 /// Task ids are divided into chunks of this many consecutive ids, a power of two. Waiting tasks whose ids are in
@@ -146,11 +146,11 @@ fn read_member(member: &Member) -> Scheduled {
 }
 
 /// Reads the tasks of a row.
-fn read_members(value: &[u8]) -> Result<&[Member], Malformed> {
+fn read_members(value: &[u8]) -> Result<&[Member], MalformedBytes> {
     match value.as_chunks() {
-        ([], _) => Err(Malformed("a row of a group has no tasks")),
+        ([], _) => Err(MalformedBytes("a row of a group has no tasks")),
         (members, []) => Ok(members),
-        _ => Err(Malformed("invalid length of a row of a group")),
+        _ => Err(MalformedBytes("invalid length of a row of a group")),
     }
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn read_row(
     key: &[u8],
     value: &[u8],
     visit: &mut dyn FnMut(GroupLine, Point, Scheduled) -> bool,
-) -> Result<bool, Malformed> {
+) -> Result<bool, MalformedBytes> {
     let (queue, group, priority, at, TaskId(first)) = key::read_in_group(key)?;
     let line = GroupLine { queue, group: Number(group), priority };
     let mut members = read_members(value)?.iter();
@@ -187,11 +187,11 @@ pub(crate) fn row_of(place: &[u8]) -> Vec<u8> {
 /// # Errors
 /// If storage fails, or a row is damaged.
 pub(crate) fn scan(
-    store: &dyn Read,
+    store: &dyn RowReader,
     line: GroupLine,
     from: Point,
     visit: &mut dyn FnMut(Point, Scheduled) -> bool,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let GroupLine { queue, group: Number(group), priority } = line;
     let start = line.row(from);
     store.try_scan(&start, &key::in_group_end(queue, group, priority), |key, value| {
@@ -260,7 +260,7 @@ impl Chunks {
 
     /// Returns a row of waiting tasks for changing it. The row already has the earlier changes of the current log
     /// entry. It is read from storage if necessary.
-    fn open(&mut self, store: &dyn Read, place: ChunkKey) -> Result<&mut Chunk, Fault> {
+    fn open(&mut self, store: &dyn RowReader, place: ChunkKey) -> Result<&mut Chunk, ReplicaFault> {
         self.open.get_or_create(place, place.line.group.0, || {
             let (mut bytes, mut origin) = (self.spare.pop().unwrap_or_default(), Origin::Unused);
             let first = TaskId(place.first);
@@ -282,16 +282,16 @@ impl Chunks {
     /// `Corrupt`, if the task is there already. If storage fails.
     pub(crate) fn add(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         line: GroupLine,
         point: Point,
         row: &Scheduled,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
         let (_, place) = split(point.1);
         let Err(at) = chunk.find(place) else {
-            return Err(Fault::corrupt(format!("task {:032x} is already waiting", point.1)));
+            return Err(ReplicaFault::corrupt(format!("task {:032x} is already waiting", point.1)));
         };
         let at = chunk.gone + at * MEMBER;
         chunk.bytes.splice(at..at, write_member(place, row));
@@ -301,7 +301,7 @@ impl Chunks {
     /// Deletes the row of the task `gone`. Call this when `gone` was the last task in its row and is not waiting
     /// any more.
     pub(crate) fn pass(&mut self, line: GroupLine, gone: Point) {
-        let empty = || Ok::<_, Fault>(Chunk { bytes: Vec::new(), gone: 0, origin: Origin::Stored });
+        let empty = || Ok::<_, ReplicaFault>(Chunk { bytes: Vec::new(), gone: 0, origin: Origin::Stored });
         let chunk = self.open.get_or_create(ChunkKey::of(line, gone), line.group.0, empty);
         let chunk = chunk.expect("nothing is read");
         chunk.gone = chunk.bytes.len();
@@ -313,7 +313,12 @@ impl Chunks {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn trim(&mut self, store: &dyn Read, line: GroupLine, head: Point) -> Result<(), Fault> {
+    pub(crate) fn trim(
+        &mut self,
+        store: &dyn RowReader,
+        line: GroupLine,
+        head: Point,
+    ) -> Result<(), ReplicaFault> {
         let chunk = self.open(store, ChunkKey::of(line, head))?;
         let place = split(head.1).1;
         chunk.gone += chunk.members().partition_point(|member| last_bits(member) < place) * MEMBER;
@@ -324,7 +329,12 @@ impl Chunks {
     ///
     /// # Errors
     /// `Corrupt`, if the task is not waiting there. If storage fails.
-    pub(crate) fn remove(&mut self, store: &dyn Read, line: GroupLine, point: Point) -> Result<(), Fault> {
+    pub(crate) fn remove(
+        &mut self,
+        store: &dyn RowReader,
+        line: GroupLine,
+        point: Point,
+    ) -> Result<(), ReplicaFault> {
         self.fronts.changed(line, point);
         let chunk = self.open(store, ChunkKey::of(line, point))?;
         match chunk.find(split(point.1).1) {
@@ -334,7 +344,10 @@ impl Chunks {
                 chunk.bytes.drain(at..at + MEMBER);
             }
             Err(_) => {
-                return Err(Fault::corrupt(format!("task {:032x} is not waiting in its line", point.1)));
+                return Err(ReplicaFault::corrupt(format!(
+                    "task {:032x} is not waiting in its line",
+                    point.1
+                )));
             }
         }
         Ok(())
@@ -347,10 +360,10 @@ impl Chunks {
     /// If storage fails.
     pub(crate) fn behind(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         line: GroupLine,
         (at, id): Point,
-    ) -> Result<Option<Point>, Fault> {
+    ) -> Result<Option<Point>, ReplicaFault> {
         self.write(store);
         let mut found = None;
         scan(store, line, (at, id.saturating_add(1)), &mut |point, _| {
@@ -361,7 +374,7 @@ impl Chunks {
     }
 
     /// Writes all changed rows.
-    pub(crate) fn write(&mut self, store: &mut dyn Store) {
+    pub(crate) fn write(&mut self, store: &mut dyn RowStore) {
         for (place, mut chunk) in self.open.drain() {
             let (key, value) = (place.key(), &chunk.bytes[chunk.gone..]);
             match chunk.origin {

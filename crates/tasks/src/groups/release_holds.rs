@@ -16,7 +16,7 @@ use z4_types::TaskId;
 
 use crate::bucket::Bucket;
 use crate::fair::Hold;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 /// When a group is no longer serial, its tasks need not wait for a failed one any more, so the failed task is put
 /// back among the other waiting tasks. This is how many such tasks each log entry moves at most. It takes a few
@@ -26,14 +26,18 @@ const HOLDS_PER_ENTRY: u32 = 1_000;
 impl Bucket {
     /// When a group is no longer serial, its tasks need not wait for a failed one any more. This puts a limited
     /// number of such failed tasks back among the other waiting tasks. It is called at the end of each entry.
-    pub(crate) fn release_some_holds(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn release_some_holds(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         self.isolated(WorkScope::Timers(self.id), |bucket| bucket.release_holds(store, HOLDS_PER_ENTRY))
             .map(|_| ())
     }
 
     /// When a group is no longer serial, its tasks need not wait for a failed one any more. This puts up to `limit`
     /// such failed tasks back among the other waiting tasks, and returns how many they were.
-    pub(crate) fn release_holds(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn release_holds(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: u32,
+    ) -> Result<u32, ReplicaFault> {
         let mut lifted = 0;
         while lifted < limit
             && !self.budget.is_used_up()
@@ -45,7 +49,7 @@ impl Bucket {
             };
             let id = TaskId(hold.point.1);
             let found = self.find(store, id)?.ok_or_else(|| {
-                Fault::corrupt(format!("a group waits for task {id}, which does not exist"))
+                ReplicaFault::corrupt(format!("a group waits for task {id}, which does not exist"))
             })?;
             let texts = self.texts(store, id)?;
             self.unschedule(store, id, &found.state)?;

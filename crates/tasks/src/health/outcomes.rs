@@ -13,7 +13,7 @@
 //! task of the last setback is still to be done. An expired task never is, so for those they hold for an hour.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
 use super::Failing;
 use super::errors::{CommonError, CommonErrors};
@@ -22,7 +22,7 @@ use crate::{AttemptOutcome, Cause, EndedAttempt};
 /// The last minute is the present step and those before it.
 const STEPS: usize = 4;
 const STEP_MS: u64 = 15_000;
-const MINUTE: Duration = Duration(STEPS as u64 * STEP_MS);
+const MINUTE: DurationMs = DurationMs(STEPS as u64 * STEP_MS);
 
 // The numbers of the table above.
 const IN_MINUTE_MIN: u64 = 10;
@@ -30,8 +30,8 @@ const IN_MINUTE_ONE_OF: u64 = 4;
 const LATEST: u64 = 20;
 const IN_A_ROW_MIN: u64 = 3;
 /// The default back-off has had its first retries by then, so a hiccup is over.
-const IN_A_ROW_FOR: Duration = Duration::from_secs(15);
-const EXPIRY_SHOWN_FOR: Duration = Duration::from_secs(3_600);
+const IN_A_ROW_FOR: DurationMs = DurationMs::from_secs(15);
+const EXPIRY_SHOWN_FOR: DurationMs = DurationMs::from_secs(3_600);
 
 /// An outcome that is not a success.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 //! - Which attempts are stored, and when: `lifecycle/attempts.rs`.
 
 use serde::{Deserialize, Serialize};
-use z4_types::{Duration, Millis, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use crate::Cause;
 
@@ -59,11 +59,11 @@ pub struct EndedAttempt {
     /// The task.
     pub id: TaskId,
     /// The token of its lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// How it has ended. Never `Running`.
     pub outcome: AttemptOutcome,
     /// How long the task had been due when it was delivered. Not known in cluster version 1.
-    pub waited: Option<Duration>,
+    pub waited: Option<DurationMs>,
     /// How long it ran. Not known in cluster version 1.
     pub run_micros: Option<u64>,
     /// The cause and the text of its failure.

@@ -22,7 +22,7 @@ use crate::codec::RawReport;
 use crate::lifecycle::attempt_info::{AttemptInfo, AttemptOutcome, EndedAttempt, LatestAttempt};
 use crate::lifecycle::index::state_row;
 use crate::rows::{History, LastFailure, State, key};
-use crate::{Cause, Fault, Machine, Read, Store};
+use crate::{Cause, Machine, ReplicaFault, RowReader, RowStore};
 
 /// How many attempts of a task have a row: the first, and the latest ones.
 const PLACES: u32 = 5;
@@ -31,7 +31,7 @@ const PLACES: u32 = 5;
 ///
 /// # Errors
 /// If storage fails.
-pub fn attempts(store: &dyn Read, id: TaskId) -> Result<Vec<AttemptInfo>, Fault> {
+pub fn attempts(store: &dyn RowReader, id: TaskId) -> Result<Vec<AttemptInfo>, ReplicaFault> {
     let Some(value) = state_row(store, id)? else { return Ok(Vec::new()) };
     let (state, texts) = State::read(id, &value)?;
 
@@ -53,7 +53,7 @@ pub fn attempts(store: &dyn Read, id: TaskId) -> Result<Vec<AttemptInfo>, Fault>
 }
 
 /// Returns the attempt in a place. After a salvage, it may be missing.
-fn read_attempt(store: &dyn Read, id: TaskId, place: u8) -> Result<Option<AttemptInfo>, Fault> {
+fn read_attempt(store: &dyn RowReader, id: TaskId, place: u8) -> Result<Option<AttemptInfo>, ReplicaFault> {
     Ok(store.get(&key::attempt(id, place))?.map(|value| AttemptInfo::read(&value)).transpose()?)
 }
 
@@ -107,7 +107,7 @@ impl History {
     }
 
     /// Forgets the latest attempt, because the task has never reached a handler.
-    pub(crate) fn undo_attempt(&mut self, store: &dyn Read, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn undo_attempt(&mut self, store: &dyn RowReader, id: TaskId) -> Result<(), ReplicaFault> {
         let earlier = if self.recorded > 0 { read_attempt(store, id, self.last_place())? } else { None };
         self.is_unrecorded = false;
         self.started_at = earlier.as_ref().map_or(Millis(0), |attempt| attempt.started_at);
@@ -135,13 +135,13 @@ impl Bucket {
     /// Notes in `state` that its attempt has ended, and gives that a row if it needs one. The caller stores `state`.
     pub(crate) fn end_attempt(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &mut State,
         outcome: AttemptOutcome,
         error: &str,
         report: &RawReport<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let now = self.time().wall;
         let is_leased = state.phase() == TaskState::Leased;
         let history = &mut state.history;

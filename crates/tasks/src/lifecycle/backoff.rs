@@ -4,17 +4,17 @@
 //! out tasks that have failed at the same time. But every replica must calculate the same wait. So the "random"
 //! number is a hash of the task's id and its number of failures, and all arithmetic uses integers.
 
-use z4_types::{Duration, TaskId};
+use z4_types::{DurationMs, TaskId};
 
 use crate::command::Retry;
 
 /// Returns how long a task waits after a failure. `failures` includes this one.
-pub(crate) fn wait(retry: &Retry, failures: u32, id: TaskId) -> Duration {
+pub(crate) fn wait(retry: &Retry, failures: u32, id: TaskId) -> DurationMs {
     let full = full_wait(retry, failures);
     // u128, because a very long wait times 100 does not fit into 64 bits.
     let spread = u128::from(full) * u128::from(retry.jitter_percent.min(100)) / 100;
     let off = u128::from(hash(id, failures)) % (spread + 1);
-    Duration(full - u64::try_from(off).expect("at most the wait itself"))
+    DurationMs(full - u64::try_from(off).expect("at most the wait itself"))
 }
 
 /// Returns the longest time that a task may wait after a failure: `initial * multiplier^(failures - 1)`, at most
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     fn plain(initial: u64, cap: u64, multiplier_percent: u32) -> Retry {
-        Retry { initial: Duration(initial), cap: Duration(cap), multiplier_percent, jitter_percent: 0 }
+        Retry { initial: DurationMs(initial), cap: DurationMs(cap), multiplier_percent, jitter_percent: 0 }
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! between them. Questions are mostly about recent tasks, so those stay exact.
 
 use crate::codec::Stored as _;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// This makes a row of 1 KiB, which every log entry of a bucket may have to rewrite.
 const RANGES_MAX: usize = 64;
@@ -13,13 +13,17 @@ const RANGES_MAX: usize = 64;
 pub(crate) type CounterRange = (u64, u64);
 
 /// Returns whether the set in `row` may contain a counter.
-pub(crate) fn contains(store: &dyn Read, row: &[u8], counter: u64) -> Result<bool, Fault> {
+pub(crate) fn contains(store: &dyn RowReader, row: &[u8], counter: u64) -> Result<bool, ReplicaFault> {
     let ranges = Vec::<CounterRange>::load(store, row)?.unwrap_or_default();
     Ok(ranges.iter().any(|&(first, last)| (first..=last).contains(&counter)))
 }
 
 /// Adds ranges to the set in `row`.
-pub(crate) fn add(store: &mut dyn Store, row: &[u8], mut ranges: Vec<CounterRange>) -> Result<(), Fault> {
+pub(crate) fn add(
+    store: &mut dyn RowStore,
+    row: &[u8],
+    mut ranges: Vec<CounterRange>,
+) -> Result<(), ReplicaFault> {
     ranges.retain(|(first, last)| first <= last);
     if ranges.is_empty() {
         return Ok(());

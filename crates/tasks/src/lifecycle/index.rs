@@ -7,7 +7,8 @@
 //!                                        ▼ no attempts left
 //!                                      dead
 //! ```
-//! - A task that has to wait for other tasks is *blocked* before it gets into the schedule: see `workflow/dependencies.rs`.
+//! - A task that has to wait for other tasks is *blocked* before it gets into the schedule: see
+//!   `workflow/dependencies.rs`.
 //! - A task with a group has no schedule row. It is in a row of its group instead (`chunks`), and the groups are
 //!   told about each move (`groups`). For lists, it also has a row by due time or is part of a count (`prompt`).
 //!
@@ -22,7 +23,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use z4_machine::ReadExt as _;
-use z4_types::{Millis, TaskId, TaskState, Token};
+use z4_types::{LeaseToken, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::counts::prompt::is_prompt;
@@ -30,7 +31,7 @@ use crate::groups::chunks::{self, GroupLine};
 use crate::queue::decrease;
 use crate::rows::signature::Signature;
 use crate::rows::{LeaseRow, Member, OwnedTexts, Scheduled, State, Texts, key, read_unlabelled_body};
-use crate::{Fault, Owner, Read, Store};
+use crate::{Owner, ReplicaFault, RowReader, RowStore};
 
 /// A task that was found by its id.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +43,7 @@ pub(crate) struct FoundTask {
 
 /// Returns the value of the state row of a task. Leased tasks have their state rows in another place than all other
 /// tasks, so this looks in both.
-pub(crate) fn state_row(store: &dyn Read, id: TaskId) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+pub(crate) fn state_row(store: &dyn RowReader, id: TaskId) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
     match store.get(&key::leased(id))? {
         Some(value) => Ok(Some(value)),
         None => store.get(&key::state(id)),
@@ -52,7 +53,7 @@ pub(crate) fn state_row(store: &dyn Read, id: TaskId) -> Result<Option<Cow<'_, [
 /// Stores the state of a task, and updates the index that sorts tasks by date. `before` is the state that was
 /// stored before, if any.
 pub(crate) fn put_state(
-    store: &mut dyn Store,
+    store: &mut dyn RowStore,
     id: TaskId,
     before: Option<&State>,
     state: &State,
@@ -91,7 +92,7 @@ pub(crate) fn put_state(
 }
 
 /// Deletes the stored state of a task, and removes the task from the index that sorts tasks by date.
-fn delete_state(store: &mut dyn Store, id: TaskId, state: &State) {
+fn delete_state(store: &mut dyn RowStore, id: TaskId, state: &State) {
     store.delete(&state.key(id));
     if let Some((key, _)) = state.by_date(id) {
         store.delete(&key);
@@ -99,7 +100,7 @@ fn delete_state(store: &mut dyn Store, id: TaskId, state: &State) {
 }
 
 /// Deletes the rows of a task's attempts.
-pub(crate) fn delete_attempts(store: &mut dyn Store, id: TaskId, places_used: u8) {
+pub(crate) fn delete_attempts(store: &mut dyn RowStore, id: TaskId, places_used: u8) {
     for place in 0..places_used {
         store.delete(&key::attempt(id, place));
     }
@@ -108,7 +109,7 @@ pub(crate) fn delete_attempts(store: &mut dyn Store, id: TaskId, places_used: u8
 impl Bucket {
     /// Returns a task, if it exists. If no state is stored for it, because it is new, computes the state from the
     /// task's body.
-    pub(crate) fn find(&self, store: &dyn Store, id: TaskId) -> Result<Option<FoundTask>, Fault> {
+    pub(crate) fn find(&self, store: &dyn RowStore, id: TaskId) -> Result<Option<FoundTask>, ReplicaFault> {
         if let Some(value) = state_row(store, id)? {
             let (state, _) = State::read(id, &value)?;
             return Ok(Some(FoundTask { state, has_state: true }));
@@ -123,9 +124,9 @@ impl Bucket {
     /// them, but takes three passes over storage instead of up to three reads for each task.
     pub(crate) fn find_many(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         ids: &[TaskId],
-    ) -> Result<BTreeMap<TaskId, FoundTask>, Fault> {
+    ) -> Result<BTreeMap<TaskId, FoundTask>, ReplicaFault> {
         let mut ids = ids.to_vec();
         ids.sort_unstable_by_key(key::order);
         let mut all = BTreeMap::new();
@@ -154,10 +155,10 @@ impl Bucket {
     /// Deletes all rows of a task, whatever its state is.
     pub(crate) fn remove(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let FoundTask { state, has_state } = found;
         self.remove_from_indexes(store, id, state)?;
         store.delete(&key::body(id));
@@ -179,10 +180,10 @@ impl Bucket {
     /// times.
     pub(crate) fn remove_from_indexes(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         match state.phase() {
             TaskState::Waiting => self.unschedule(store, id, state)?,
             TaskState::Leased => self.end_lease(store, state)?,
@@ -199,9 +200,9 @@ impl Bucket {
 
     /// Returns the texts that are stored with the state of a task, such as its last error. The task must have a
     /// state row.
-    pub(crate) fn texts(&self, store: &dyn Store, id: TaskId) -> Result<OwnedTexts, Fault> {
-        let value =
-            state_row(store, id)?.ok_or_else(|| Fault::corrupt(format!("task {id} has no state row")))?;
+    pub(crate) fn texts(&self, store: &dyn RowStore, id: TaskId) -> Result<OwnedTexts, ReplicaFault> {
+        let value = state_row(store, id)?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no state row")))?;
         Ok(State::read(id, &value)?.1.into())
     }
 
@@ -209,10 +210,10 @@ impl Bucket {
     /// removed.
     pub(crate) fn schedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if found.state.retry_at.is_some() {
             store.put(&key::retry(id), &[]);
         }
@@ -231,12 +232,12 @@ impl Bucket {
     /// it has one.
     pub(crate) fn schedule_as(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         group: Option<&str>,
         signature: Signature,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if group.is_some() {
             return self.schedule_in(store, id, found, group, signature);
         }
@@ -264,12 +265,12 @@ impl Bucket {
     /// leased until now.
     fn schedule_in(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         group: Option<&str>,
         signature: Signature,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let FoundTask { state, has_state } = found;
         let (number, passed) = self.join_group(id, state, group)?;
         let line = GroupLine { queue: state.queue, group: number, priority: state.priority };
@@ -299,7 +300,7 @@ impl Bucket {
 
     /// Notes that a task of this queue may be due earlier than was known so far. Consumers that are waiting for
     /// tasks will then ask again.
-    pub(crate) fn touch(&mut self, number: u32) -> Result<(), Fault> {
+    pub(crate) fn touch(&mut self, number: u32) -> Result<(), ReplicaFault> {
         if !std::mem::replace(&mut self.queue_mut(number)?.touched, true) {
             self.touched.push(number);
         }
@@ -309,10 +310,10 @@ impl Bucket {
     /// Removes a waiting task from the indexes of waiting tasks, for example because it is leased now.
     pub(crate) fn unschedule(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if state.retry_at.is_some() {
             store.delete(&key::retry(id));
         }
@@ -334,7 +335,12 @@ impl Bucket {
     }
 
     /// Removes a waiting task with a group from the indexes of waiting tasks.
-    fn unschedule_in(&mut self, store: &mut dyn Store, id: TaskId, state: &State) -> Result<(), Fault> {
+    fn unschedule_in(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        state: &State,
+    ) -> Result<(), ReplicaFault> {
         let number = self.group_number(store, id, state)?;
         let line = GroupLine { queue: state.queue, group: number, priority: state.priority };
         let point = (state.next_try.0, id.0);
@@ -369,12 +375,12 @@ impl Bucket {
     /// used before.
     pub(crate) fn start_lease(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         owner: Owner,
         fresh: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let key = key::lease(self.id, state.lease().until, state.token);
         let mut value = [0; LeaseRow::BYTES];
         let value = LeaseRow { id, owner }.write(&mut value);
@@ -389,21 +395,31 @@ impl Bucket {
     }
 
     /// Returns who has the lease of a leased task.
-    pub(crate) fn owner(&self, store: &dyn Store, id: TaskId, state: &State) -> Result<Owner, Fault> {
+    pub(crate) fn owner(
+        &self,
+        store: &dyn RowStore,
+        id: TaskId,
+        state: &State,
+    ) -> Result<Owner, ReplicaFault> {
         let key = key::lease(self.id, state.lease().until, state.token);
-        let row = store.get(&key)?.ok_or_else(|| Fault::corrupt(format!("task {id} lost its lease row")))?;
+        let row =
+            store.get(&key)?.ok_or_else(|| ReplicaFault::corrupt(format!("task {id} lost its lease row")))?;
         Ok(LeaseRow::read(&key, &row)?.owner)
     }
 
     /// Ends the lease of a task that will not be delivered again.
-    pub(crate) fn end_lease(&mut self, store: &mut dyn Store, state: &State) -> Result<(), Fault> {
+    pub(crate) fn end_lease(&mut self, store: &mut dyn RowStore, state: &State) -> Result<(), ReplicaFault> {
         self.remove_lease(store, state)?;
         self.end_group_lease(state)
     }
 
     /// Removes the lease row of a task. Its group still counts the task as leased, until it waits again or
     /// [`Bucket::end_group_lease`] is called.
-    pub(crate) fn remove_lease(&mut self, store: &mut dyn Store, state: &State) -> Result<(), Fault> {
+    pub(crate) fn remove_lease(
+        &mut self,
+        store: &mut dyn RowStore,
+        state: &State,
+    ) -> Result<(), ReplicaFault> {
         store.delete(&key::lease(self.id, state.lease().until, state.token));
         self.absences.clear(state.token);
         self.leases.get_mut().deleted((state.lease().until.0, state.token.0.into()));
@@ -414,7 +430,7 @@ impl Bucket {
         if queue.served.probe == state.token {
             // The circuit breaker has tried this delivery to see whether the queue works again, but it ended
             // without a result. Another one has to be tried.
-            queue.served.probe = Token(0);
+            queue.served.probe = LeaseToken(0);
             return self.touch(state.queue);
         }
         if was_full || state.member != Member::None { self.touch(state.queue) } else { Ok(()) }
@@ -423,16 +439,16 @@ impl Bucket {
     /// Counts a task as dead. If a schedule was waiting for this task to end, it can now create its next one.
     pub(crate) fn count_dead(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.queue_mut(state.queue)?.stats.dead += 1;
         self.release_slot(store, id)
     }
 
     /// Adds a new task to the index of expiry times, if the task has a TTL.
-    pub(crate) fn add_ttl(&mut self, store: &mut dyn Store, id: TaskId, ttl_at: Millis) {
+    pub(crate) fn add_ttl(&mut self, store: &mut dyn RowStore, id: TaskId, ttl_at: Millis) {
         if ttl_at != Millis::NEVER {
             store.insert(&key::ttl(ttl_at, id), &[]);
             self.ttls.get_mut().inserted((ttl_at.0, id.0));
@@ -440,7 +456,7 @@ impl Bucket {
     }
 
     /// Removes a task from the index of expiry times, if the task has a TTL.
-    pub(crate) fn remove_ttl(&mut self, store: &mut dyn Store, id: TaskId, ttl_at: Millis) {
+    pub(crate) fn remove_ttl(&mut self, store: &mut dyn RowStore, id: TaskId, ttl_at: Millis) {
         if ttl_at != Millis::NEVER {
             store.delete(&key::ttl(ttl_at, id));
             self.ttls.get_mut().deleted((ttl_at.0, id.0));
@@ -448,7 +464,13 @@ impl Bucket {
     }
 
     /// Changes when a task expires.
-    pub(crate) fn set_ttl(&mut self, store: &mut dyn Store, id: TaskId, state: &mut State, ttl_at: Millis) {
+    pub(crate) fn set_ttl(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        state: &mut State,
+        ttl_at: Millis,
+    ) {
         self.remove_ttl(store, id, state.ttl_at);
         state.ttl_at = ttl_at;
         if ttl_at != Millis::NEVER {
@@ -462,7 +484,7 @@ impl Bucket {
     /// was stored before, if any.
     pub(crate) fn write_state(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: Option<&State>,
         state: &State,
@@ -475,8 +497,8 @@ impl Bucket {
     }
 
     /// Returns a lease token that this bucket has never used.
-    pub(crate) fn next_token(&mut self) -> Token {
-        let token = Token(self.meta.next_token);
+    pub(crate) fn next_token(&mut self) -> LeaseToken {
+        let token = LeaseToken(self.meta.next_token);
         self.meta.next_token += 1;
         token
     }

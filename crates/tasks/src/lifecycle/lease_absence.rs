@@ -20,16 +20,16 @@ use std::collections::BTreeMap;
 
 use crate::clock::Elapsed;
 
-use z4_types::{Duration, Token};
+use z4_types::{DurationMs, LeaseToken};
 
 /// A step counts if a leader looks at the lease at most this long after its end.
-const ON_TIME: Duration = Duration(500);
+const ON_TIME: DurationMs = DurationMs(500);
 
 /// What is known about a lease whose last change was that it was spared.
 #[derive(Debug, Clone, Copy)]
 struct Absence {
     /// The sum of the earlier steps that count.
-    earlier: Duration,
+    earlier: DurationMs,
     /// When the present step began, in the elapsed time of the bucket.
     from: Elapsed,
     /// When it ends.
@@ -38,30 +38,30 @@ struct Absence {
 
 impl Absence {
     /// Returns the sum for a leader that looks at the lease `now`.
-    fn total(&self, now: Elapsed) -> Duration {
+    fn total(&self, now: Elapsed) -> DurationMs {
         if now > self.until + ON_TIME {
             return self.earlier;
         }
-        Duration(self.earlier.0 + now.since(self.from).0)
+        DurationMs(self.earlier.0 + now.since(self.from).0)
     }
 }
 
 /// The leases of a bucket that were spared, and have not changed since.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseAbsences(BTreeMap<Token, Absence>);
+pub(crate) struct LeaseAbsences(BTreeMap<LeaseToken, Absence>);
 
 impl LeaseAbsences {
     /// Returns how long the holder of a lease has been absent.
-    pub(crate) fn total(&self, lease: Token, now: Elapsed) -> Duration {
-        self.0.get(&lease).map_or(Duration(0), |absence| absence.total(now))
+    pub(crate) fn total(&self, lease: LeaseToken, now: Elapsed) -> DurationMs {
+        self.0.get(&lease).map_or(DurationMs(0), |absence| absence.total(now))
     }
 
     /// Starts the next step, after `earlier` ones.
-    pub(crate) fn extend(&mut self, lease: Token, earlier: Duration, from: Elapsed, until: Elapsed) {
+    pub(crate) fn extend(&mut self, lease: LeaseToken, earlier: DurationMs, from: Elapsed, until: Elapsed) {
         self.0.insert(lease, Absence { earlier, from, until });
     }
 
-    pub(crate) fn clear(&mut self, lease: Token) {
+    pub(crate) fn clear(&mut self, lease: LeaseToken) {
         self.0.remove(&lease);
     }
 }

@@ -7,19 +7,19 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use z4_types::{QueueName, TaskId, TaskState, Token};
+use z4_types::{LeaseToken, QueueName, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::rows::State;
-use crate::{Fault, Machine, Owner, Store};
+use crate::{Machine, Owner, ReplicaFault, RowStore};
 
 /// Something that has happened in the last log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum News {
     /// A report about this lease was refused, because its task is quarantined. True if it would have ended the lease.
-    Unsettled(TaskId, Token, bool),
+    Unsettled(TaskId, LeaseToken, bool),
     /// A lease of this consumer has ended, and not because it has said so.
-    Revoked(Owner, Token, Revocation),
+    Revoked(Owner, LeaseToken, Revocation),
     /// This queue was paused.
     Paused(QueueName),
     /// A task has ended or is dead. Reported only after [`Machine::watch`].
@@ -97,11 +97,11 @@ impl Bucket {
     /// Notes that the lease of a task is about to be ended, if it has one.
     pub(crate) fn revoke(
         &mut self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         state: &State,
         why: Revocation,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if state.phase() == TaskState::Leased {
             self.notifications.pending.push(News::Revoked(self.owner(store, id, state)?, state.token, why));
         }

@@ -24,14 +24,14 @@ use std::collections::BinaryHeap;
 
 use z4_machine::bug_log::WorkScope;
 use z4_types::limits::{RECENT_MS_MAX, RECENT_TASKS_MAX};
-use z4_types::{BucketId, Duration, Millis, TaskId};
+use z4_types::{BucketId, DurationMs, Millis, TaskId};
 
 use crate::bucket::Bucket;
 use crate::codec::Item;
 use crate::lifecycle::index::delete_attempts;
 use crate::queue::{Queue, Unwritten};
 use crate::rows::{QueueRecord, RecentRow, RecentTask, State, key};
-use crate::{Fault, Machine, Read, Store};
+use crate::{Machine, ReplicaFault, RowReader, RowStore};
 
 /// The tasks of a row are deleted together, so a row ends when they have this many bytes. That is at most 250 tasks.
 const ROW_BYTES: u32 = 48 << 10;
@@ -46,7 +46,7 @@ const FREED_PART: u64 = 64;
 const TRIMMED_PER_ENTRY: u32 = 4_096;
 
 /// Returns the recent tasks of a queue, in the order in which they have ended.
-pub(crate) fn recent_tasks(store: &dyn Read, queue: u32) -> Result<Vec<RecentTask>, Fault> {
+pub(crate) fn recent_tasks(store: &dyn RowReader, queue: u32) -> Result<Vec<RecentTask>, ReplicaFault> {
     // The record can be behind during an entry. Starting there still skips most of what was deleted.
     let record = store.get(&key::queue(queue))?.map(|value| QueueRecord::read(&value)).transpose()?;
     let rows = read_rows(store, queue, record.map_or(0, |record| record.recent.first_row), usize::MAX)?;
@@ -55,11 +55,11 @@ pub(crate) fn recent_tasks(store: &dyn Read, queue: u32) -> Result<Vec<RecentTas
 
 /// Returns up to `limit` rows of a queue's index with their numbers, from the number `first` on.
 pub(crate) fn read_rows(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     first: u64,
     limit: usize,
-) -> Result<Vec<(u64, RecentRow)>, Fault> {
+) -> Result<Vec<(u64, RecentRow)>, ReplicaFault> {
     let mut rows = Vec::new();
     store.scan(&key::recent(queue, first), Some(&key::recent(queue, u64::MAX)), &mut |key, value| {
         rows.push(key::read_recent(key).and_then(|number| Ok((number, RecentRow::read(value)?))));
@@ -71,7 +71,7 @@ pub(crate) fn read_rows(
 impl Queue {
     /// Returns when the first row of recent tasks must go, or an earlier time. `None`: there is none.
     pub(crate) fn evicts_recent_at(&self) -> Option<Millis> {
-        let mut age = Duration(RECENT_MS_MAX);
+        let mut age = DurationMs(RECENT_MS_MAX);
         let mut has_too_many = self.stats.recent > RECENT_TASKS_MAX;
 
         // A retention that was set later also limits the tasks from before.
@@ -84,7 +84,7 @@ impl Queue {
     }
 
     /// Puts the unwritten tasks of this queue, which has the given number, into a row.
-    pub(crate) fn write_recent(&mut self, store: &mut dyn Store, number: u32) {
+    pub(crate) fn write_recent(&mut self, store: &mut dyn RowStore, number: u32) {
         if let Some(unwritten) = self.unwritten_recent.take() {
             // Put, because a deleted queue may have had the same number.
             store.put(&key::recent(number, self.recent.next_row), &unwritten.row.encode());
@@ -96,7 +96,7 @@ impl Queue {
 impl Bucket {
     /// Notes the size of a body that is being written. Call it before a new task is counted.
     #[inline]
-    pub(crate) fn note_body(&mut self, number: u32, item: &Item<'_>) -> Result<(), Fault> {
+    pub(crate) fn note_body(&mut self, number: u32, item: &Item<'_>) -> Result<(), ReplicaFault> {
         let keeps_recent = self.policies.recent_bytes > 0;
         // In cluster version 1 the queue must not be touched, because that changes the order of the writes.
         if !keeps_recent && self.queue(number)?.recent.extras_max == 0 {
@@ -117,16 +117,17 @@ impl Bucket {
     /// Adds a finished task to the index, and notes its row in `state`. `text_bytes` is the size of the state's texts.
     pub(crate) fn add_recent(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &mut State,
         text_bytes: usize,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let queue = self.queue_mut(state.queue)?;
         let ended_at = state.ended_at().expect("a recent task has ended");
         let attempt_rows = state.history.places_used();
 
-        let size_of = |key: &[u8]| Ok::<_, Fault>(store.get(key)?.map_or(0, |value| key.len() + value.len()));
+        let size_of =
+            |key: &[u8]| Ok::<_, ReplicaFault>(store.get(key)?.map_or(0, |value| key.len() + value.len()));
         let mut bytes = TASK_OVERHEAD + text_bytes + state.result_bytes.unwrap_or(0) as usize;
         bytes += match queue.recent.extras_max {
             extras @ 1..=ESTIMATED_EXTRAS_MAX => (state.payload_bytes + extras) as usize,
@@ -164,13 +165,13 @@ impl Bucket {
     /// Takes one task out of the row `number` of the index.
     pub(crate) fn forget_recent(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         number: u64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.queue_mut(id.queue())?.write_recent(store, id.queue());
         let key = key::recent(id.queue(), number);
-        let missing = || Fault::corrupt(format!("the recent task {id} is not in their index"));
+        let missing = || ReplicaFault::corrupt(format!("the recent task {id} is not in their index"));
         let mut row = RecentRow::read(&store.get(&key)?.ok_or_else(missing)?)?;
 
         let at = row.tasks.iter().position(|task| task.id == id).ok_or_else(missing)?;
@@ -187,15 +188,18 @@ impl Bucket {
     /// it may just find out that the row is newer than the record has said.
     pub(crate) fn evict_recent(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         only_if_due: bool,
-    ) -> Result<u32, Fault> {
+    ) -> Result<u32, ReplicaFault> {
         let now = self.time().wall;
         let queue = self.queue_mut(number)?;
         queue.write_recent(store, number);
         let Some((first, row)) = read_rows(store, number, queue.recent.first_row, 1)?.pop() else {
-            return Err(Fault::corrupt(format!("queue {} counts recent tasks, but has none", queue.name)));
+            return Err(ReplicaFault::corrupt(format!(
+                "queue {} counts recent tasks, but has none",
+                queue.name
+            )));
         };
         // The time never goes back, even if the clock has: the order of evictions relies on that.
         queue.recent.oldest = queue.recent.oldest.max(row.ended_at);
@@ -219,11 +223,11 @@ impl Bucket {
         Ok(row.tasks.len() as u32)
     }
 
-    fn uncount_recent(&mut self, number: u32, tasks: &[RecentTask]) -> Result<(), Fault> {
+    fn uncount_recent(&mut self, number: u32, tasks: &[RecentTask]) -> Result<(), ReplicaFault> {
         let bytes: u64 = tasks.iter().map(|task| u64::from(task.bytes)).sum();
         let queue = self.queue_mut(number)?;
         if queue.stats.recent < tasks.len() as u64 || queue.recent.bytes < bytes {
-            return Err(Fault::corrupt("more recent tasks than the queue record counts"));
+            return Err(ReplicaFault::corrupt("more recent tasks than the queue record counts"));
         }
 
         queue.stats.recent -= tasks.len() as u64;
@@ -244,7 +248,7 @@ impl Machine {
     }
 
     /// Deletes the oldest recent tasks of the largest queues, if the shard has too many.
-    pub(crate) fn trim_recent(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn trim_recent(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         if !self.has_too_many_recent() {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! How long finished tasks are kept.
 //!
-//! By default a queue keeps its latest finished tasks (`lifecycle/recent.rs`). With a retention, it keeps all of them for some
-//! time, up to a certain number. Either way they must be deleted later, and there can be many queues that do this.
-//! Which of them is next?
+//! By default a queue keeps its latest finished tasks (`lifecycle/recent.rs`). With a retention, it keeps all of them
+//! for some time, up to a certain number. Either way they must be deleted later, and there can be many queues that do
+//! this. Which of them is next?
 //!
 //! Each of these queues is in an index in memory, with a time at which it must next delete a task. This time may
 //! be too early, but never too late. Whoever looks at the first queue in the index reads its oldest row, corrects
@@ -23,10 +23,10 @@ use std::fmt::Display;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::AWAITED_RESULT_MS;
-use z4_types::{ClusterVersion, Duration, Millis, TaskId, TaskState};
+use z4_types::{ClusterVersion, DurationMs, Millis, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 use crate::lifecycle::index::{FoundTask, delete_attempts};
 use crate::queue::decrease;
 use crate::rows::head::{First, Head, locate};
@@ -34,7 +34,7 @@ use crate::rows::{State, key};
 use crate::settings::Effective;
 use crate::workflow::dependencies::{final_end, is_awaited};
 use crate::workflow::results::RECHECK_MIN;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many old finished tasks are deleted at the end of each log entry, in addition to two for each task that has
 /// finished in this entry.
@@ -71,12 +71,12 @@ impl Finished {
         value
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let phase = TaskState::from_number(reader.u8("finished state")?);
         let flags = reader.u8("finished flags")?;
         Ok(Self {
-            phase: phase.ok_or(Malformed("unknown finished state"))?,
+            phase: phase.ok_or(MalformedBytes("unknown finished state"))?,
             has_result: flags & HAS_RESULT != 0,
             attempt_rows: flags >> ATTEMPTS_SHIFT,
             deliver_at: Millis(reader.u64("finished deliver_at")?),
@@ -114,13 +114,13 @@ impl Bucket {
     #[inline]
     pub(super) fn retain_or_remove(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
         mut ended: State,
         result: Option<&[u8]>,
         reason: Option<&dyn Display>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let FoundTask { state, has_state } = found;
         let queue = self.queue(state.queue)?;
         let effective = &queue.effective;
@@ -167,18 +167,18 @@ impl Bucket {
     }
 
     /// Returns how long a result that a dependent may read is kept at first. `workflow/results.rs` extends that.
-    fn keep_of_awaited_result(&self, settings: &Effective) -> Duration {
+    fn keep_of_awaited_result(&self, settings: &Effective) -> DurationMs {
         if settings.keeps_recent {
-            Duration(AWAITED_RESULT_MS)
+            DurationMs(AWAITED_RESULT_MS)
         } else if self.version >= ClusterVersion::THIRD {
             settings.retention.age.max(RECHECK_MIN)
         } else {
-            Duration(0)
+            DurationMs(0)
         }
     }
 
     /// Keeps the result of a finished task for longer, because a dependent has come after its end.
-    pub(crate) fn keep_result(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn keep_result(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<(), ReplicaFault> {
         let has_readers = self.version >= ClusterVersion::THIRD;
         let is_at_risk = |state: &State| {
             let can_be_evicted =
@@ -193,7 +193,7 @@ impl Bucket {
 
         let settings = &self.queue(id.queue())?.effective;
         let keep =
-            if has_readers { self.keep_of_awaited_result(settings) } else { Duration(AWAITED_RESULT_MS) };
+            if has_readers { self.keep_of_awaited_result(settings) } else { DurationMs(AWAITED_RESULT_MS) };
         let mut kept = State { keep, ..recent };
         kept.history.recent_row = None;
         let until = (kept.ended_at().expect("a recent task has ended") + kept.keep).min(Millis::MAX_NAMEABLE);
@@ -203,7 +203,12 @@ impl Bucket {
     }
 
     /// Adds a task to the index of finished tasks.
-    fn add_retained(&mut self, store: &mut dyn Store, id: TaskId, ended: &State) -> Result<(), Fault> {
+    fn add_retained(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        ended: &State,
+    ) -> Result<(), ReplicaFault> {
         let at = ended.retained_from();
         store.insert(&key::finished(ended.queue, at, id), &Finished::of(ended).write());
 
@@ -217,7 +222,7 @@ impl Bucket {
     }
 
     /// Makes sure that a queue is looked at by the time `at`.
-    pub(crate) fn evict_no_later(&self, number: u32, at: Millis) -> Result<(), Fault> {
+    pub(crate) fn evict_no_later(&self, number: u32, at: Millis) -> Result<(), ReplicaFault> {
         if self.queue(number)?.evict_at.get().is_none_or(|known| known > at) {
             self.evict_by(number, Some(at));
         }
@@ -227,11 +232,11 @@ impl Bucket {
     /// Deletes a finished task from the index of finished tasks.
     pub(crate) fn forget_finished(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         ended_at: Millis,
         id: TaskId,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         store.delete(&key::finished(queue, ended_at, id));
         let record = self.queue_mut(queue)?;
         decrease(&mut record.stats.finished, "finished")?;
@@ -258,7 +263,10 @@ impl Bucket {
 
     /// Returns the queue that must delete a finished task next, and when. The time is 0 if a queue has more
     /// finished tasks than it may keep.
-    pub(crate) fn first_eviction(&self, store: &dyn Read) -> Result<Option<(Millis, u32)>, Fault> {
+    pub(crate) fn first_eviction(
+        &self,
+        store: &dyn RowReader,
+    ) -> Result<Option<(Millis, u32)>, ReplicaFault> {
         loop {
             let first = self.evictions.queues.borrow().first().copied();
             let Some((at, number)) = first else { return Ok(None) };
@@ -273,7 +281,7 @@ impl Bucket {
     }
 
     /// Returns when this queue must next delete a finished task.
-    fn evicts_at(&self, store: &dyn Read, number: u32) -> Result<Millis, Fault> {
+    fn evicts_at(&self, store: &dyn RowReader, number: u32) -> Result<Millis, ReplicaFault> {
         let queue = self.queue(number)?;
         let retention = queue.effective.retention;
         if retention.count.is_some_and(|count| queue.stats.finished > count) {
@@ -293,20 +301,24 @@ impl Bucket {
             |key| key::read_finished(key).map(|(at, id)| (at.0, id.0)),
         )?;
         let first = first.ok_or_else(|| {
-            Fault::corrupt(format!("queue {} counts finished tasks, but has none", queue.name))
+            ReplicaFault::corrupt(format!("queue {} counts finished tasks, but has none", queue.name))
         })?;
         Ok(of_recent.min(first + retention.age))
     }
 
     /// Deletes some old finished tasks, at the end of a log entry.
-    pub(crate) fn evict_some_finished(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn evict_some_finished(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         let limit = EVICTIONS_PER_ENTRY + 2 * std::mem::take(&mut self.evictions.kept_in_entry);
         self.evict_finished(store, limit).map(|_| ())
     }
 
     /// Deletes up to `limit` finished tasks that are too old, or exceed the number that their queue keeps. Returns
     /// how many it has deleted.
-    pub(crate) fn evict_finished(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn evict_finished(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: u32,
+    ) -> Result<u32, ReplicaFault> {
         let mut left = limit;
         while left > 0 {
             let Some((at, number)) = self.first_eviction(store)?.filter(|(at, _)| *at <= self.time().wall)
@@ -321,7 +333,7 @@ impl Bucket {
 
             let evicted = self.collect_finished(store, number, left)?;
             if evicted.is_empty() {
-                return Err(Fault::corrupt(format!(
+                return Err(ReplicaFault::corrupt(format!(
                     "queue {number} must delete a finished task at {at}, but has none"
                 )));
             }
@@ -348,10 +360,10 @@ impl Bucket {
     /// Returns the finished tasks of a queue that must be deleted, the oldest first.
     fn collect_finished(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         number: u32,
         limit: u32,
-    ) -> Result<Vec<(Millis, TaskId, Finished)>, Fault> {
+    ) -> Result<Vec<(Millis, TaskId, Finished)>, ReplicaFault> {
         let queue = self.queue(number)?;
         let retention = queue.effective.retention;
         let over = retention.count.map_or(0, |count| queue.stats.finished.saturating_sub(count));
@@ -378,9 +390,9 @@ impl Bucket {
 const RESULT_VERSION: u8 = 1;
 
 /// Reads the stored result of a task.
-pub(crate) fn read_result(value: &[u8]) -> Result<&[u8], Malformed> {
+pub(crate) fn read_result(value: &[u8]) -> Result<&[u8], MalformedBytes> {
     match value.split_first() {
         Some((&RESULT_VERSION, result)) => Ok(result),
-        _ => Err(Malformed("unknown result version")),
+        _ => Err(MalformedBytes("unknown result version")),
     }
 }

@@ -3,8 +3,8 @@
 //! A program pushes a task, and then another one that must run after it. Meanwhile a worker has finished the first, and
 //! it was deleted. Was it done, or cancelled? A row for every ended task would double the cost of an ack. But nearly
 //! all tasks end by an ack, and the id of a task tells whether it has ever existed. So we note only the exceptions, for
-//! ten minutes, among the request ids (`request_ids.rs`): a row for each task that was cancelled or has expired, and one for
-//! each purged queue, with the range of the purged ids.
+//! ten minutes, among the request ids (`request_ids.rs`): a row for each task that was cancelled or has expired, and
+//! one for each purged queue, with the range of the purged ids.
 //!
 //! When such a *tombstone* expires, its id moves into a bounded summary (`counter_ranges.rs`). A second summary has the
 //! ids that the bucket has skipped, which belong to tasks that a restore has lost or an import has left out. A task
@@ -28,7 +28,7 @@ use crate::bucket::Bucket;
 use crate::request_ids::EarlierRequest;
 use crate::rows::key::Scope;
 use crate::rows::{Remembered, key};
-use crate::{Fault, Machine, Read, Store};
+use crate::{Machine, ReplicaFault, RowReader, RowStore};
 
 /// The ends that are remembered.
 const FAILED: [(Scope, TaskState); 3] = [
@@ -43,7 +43,7 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn ending(&self, store: &dyn Read, id: TaskId) -> Result<Option<TaskState>, Fault> {
+    pub fn ending(&self, store: &dyn RowReader, id: TaskId) -> Result<Option<TaskState>, ReplicaFault> {
         let ending = self.bucket(id.bucket()).map_or(Ok(None), |bucket| bucket.ending(store, id))?;
         let may_be_lost = ending == Some(TaskState::Done) && was_skipped(store, id)?;
         Ok(ending.filter(|_| !may_be_lost))
@@ -52,7 +52,11 @@ impl Machine {
 
 impl Bucket {
     /// See [`Machine::ending`].
-    pub(crate) fn ending(&self, store: &dyn Read, id: TaskId) -> Result<Option<TaskState>, Fault> {
+    pub(crate) fn ending(
+        &self,
+        store: &dyn RowReader,
+        id: TaskId,
+    ) -> Result<Option<TaskState>, ReplicaFault> {
         let was_created =
             (1..self.meta.next_counter).contains(&id.counter()) && id.created_at() <= self.meta.latest;
         if !was_created || self.queues.get(id.queue()).is_none() {
@@ -80,7 +84,7 @@ impl Bucket {
     }
 
     /// Notes that a task was cancelled, has expired, or was dead when its retention ended.
-    pub(crate) fn write_tombstone(&mut self, store: &mut dyn Store, id: TaskId, phase: TaskState) {
+    pub(crate) fn write_tombstone(&mut self, store: &mut dyn RowStore, id: TaskId, phase: TaskState) {
         let (scope, _) = FAILED.into_iter().find(|(_, of)| *of == phase).expect("the task has failed");
         self.remember(store, scope, RequestId(id.0), None, std::iter::empty(), None);
     }
@@ -88,10 +92,10 @@ impl Bucket {
     /// Makes sure that a finished task has a tombstone, unless it was done.
     pub(crate) fn ensure_tombstone(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         phase: TaskState,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some((scope, _)) = FAILED.into_iter().find(|(_, of)| *of == phase) else { return Ok(()) };
         let stale = match self.recall(store, scope, RequestId(id.0))? {
             EarlierRequest::Answered(_) => return Ok(()),
@@ -103,7 +107,11 @@ impl Bucket {
     }
 
     /// Forgets how a task has ended, because it is imported.
-    pub(crate) fn delete_tombstone(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn delete_tombstone(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+    ) -> Result<(), ReplicaFault> {
         for (scope, _) in FAILED {
             let at = match self.recall(store, scope, RequestId(id.0))? {
                 EarlierRequest::Answered(answer) => answer.at,
@@ -119,10 +127,10 @@ impl Bucket {
     /// Notes that these open tasks of a queue were purged.
     pub(crate) fn remember_purged(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         ids: impl Iterator<Item = TaskId>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let (mut ids, request) = (ids.collect::<Vec<_>>(), RequestId(queue.into()));
         if ids.is_empty() {
             return Ok(());
@@ -144,7 +152,11 @@ impl Bucket {
     }
 
     /// For a task that seems to be done: returns whether that is only because we no longer know better.
-    pub(crate) fn is_outcome_forgotten(&self, store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+    pub(crate) fn is_outcome_forgotten(
+        &self,
+        store: &dyn RowReader,
+        id: TaskId,
+    ) -> Result<bool, ReplicaFault> {
         if self.version < ClusterVersion::THIRD || state_row(store, id)?.is_some() {
             return Ok(false);
         }
@@ -152,7 +164,7 @@ impl Bucket {
     }
 
     /// Returns whether a task may have finished in this bucket without success, however long ago.
-    pub(crate) fn may_have_failed(&self, store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+    pub(crate) fn may_have_failed(&self, store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
         for (scope, _) in FAILED {
             if !matches!(self.recall(store, scope, RequestId(id.0))?, EarlierRequest::Unknown) {
                 return Ok(true);
@@ -167,9 +179,9 @@ impl Bucket {
     /// Adds the tombstones among these request rows to the summaries of their queues. Call it before deleting the rows.
     pub(crate) fn summarize_tombstones(
         &self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         rows: impl IntoIterator<Item = (RequestId, Scope)>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(());
         }
@@ -197,7 +209,11 @@ impl Bucket {
     }
 
     /// Records ids that may belong to tasks which this bucket does not know.
-    pub(crate) fn skip_ids(&self, store: &mut dyn Store, ranges: Vec<CounterRange>) -> Result<(), Fault> {
+    pub(crate) fn skip_ids(
+        &self,
+        store: &mut dyn RowStore,
+        ranges: Vec<CounterRange>,
+    ) -> Result<(), ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(());
         }
@@ -205,7 +221,7 @@ impl Bucket {
     }
 
     /// Returns the range in a queue's purge tombstone, even if that has expired.
-    fn purged_range(&self, store: &dyn Read, queue: u32) -> Result<Option<CounterRange>, Fault> {
+    fn purged_range(&self, store: &dyn RowReader, queue: u32) -> Result<Option<CounterRange>, ReplicaFault> {
         let Some(row) = store.get(&key::request(self.id, Scope::Purged, RequestId(queue.into())))? else {
             return Ok(None);
         };
@@ -214,6 +230,6 @@ impl Bucket {
     }
 }
 
-fn was_skipped(store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+fn was_skipped(store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
     counter_ranges::contains(store, &key::skipped_ids(id.bucket()), id.counter())
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_types::{BucketId, Millis};
 
 use crate::machine::Machine;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A set of buckets, each with a time, sorted by that time.
 #[derive(Debug, Default)]
@@ -60,7 +60,7 @@ impl Pending {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn look(&mut self, machine: &Machine, store: &dyn Read) -> Result<&Self, Fault> {
+    pub(crate) fn look(&mut self, machine: &Machine, store: &dyn RowReader) -> Result<&Self, ReplicaFault> {
         while let Some(&id) = self.changed.first() {
             let (deadline, slot) = match machine.bucket(id) {
                 Some(bucket) => (bucket.deadlines(store)?.first(), bucket.next_slot(store)?),

@@ -25,7 +25,7 @@
 //!   miss them.
 
 use z4_types::limits::NOTE_BYTES_MAX;
-use z4_types::{Millis, Token};
+use z4_types::{LeaseToken, Millis};
 
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
@@ -34,17 +34,17 @@ use crate::queue::paused::Paused;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{Served, State};
 use crate::settings::Breaker;
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Counts the end of a delivery. `failure` contains the reason if it failed. May pause the queue, or resume it
     /// after a successful probe.
     pub(crate) fn delivery_ended(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         state: &State,
         failure: Option<&str>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let queue = self.queue(state.queue)?;
         let breaker = queue.effective.breaker;
         let is_probe = queue.served.probe == state.token;
@@ -89,11 +89,11 @@ impl Bucket {
     /// Pauses a queue because too many deliveries have failed, until the end of the cool-down.
     fn trip(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         breaker: &Breaker,
         seen: StoredText<'_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let since = self.time().wall;
         let note = cut(&seen.to_string(), NOTE_BYTES_MAX).to_owned();
         let until = Some(Millis(ends(self.time().elapsed, breaker).0));
@@ -104,14 +104,18 @@ impl Bucket {
     }
 
     /// Clears the note of an open circuit breaker, which quotes the error of a task.
-    pub(crate) fn clear_breaker_note(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn clear_breaker_note(
+        &mut self,
+        store: &mut dyn RowStore,
+        number: u32,
+    ) -> Result<(), ReplicaFault> {
         let paused = self.queue(number)?.config.as_ref().and_then(|config| config.paused.clone());
         let Some(paused) = paused.filter(|paused| paused.until.is_some()) else { return Ok(()) };
         self.configure(store, number, |config| config.paused = Some(Paused { note: String::new(), ..paused }))
     }
 
     /// Applies changed settings to a circuit breaker that is open now.
-    pub(crate) fn tune_breaker(&mut self, store: &mut dyn Store, number: u32) -> Result<(), Fault> {
+    pub(crate) fn tune_breaker(&mut self, store: &mut dyn RowStore, number: u32) -> Result<(), ReplicaFault> {
         let queue = self.queue(number)?;
         let paused = queue.config.as_ref().and_then(|config| config.paused.as_ref());
         let Some((since, until)) = paused.and_then(|paused| Some((paused.since, paused.stored_until()?)))
@@ -134,9 +138,9 @@ impl Bucket {
         self.touch(number)
     }
 
-    fn forget_seen(&mut self, queue: u32) -> Result<(), Fault> {
+    fn forget_seen(&mut self, queue: u32) -> Result<(), ReplicaFault> {
         let served = &mut self.queue_mut(queue)?.served;
-        *served = Served { bucket: served.bucket, probe: Token(0), ..Served::default() };
+        *served = Served { bucket: served.bucket, probe: LeaseToken(0), ..Served::default() };
         Ok(())
     }
 }

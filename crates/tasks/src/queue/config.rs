@@ -20,7 +20,7 @@ use crate::queue::paused::Paused;
 use crate::rows::{Config, key};
 use crate::settings::{Effective, Policies, Settings};
 use crate::workflow::requeue::Requeue;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The settings of a queue, as a caller sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +55,7 @@ impl Bucket {
     }
 
     /// Reads the settings of all queues from their rows. Call it after the queues have been read.
-    pub(crate) fn read_settings(&mut self, store: &dyn Read) -> Result<(), Fault> {
+    pub(crate) fn read_settings(&mut self, store: &dyn RowReader) -> Result<(), ReplicaFault> {
         let mut configs = Vec::new();
         let [from, to] = key::span(b'C', self.id);
         store.try_scan(&from, &to, |key, value| {
@@ -66,7 +66,9 @@ impl Bucket {
         for (number, config) in configs {
             let queue = self.queues.get_mut(number);
             let queue = queue.ok_or_else(|| {
-                Fault::corrupt(format!("there are settings for queue number {number}, which does not exist"))
+                ReplicaFault::corrupt(format!(
+                    "there are settings for queue number {number}, which does not exist"
+                ))
             })?;
             queue.config = Some(Box::new(config));
         }
@@ -111,7 +113,7 @@ impl Bucket {
 
     /// Computes which settings apply to a queue. If its limits have changed, passes them on to the scheduler of its
     /// groups.
-    fn resolve_and_tell(&mut self, number: u32) -> Result<(), Fault> {
+    fn resolve_and_tell(&mut self, number: u32) -> Result<(), ReplicaFault> {
         let limits_changed = self.resolve_one(number);
         self.tune_events(number)?;
         if limits_changed {
@@ -126,7 +128,7 @@ impl Bucket {
     }
 
     /// Applies the current limits of a queue to all its groups.
-    pub(crate) fn retune(&mut self, number: u32) -> Result<(), Fault> {
+    pub(crate) fn retune(&mut self, number: u32) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let queue = self.queue_mut(number)?;
         let (settings, of_queue) = (&queue.group_settings, &queue.group_limits);
@@ -138,7 +140,7 @@ impl Bucket {
 
     /// Called after the limits of groups have changed. Some tasks may now be ready for delivery, and groups that
     /// are no longer serial must stop waiting for failed tasks.
-    fn tuned(&mut self, number: u32) -> Result<(), Fault> {
+    fn tuned(&mut self, number: u32) -> Result<(), ReplicaFault> {
         let groups = self.queue_mut(number)?.groups.as_mut();
         if groups.is_some_and(|groups| groups.first_needless_hold().is_some()) {
             self.group_index.add_needless_holds(number);
@@ -149,10 +151,10 @@ impl Bucket {
     /// Changes a queue's settings or its pause, and stores the result.
     pub(crate) fn configure(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         change: impl FnOnce(&mut Config),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let queue = self.queue_mut(number)?;
         let had_row = queue.config.is_some();
         let mut config = queue.config.take().unwrap_or_default();
@@ -177,7 +179,7 @@ impl Bucket {
     }
 
     /// Passes the current limits of a group to the scheduler.
-    pub(crate) fn retune_one(&mut self, number: u32, group: &str) -> Result<(), Fault> {
+    pub(crate) fn retune_one(&mut self, number: u32, group: &str) -> Result<(), ReplicaFault> {
         let now = self.time().elapsed;
         let queue = self.queue_mut(number)?;
         let limits = queue.limits_of(group);
@@ -190,9 +192,9 @@ impl Bucket {
     /// Replaces the policies, and applies them to all queues.
     pub(crate) fn adopt_policies(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         policies: &Arc<Policies>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let before = std::mem::replace(&mut self.policies, Arc::clone(policies));
         self.raise(store)?;
         if before.is_held && !policies.is_held {

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 use z4_machine::bug_log::{self, BugLog, WorkScope};
-use z4_types::{Millis, Time};
+use z4_types::{Millis, ShardTime};
 
 use crate::clock::{BucketTime, Elapsed};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// Who has paused a queue or schedule, when and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ impl Paused {
 
     /// Returns that pause, if `policies` hold deliveries.
     pub(crate) fn by_restore(policies: &crate::Policies) -> Option<Self> {
-        let since = z4_types::Renewal::time_of(policies.floor);
+        let since = z4_types::CounterFloor::time_of(policies.floor);
         policies.is_held.then(|| Self {
             since,
             note: String::new(),
@@ -42,10 +42,10 @@ impl Paused {
 
     /// Describes the quarantine of any of `scopes` as a pause, with `until` in wall clock time.
     pub(crate) fn by_quarantine(
-        store: &dyn Read,
+        store: &dyn RowReader,
         scopes: &[WorkScope],
-        time: Time,
-    ) -> Result<Option<Self>, Fault> {
+        time: ShardTime,
+    ) -> Result<Option<Self>, ReplicaFault> {
         let records = BugLog::decode(store.get(bug_log::KEY)?.as_deref())?.records.into_iter();
         let current =
             records.filter(|record| time.elapsed < record.until && scopes.contains(&record.culprit.scope));

@@ -8,24 +8,24 @@ use std::ops::Range;
 use z4_types::{Millis, QueueName, TaskId};
 
 use super::queue_number;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::rows::{QueueRecord, key};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// Returns the keys of the bodies of up to `limit` waiting tasks whose next try is within `times`.
 ///
 /// # Errors
 /// If storage fails.
 pub fn bodies_coming_due(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     times: Range<Millis>,
     limit: usize,
-) -> Result<Vec<[u8; 17]>, Fault> {
+) -> Result<Vec<[u8; 17]>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
     let Some(record) = store.get(&key::queue(number))? else { return Ok(Vec::new()) };
     let (mut bodies, none) = (Vec::new(), TaskId(0));
-    let mut add = |row: Result<(Millis, TaskId), Malformed>| {
+    let mut add = |row: Result<(Millis, TaskId), MalformedBytes>| {
         // The delivery will report a malformed row.
         bodies.extend(row.ok().filter(|_| bodies.len() < limit).map(|(_, id)| key::body(id)));
         bodies.len() < limit

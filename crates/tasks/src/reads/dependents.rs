@@ -1,17 +1,17 @@
 //! Finds the followers of tasks: the blocked tasks that are cancelled if those fail (`workflow/dependencies.rs`).
 //!
-//! This takes two reads. The bucket of a task knows only which buckets wait for it (`workflow/link.rs`). Each of those knows
-//! which of its tasks do.
+//! This takes two reads. The bucket of a task knows only which buckets wait for it (`workflow/link.rs`). Each of those
+//! knows which of its tasks do.
 
 use serde::{Deserialize, Serialize};
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
 use super::queue_record;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::command::OnFailure;
 use crate::rows::key;
 use crate::workflow::dependencies::{final_end, read_edge, read_linked_edge, task_of};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A task that waits for another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,14 +30,14 @@ pub struct Follower {
 ///
 /// # Errors
 /// If storage fails.
-pub fn buckets_with_followers(store: &dyn Read, id: TaskId) -> Result<Vec<BucketId>, Fault> {
+pub fn buckets_with_followers(store: &dyn RowReader, id: TaskId) -> Result<Vec<BucketId>, ReplicaFault> {
     let mut buckets = [buckets_behind(store, id)?, buckets_behind(store, final_end(id))?].concat();
     buckets.sort_unstable();
     buckets.dedup();
     Ok(buckets)
 }
 
-fn buckets_behind(store: &dyn Read, id: TaskId) -> Result<Vec<BucketId>, Fault> {
+fn buckets_behind(store: &dyn RowReader, id: TaskId) -> Result<Vec<BucketId>, ReplicaFault> {
     let mut buckets = Vec::new();
     let (mut from, to) = key::edges(id);
     loop {
@@ -60,12 +60,12 @@ fn buckets_behind(store: &dyn Read, id: TaskId) -> Result<Vec<BucketId>, Fault> 
 /// # Errors
 /// If storage fails.
 pub fn followers(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     waits_for: TaskId,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Follower>, Fault> {
+) -> Result<Vec<Follower>, ReplicaFault> {
     let mut found = behind(store, bucket, waits_for, after, limit)?;
     found.extend(behind(store, bucket, final_end(waits_for), after, limit)?);
     found.sort_by_key(|follower| key::order(&follower.id));
@@ -74,18 +74,18 @@ pub fn followers(
 }
 
 fn behind(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     waits_for: TaskId,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Follower>, Fault> {
+) -> Result<Vec<Follower>, ReplicaFault> {
     let is_linked = waits_for.bucket() != bucket;
     let row = |id| match is_linked {
         true => key::linked_edge(bucket, waits_for, id),
         false => key::edge(waits_for, id).to_vec(),
     };
-    let read = |key: &[u8], value: &[u8]| -> Result<_, Malformed> {
+    let read = |key: &[u8], value: &[u8]| -> Result<_, MalformedBytes> {
         match is_linked {
             true => Ok((key::read_linked_edge(key)?.1, read_linked_edge(value)?.0)),
             false => Ok((key::read_edge(key)?.1, read_edge(value)?)),

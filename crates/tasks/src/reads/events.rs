@@ -14,11 +14,11 @@ use z4_machine::ReadExt as _;
 use z4_types::{BucketId, QueueName, TaskId};
 
 use super::queue_number;
-use crate::codec::{Malformed, Reader, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_u64};
 use crate::command::Invalid;
 use crate::events::event::{Event, EventKind};
 use crate::rows::{StreamRow, key, read_event, read_event_head};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// The largest number of event rows that are read for one page.
 const ROWS_MAX: usize = 1_000;
@@ -137,14 +137,14 @@ impl ResumeToken {
     /// `Invalid`, if these bytes are not a token.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
         let read = || {
-            let (body, check) = bytes.split_last_chunk::<4>().ok_or(Malformed(""))?;
-            let mut reader = Reader::new(body);
+            let (body, check) = bytes.split_last_chunk::<4>().ok_or(MalformedBytes(""))?;
+            let mut reader = ByteReader::new(body);
             if reader.u8("")? != Self::VERSION || checksum(body) != u32::from_le_bytes(*check) {
-                return Err(Malformed(""));
+                return Err(MalformedBytes(""));
             }
             let position = Position { stream: reader.u64("")?, next: reader.u64("")? };
             let name = reader.text(reader.rest().len(), "")?;
-            let queue = QueueName::new(name).map_err(|_| Malformed(""))?;
+            let queue = QueueName::new(name).map_err(|_| MalformedBytes(""))?;
             Ok(Self { queue, position })
         };
         read().map_err(|_| Invalid {
@@ -169,12 +169,12 @@ fn checksum(bytes: &[u8]) -> u32 {
 /// # Errors
 /// If storage fails.
 pub fn events(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     start: Start,
     filter: &EventFilter,
     limit: usize,
-) -> Result<Events, Fault> {
+) -> Result<Events, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Events::NoQueue) };
     let row = match store.get(&key::stream(number))? {
         Some(value) => StreamRow::read(&value)?,
@@ -221,11 +221,11 @@ pub fn events(
 /// the task comes before it. Returns `None` if it is not kept, or is not where its time says, because the clock was set
 /// back.
 fn creation(
-    store: &dyn Read,
+    store: &dyn RowReader,
     (bucket, stream): (BucketId, u64),
     kept: std::ops::Range<u64>,
     task: TaskId,
-) -> Result<Option<u64>, Fault> {
+) -> Result<Option<u64>, ReplicaFault> {
     let (mut low, mut high) = (kept.start, kept.end);
     while low < high {
         let middle = low.midpoint(high);
@@ -249,7 +249,7 @@ fn creation(
 }
 
 /// Returns an event for the caller, or `None` if the filter excludes it.
-fn show(sequence: u64, value: &[u8], filter: &EventFilter) -> Result<Option<Event>, Malformed> {
+fn show(sequence: u64, value: &[u8], filter: &EventFilter) -> Result<Option<Event>, MalformedBytes> {
     let (kind, task) = read_event_head(value)?;
     if filter.task.is_some_and(|wanted| wanted != task) {
         return Ok(None);

@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 use z4_machine::bug_log::WorkScope;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{Millis, TaskId, TaskState, Time, Token};
+use z4_types::{LeaseToken, Millis, ShardTime, TaskId, TaskState};
 
 use crate::bucket::Bucket;
 use crate::clock::BucketTime;
@@ -25,7 +25,7 @@ use crate::queue::Queue;
 use crate::queue::paused::Paused;
 use crate::rows::{Run, State, Texts, key, read_unlabelled_body};
 use crate::workflow::dependencies::{BLOCKERS_SHOWN_MAX, first_blockers};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// To explain why a task has to wait, we count the tasks and the groups that come before it. Each count stops at
 /// this number.
@@ -144,11 +144,11 @@ pub enum Why {
 /// # Errors
 /// If storage fails.
 pub fn explain(
-    store: &dyn Read,
+    store: &dyn RowReader,
     machine: &Machine,
     id: TaskId,
-    shard_time: Time,
-) -> Result<Option<Why>, Fault> {
+    shard_time: ShardTime,
+) -> Result<Option<Why>, ReplicaFault> {
     let Some(bucket) = machine.bucket(id.bucket()) else { return Ok(None) };
     let time = bucket.meta.time_at(shard_time);
     let now = time.wall;
@@ -217,12 +217,12 @@ pub fn explain(
 
 /// Returns the quarantine that holds up the next step of a task, if there is one.
 fn quarantine_of(
-    store: &dyn Read,
+    store: &dyn RowReader,
     id: TaskId,
     state: &State,
     time: BucketTime,
-    shard_time: Time,
-) -> Result<Option<Paused>, Fault> {
+    shard_time: ShardTime,
+) -> Result<Option<Paused>, ReplicaFault> {
     let (task, queue, timers) =
         (WorkScope::Task(id), WorkScope::Queue(id.queue()), WorkScope::Timers(id.bucket()));
     let scopes: &[WorkScope] = match state.phase() {
@@ -246,7 +246,7 @@ fn of_queue(queue: &Queue, time: BucketTime) -> Option<Why> {
     if let Some(paused) = queue.paused(now) {
         return Some(Why::QueuePaused(paused.clone().shown(time)));
     }
-    if queue.is_half_open(now) && queue.served.probe != Token(0) {
+    if queue.is_half_open(now) && queue.served.probe != LeaseToken(0) {
         return Some(Why::QueueProbing);
     }
     match queue.limits.gate(queue.stats.leased, queue.served.bucket, now) {
@@ -277,14 +277,14 @@ fn of_group(groups: &Groups, group: Number, id: TaskId, time: BucketTime) -> Res
 /// Counts the due tasks that come before this one in its group, because they are more urgent or were due earlier.
 /// If the task has no group, counts the due tasks without a group that come before it.
 fn ahead(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: &Bucket,
     number: u32,
     group: Option<(&Groups, Number)>,
     id: TaskId,
     state: &State,
     now: Millis,
-) -> Result<usize, Fault> {
+) -> Result<usize, ReplicaFault> {
     let lines: Vec<u8> = match group {
         Some((groups, group)) => {
             let group = groups.get(group);

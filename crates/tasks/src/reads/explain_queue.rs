@@ -9,14 +9,14 @@
 
 use serde::{Deserialize, Serialize};
 use z4_machine::bug_log::WorkScope;
-use z4_types::{BucketId, Millis, QueueName, Time, Token};
+use z4_types::{BucketId, LeaseToken, Millis, QueueName, ShardTime};
 
 use crate::clock::BucketTime;
 use crate::fair::{Gate, Groups, Reason};
 use crate::machine::Machine;
 use crate::queue::Queue;
 use crate::queue::paused::Paused;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// The largest number of groups that are checked to find out why a queue delivers nothing.
 pub const GROUPS_COUNTED_MAX: usize = 10_000;
@@ -65,17 +65,17 @@ pub struct HeldGroups {
     pub next: Option<Millis>,
 }
 
-/// Returns why a queue delivers nothing at `shard_time`. The list is empty if a consumer would get a task. `None`, if the
-/// queue does not exist.
+/// Returns why a queue delivers nothing at `shard_time`. The list is empty if a consumer would get a task. `None`, if
+/// the queue does not exist.
 ///
 /// # Errors
 /// If storage fails.
 pub fn explain_queue(
-    store: &dyn Read,
+    store: &dyn RowReader,
     machine: &Machine,
     queue: &QueueName,
-    shard_time: Time,
-) -> Result<Option<Vec<Hold>>, Fault> {
+    shard_time: ShardTime,
+) -> Result<Option<Vec<Hold>>, ReplicaFault> {
     let Some(bucket) = machine.bucket(BucketId::of(queue)) else { return Ok(None) };
     let time = bucket.meta.time_at(shard_time);
     let BucketTime { wall, elapsed } = time;
@@ -84,7 +84,7 @@ pub fn explain_queue(
     holds.extend(Paused::by_quarantine(store, &[WorkScope::Queue(number)], shard_time)?.map(Hold::Paused));
     if let Some(paused) = queue.paused(elapsed) {
         holds.push(Hold::Paused(paused.clone().shown(time)));
-    } else if queue.is_half_open(elapsed) && queue.served.probe != Token(0) {
+    } else if queue.is_half_open(elapsed) && queue.served.probe != LeaseToken(0) {
         holds.push(Hold::Probing);
     }
     let earliest = bucket.earliest(store, number)?;

@@ -7,14 +7,15 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{PROGRESS_BYTES_MAX, REASON_BYTES_MAX, RESULT_BYTES_MAX};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Millis, Priority, QueueName, SubMillis, TaskId, TaskState, cut,
+    BucketId, ClusterVersion, DurationMs, Millis, Priority, QueueName, SubMillisPolicy, TaskId, TaskState,
+    cut,
 };
 
 use super::{TaskInfo, describe, queue_number, result, state_row, time_and_floor};
 use crate::command::{Due, FollowUp, Key, NewTask, OnFailure, Past, Retry};
 use crate::rows::{State, key, read_time, read_unlabelled_body};
 use crate::workflow::dependencies::blockers_of;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A page ends with this many tasks, or when their bodies have this many bytes.
 const PAGE_TASKS: usize = 1_000;
@@ -43,7 +44,7 @@ pub struct TaskLine {
     pub(crate) priority: Option<Priority>,
     pub(crate) group: Option<String>,
     pub(crate) key: Option<String>,
-    pub(crate) key_window_ms: Option<Duration>,
+    pub(crate) key_window_ms: Option<DurationMs>,
     /// The ids of the tasks that it still waits for.
     pub after: Vec<String>,
     /// Its whole `after`, if that also has finished tasks whose results it may read. Needs cluster version 3.
@@ -54,8 +55,8 @@ pub struct TaskLine {
     pub(crate) waits_for_retry: bool,
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry: Option<Retry>,
-    pub(crate) time_limit_ms: Option<Duration>,
-    pub(crate) keep_ms: Option<Duration>,
+    pub(crate) time_limit_ms: Option<DurationMs>,
+    pub(crate) keep_ms: Option<DurationMs>,
     pub(crate) deliveries: u32,
     pub(crate) failures: u32,
     pub(crate) last_error: Option<String>,
@@ -69,10 +70,10 @@ pub struct TaskLine {
 /// # Errors
 /// If storage fails.
 pub fn export(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     mut after: Option<TaskId>,
-) -> Result<Vec<TaskLine>, Fault> {
+) -> Result<Vec<TaskLine>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
 
     // An empty page would look like the end. The number of recent tasks limits this loop.
@@ -87,11 +88,11 @@ pub fn export(
 
 /// Reads a page of tasks. Returns the lines of those that are exported, and the last task that was read.
 fn page(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     number: u32,
     after: Option<TaskId>,
-) -> Result<(Vec<TaskLine>, Option<TaskId>), Fault> {
+) -> Result<(Vec<TaskLine>, Option<TaskId>), ReplicaFault> {
     let first = |number| key::body(TaskId::new(Millis(0), number, 0));
     let from = after.filter(|id| id.queue() == number).map_or(first(number), key::body);
     let (mut rows, mut bytes, now) = (Vec::new(), 0, time_and_floor(store, BucketId::of(queue))?);
@@ -126,7 +127,7 @@ fn page(
 ///
 /// # Errors
 /// If storage fails.
-pub fn export_by_id(store: &dyn Read, ids: &[TaskId]) -> Result<Vec<Option<TaskLine>>, Fault> {
+pub fn export_by_id(store: &dyn RowReader, ids: &[TaskId]) -> Result<Vec<Option<TaskLine>>, ReplicaFault> {
     let mut lines = Vec::new();
     let mut bytes = 0;
     for &id in ids.iter().take(PAGE_TASKS) {
@@ -155,7 +156,7 @@ pub fn is_exported_row(key: &[u8], bucket: BucketId) -> bool {
 }
 
 impl TaskLine {
-    fn of(store: &dyn Read, task: TaskInfo) -> Result<Self, Fault> {
+    fn of(store: &dyn RowReader, task: TaskInfo) -> Result<Self, ReplicaFault> {
         let time = Millis::rfc3339_with_millis;
         let text = as_text(&task.payload);
         let after = if task.blockers > 0 { blockers_of(store, task.id)? } else { Vec::new() };
@@ -236,7 +237,7 @@ impl TaskLine {
         };
         let time = |name, text: Option<String>| {
             text.map(|text| {
-                Millis::from_rfc3339(&text, SubMillis::RoundUp)
+                Millis::from_rfc3339(&text, SubMillisPolicy::RoundUp)
                     .map_err(|_| format!("`{name}` is not a time in RFC 3339"))
             })
             .transpose()
@@ -246,7 +247,7 @@ impl TaskLine {
                 .transpose()
         };
         let id = read_id(&self.id)?;
-        if id.created_at() > now + Duration::from_secs(3_600) || !(1..COUNTER_MAX).contains(&id.counter()) {
+        if id.created_at() > now + DurationMs::from_secs(3_600) || !(1..COUNTER_MAX).contains(&id.counter()) {
             return Err("z4 cannot have given out this `id` yet; check the clocks".into());
         }
         let state = TaskState::ALL
@@ -258,7 +259,7 @@ impl TaskLine {
         // The import ends a finished task anew. A whole new window would keep its key from the task that has it now.
         let ended_at = time("ended_at", self.ended_at)?;
         let passed = ended_at.filter(|_| state.is_finished()).map_or(0, |at| now.0.saturating_sub(at.0));
-        let window = Duration(self.key_window_ms.unwrap_or_default().0.saturating_sub(passed));
+        let window = DurationMs(self.key_window_ms.unwrap_or_default().0.saturating_sub(passed));
 
         // Only `after` says what the task waits for. `all_after` adds the finished tasks, and the original order.
         let mut after = self.after.iter().map(read_id).collect::<Result<Vec<_>, _>>()?;
@@ -280,7 +281,7 @@ impl TaskLine {
             priority: self.priority,
             max_attempts: self.max_attempts,
             retry: self.retry,
-            ttl: time("expires_at", self.expires_at)?.map(|at| at.since(id.created_at()).max(Duration(1))),
+            ttl: time("expires_at", self.expires_at)?.map(|at| at.since(id.created_at()).max(DurationMs(1))),
             time_limit: self.time_limit_ms,
             keep: self.keep_ms,
             request: None,
@@ -320,7 +321,7 @@ impl TaskLine {
     }
 }
 
-fn version(store: &dyn Read) -> Result<ClusterVersion, Fault> {
+fn version(store: &dyn RowReader) -> Result<ClusterVersion, ReplicaFault> {
     let (version, _) = store.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?;
     Ok(version)
 }

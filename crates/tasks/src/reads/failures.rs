@@ -20,7 +20,7 @@ use z4_types::{Millis, QueueName, TaskId, TaskState};
 use super::queue_number;
 use crate::lifecycle::cause::without_traceback;
 use crate::rows::{State, key, read_body};
-use crate::{AttemptOutcome, Cause, Fault, Location, Read, attempts};
+use crate::{AttemptOutcome, Cause, Location, ReplicaFault, RowReader, attempts};
 
 /// The failed tasks of a queue, by the cause of their last failure.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,11 +80,11 @@ struct Group {
 /// # Errors
 /// If storage fails.
 pub fn failures(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     errors_max: usize,
     tasks_max: usize,
-) -> Result<Option<Failures>, Fault> {
+) -> Result<Option<Failures>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let mut found = Failures::default();
     let mut groups = BTreeMap::new();
@@ -130,13 +130,14 @@ impl Group {
         }
     }
 
-    fn describe(self, store: &dyn Read, cause: Cause) -> Result<FailureCount, Fault> {
+    fn describe(self, store: &dyn RowReader, cause: Cause) -> Result<FailureCount, ReplicaFault> {
         let Self { dead, retrying, first_seen, last_seen, example } = self;
         let mut error = String::new();
         each_state(store, vec![example], |_, _, text| without_traceback(text).clone_into(&mut error))?;
 
-        let body =
-            store.get(&key::body(example))?.ok_or_else(|| Fault::corrupt("a failed task has no body"))?;
+        let body = store
+            .get(&key::body(example))?
+            .ok_or_else(|| ReplicaFault::corrupt("a failed task has no body"))?;
         let task_type = read_body(&body)?.task_type().map(str::to_owned);
         let failed =
             attempts(store, example)?.into_iter().rfind(|attempt| attempt.outcome == AttemptOutcome::Failed);
@@ -148,7 +149,12 @@ impl Group {
 }
 
 /// Returns the first `limit` tasks of the index by date.
-fn first_by_date(store: &dyn Read, queue: u32, phase: TaskState, limit: usize) -> Result<Vec<TaskId>, Fault> {
+fn first_by_date(
+    store: &dyn RowReader,
+    queue: u32,
+    phase: TaskState,
+    limit: usize,
+) -> Result<Vec<TaskId>, ReplicaFault> {
     let [from, to] = key::span_by_date(queue, phase);
     let mut ids = Vec::new();
     store.try_scan(&from, &to, |key, _| {
@@ -161,10 +167,10 @@ fn first_by_date(store: &dyn Read, queue: u32, phase: TaskState, limit: usize) -
 
 /// Visits the states and last errors of tasks of one queue that are not leased, the oldest task first.
 fn each_state(
-    store: &dyn Read,
+    store: &dyn RowReader,
     mut ids: Vec<TaskId>,
     mut visit: impl FnMut(TaskId, &State, &str),
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     ids.sort_unstable();
     let keys: Vec<[u8; 17]> = ids.iter().map(|id| key::state(*id)).collect();
     let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
@@ -176,7 +182,7 @@ fn each_state(
         Ok(())
     })?;
     if visited < ids.len() {
-        return Err(Fault::corrupt("an index has a task that has no state row"));
+        return Err(ReplicaFault::corrupt("an index has a task that has no state row"));
     }
     Ok(())
 }

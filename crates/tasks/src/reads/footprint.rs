@@ -3,7 +3,7 @@
 use z4_types::{BucketId, QueueName};
 
 use crate::rows::{QueueRecord, StreamRow, key};
-use crate::{Fault, Read, move_state};
+use crate::{ReplicaFault, RowReader, move_state};
 
 /// The kinds of rows whose keys begin with the number of their queue.
 const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbcdfghijkprsuy";
@@ -12,7 +12,7 @@ const BY_QUEUE: &[u8] = b"BCDFGHIKQRSTUVWbcdfghijkprsuy";
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn queue_numbers(store: &dyn Read) -> Result<Vec<(QueueName, u32)>, Fault> {
+pub fn queue_numbers(store: &dyn RowReader) -> Result<Vec<(QueueName, u32)>, ReplicaFault> {
     let mut found = Vec::new();
     store.scan(b"Q", Some(b"R"), &mut |key, value| {
         found.push(QueueRecord::read(value).and_then(|record| Ok((record.name, key::read_queue(key)?))));
@@ -30,7 +30,7 @@ pub fn queue_numbers(store: &dyn Read) -> Result<Vec<(QueueName, u32)>, Fault> {
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn footprint(store: &dyn Read, queue: u32) -> Result<Vec<[Vec<u8>; 2]>, Fault> {
+pub fn footprint(store: &dyn RowReader, queue: u32) -> Result<Vec<[Vec<u8>; 2]>, ReplicaFault> {
     let mut ranges = Vec::from_iter(BY_QUEUE.iter().map(|letter| key::of_queue(*letter, queue)));
 
     if let Some(row) = store.get(&key::stream(queue))? {
@@ -46,7 +46,7 @@ pub fn footprint(store: &dyn Read, queue: u32) -> Result<Vec<[Vec<u8>; 2]>, Faul
 ///
 /// # Errors
 /// If the rows cannot be read.
-pub fn recent_bytes(store: &dyn Read, queue: u32) -> Result<u64, Fault> {
+pub fn recent_bytes(store: &dyn RowReader, queue: u32) -> Result<u64, ReplicaFault> {
     let record = store.get(&key::queue(queue))?.map(|value| QueueRecord::read(&value)).transpose()?;
     Ok(record.map_or(0, |record| record.recent.bytes))
 }

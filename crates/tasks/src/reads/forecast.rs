@@ -5,13 +5,13 @@
 //! and there we look at single tasks, as the counters of a queue do (`crate::due`).
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Duration, Millis, QueueName};
+use z4_types::{BucketId, DurationMs, Millis, QueueName};
 
 use super::{queue_number, time};
 use crate::counts::due::due_later_in_step;
 use crate::counts::due_counts::{STEP_MS, each_row, step_of};
 use crate::rows::{Counted, QueueRecord, key};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A row of periods of equal length, one directly after the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,18 +19,18 @@ pub struct Periods {
     /// Invariant: a multiple of [`Periods::STEP`].
     from: Millis,
     /// Invariant: a multiple of [`Periods::STEP`], and not zero.
-    length: Duration,
+    length: DurationMs,
     count: u32,
 }
 
 impl Periods {
     /// Periods begin and end at multiples of this.
-    pub const STEP: Duration = Duration(STEP_MS);
+    pub const STEP: DurationMs = DurationMs(STEP_MS);
 
     /// Returns `count` periods. `from` and `length` are rounded down to whole steps, but a period has at least one.
     #[must_use]
-    pub fn new(from: Millis, length: Duration, count: u32) -> Self {
-        let length = Duration((length.0 / STEP_MS).max(1) * STEP_MS);
+    pub fn new(from: Millis, length: DurationMs, count: u32) -> Self {
+        let length = DurationMs((length.0 / STEP_MS).max(1) * STEP_MS);
         Self { from: Millis(step_of(from) * STEP_MS), length, count }
     }
 
@@ -73,15 +73,15 @@ pub struct ComingDue {
 /// # Errors
 /// If storage fails.
 pub fn coming_due(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     periods: Periods,
     now: Millis,
-) -> Result<Option<ComingDue>, Fault> {
+) -> Result<Option<ComingDue>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let record = store
         .get(&key::queue(number))?
-        .ok_or_else(|| Fault::corrupt(format!("queue {queue} has no record")))?;
+        .ok_or_else(|| ReplicaFault::corrupt(format!("queue {queue} has no record")))?;
     let QueueRecord { stats, counted: Counted { step, passed, current }, lines, grouped, .. } =
         QueueRecord::read(&record)?;
     let now = now.max(time(store, BucketId::of(queue))?.wall);

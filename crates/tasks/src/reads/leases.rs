@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use z4_machine::ReadExt as _;
 use z4_machine::bug_log::WorkScope;
-use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, Time, Token};
+use z4_types::{BucketId, DurationMs, LeaseToken, Millis, QueueName, ShardTime, TaskId};
 
 use super::queue_record;
 use crate::clock::Elapsed;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::rows::{LeaseRow, State, key};
-use crate::{Fault, Machine, Owner, Read};
+use crate::{Machine, Owner, ReplicaFault, RowReader};
 
 /// How many leased tasks of a queue are read while its shard waits.
 const LEASED_READ_MAX: u64 = 256;
@@ -22,7 +22,7 @@ pub struct Lease {
     /// The leased task.
     pub id: TaskId,
     /// The token of the lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// When the lease ends, in the elapsed time of its bucket.
     pub(crate) until: Elapsed,
     /// The consumer that has the lease.
@@ -35,14 +35,15 @@ pub struct Lease {
 /// # Errors
 /// If storage fails, or a row is damaged.
 pub fn leases(
-    store: &dyn Read,
+    store: &dyn RowReader,
     after: Option<Lease>,
     limit: usize,
     mut visit: impl FnMut(Lease),
-) -> Result<Option<Lease>, Fault> {
+) -> Result<Option<Lease>, ReplicaFault> {
     // Tokens are unique in a bucket, so the next possible key has the next token.
-    let next =
-        |lease: Lease| key::lease(lease.id.bucket(), lease.until, Token(lease.token.0.saturating_add(1)));
+    let next = |lease: Lease| {
+        key::lease(lease.id.bucket(), lease.until, LeaseToken(lease.token.0.saturating_add(1)))
+    };
     let from = after.map(next);
     let from = from.as_ref().map_or(&b"L"[..], |key| &key[..]);
     let (mut last, mut count) = (None, 0);
@@ -60,17 +61,21 @@ pub fn leases(
 ///
 /// # Errors
 /// If storage fails, or a row is damaged.
-pub fn leases_in(store: &dyn Read, bucket: BucketId, visit: impl FnMut(Lease) -> bool) -> Result<(), Fault> {
+pub fn leases_in(
+    store: &dyn RowReader,
+    bucket: BucketId,
+    visit: impl FnMut(Lease) -> bool,
+) -> Result<(), ReplicaFault> {
     leases_from(store, bucket, Elapsed(0), visit)
 }
 
 fn leases_from(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     from: Elapsed,
     mut visit: impl FnMut(Lease) -> bool,
-) -> Result<(), Fault> {
-    let from = key::lease(bucket, from, Token(0));
+) -> Result<(), ReplicaFault> {
+    let from = key::lease(bucket, from, LeaseToken(0));
     store.try_scan(&from, &key::span(b'L', bucket)[1], |key, value| Ok(visit(read(key, value)?)))
 }
 
@@ -78,7 +83,7 @@ fn leases_from(
 ///
 /// # Errors
 /// If storage fails, or a row is damaged.
-pub fn holder_of(store: &dyn Read, id: TaskId) -> Result<Option<(QueueName, String)>, Fault> {
+pub fn holder_of(store: &dyn RowReader, id: TaskId) -> Result<Option<(QueueName, String)>, ReplicaFault> {
     let Some(value) = store.get(&key::leased(id))? else { return Ok(None) };
     let (_, texts) = State::read(id, &value)?;
     Ok(Some((queue_record(store, id.queue())?.name, texts.consumer.to_owned())))
@@ -86,11 +91,11 @@ pub fn holder_of(store: &dyn Read, id: TaskId) -> Result<Option<(QueueName, Stri
 
 /// Visits the oldest tasks of a queue that has `leased` leases, each with the name of its consumer.
 pub(super) fn oldest_leased(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     leased: u64,
     mut visit: impl FnMut(TaskId, &State, &str),
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let mut left = leased.min(LEASED_READ_MAX);
     if left == 0 {
         return Ok(());
@@ -110,7 +115,11 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails, or a row is damaged.
-    pub fn holders(&self, store: &dyn Read, queue: &QueueName) -> Result<BTreeSet<String>, Fault> {
+    pub fn holders(
+        &self,
+        store: &dyn RowReader,
+        queue: &QueueName,
+    ) -> Result<BTreeSet<String>, ReplicaFault> {
         let mut names = BTreeSet::new();
         if let Some((number, queue)) =
             self.bucket(BucketId::of(queue)).and_then(|bucket| bucket.named(queue.as_str()))
@@ -128,7 +137,12 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails, or a row is damaged.
-    pub fn overdue_leases(&self, store: &dyn Read, now: Time, limit: usize) -> Result<Vec<Lease>, Fault> {
+    pub fn overdue_leases(
+        &self,
+        store: &dyn RowReader,
+        now: ShardTime,
+        limit: usize,
+    ) -> Result<Vec<Lease>, ReplicaFault> {
         let mut overdue = Vec::new();
         for bucket in self.buckets.iter().flatten() {
             if self.quarantine.covers(WorkScope::Timers(bucket.id)) {
@@ -145,21 +159,22 @@ impl Machine {
         Ok(overdue)
     }
 
-    /// Returns for how long `lease` has been spared while its holder could have extended it. See `lifecycle/lease_absence.rs`.
+    /// Returns for how long `lease` has been spared while its holder could have extended it. See
+    /// `lifecycle/lease_absence.rs`.
     #[must_use]
-    pub fn absence(&self, lease: &Lease, now: Time) -> Duration {
-        let Some(bucket) = self.bucket(lease.id.bucket()) else { return Duration(0) };
+    pub fn absence(&self, lease: &Lease, now: ShardTime) -> DurationMs {
+        let Some(bucket) = self.bucket(lease.id.bucket()) else { return DurationMs(0) };
         let elapsed = bucket.meta.time_at(now).elapsed;
         bucket.absences.total(lease.token, elapsed)
     }
 
     /// Returns each bucket that is in use, with a token that is larger than those of all its leases.
-    pub fn next_tokens(&self) -> impl Iterator<Item = (BucketId, Token)> {
-        self.buckets.iter().flatten().map(|bucket| (bucket.id, Token(bucket.meta.next_token)))
+    pub fn next_tokens(&self) -> impl Iterator<Item = (BucketId, LeaseToken)> {
+        self.buckets.iter().flatten().map(|bucket| (bucket.id, LeaseToken(bucket.meta.next_token)))
     }
 }
 
-fn read(key: &[u8], value: &[u8]) -> Result<Lease, Malformed> {
+fn read(key: &[u8], value: &[u8]) -> Result<Lease, MalformedBytes> {
     let (until, token) = key::read_lease(key)?;
     let LeaseRow { id, owner } = LeaseRow::read(key, value)?;
     Ok(Lease { id, token, until, owner })

@@ -27,13 +27,13 @@ use z4_types::{Millis, QueueName, TaskId, TaskState, TaskStates};
 use super::prompt::{self, made_between};
 use super::{Scan, ScanPosition, TaskInfo, describe, queue_number};
 use crate::clock::BucketTime;
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 use crate::command::Invalid;
 use crate::containment::meter::MeteredStore;
 use crate::lifecycle::recent::recent_tasks;
 use crate::rows::signature::Signature;
 use crate::rows::{Dated, QueueRecord, RecentTask, Scheduled, State, key};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A page of tasks ends early when its payloads and texts have this many bytes, but it has at least one task. The
 /// other fields of `LIST_PAGE_MAX` tasks need less than 1 MiB. So a page is smaller than 4 MiB, which is the
@@ -112,9 +112,9 @@ impl PageToken {
     /// `Invalid`, if these bytes are not a token.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, Invalid> {
         let read = || {
-            let mut reader = Reader::new(bytes);
+            let mut reader = ByteReader::new(bytes);
             if reader.u8("")? != Self::VERSION {
-                return Err(Malformed(""));
+                return Err(MalformedBytes(""));
             }
             let token = Self { deliver_at: Millis(reader.u64("")?), id: TaskId(reader.u128("")?) };
             reader.end("").map(|()| token)
@@ -164,12 +164,12 @@ pub(super) trait Collector {
     fn end_before(&mut self, at: (Millis, TaskId));
 
     /// Returns the place for the error of a row that could not be read.
-    fn malformed(&mut self) -> &mut Option<Malformed>;
+    fn malformed(&mut self) -> &mut Option<MalformedBytes>;
 
     /// Adds the task of an index row, unless the filter excludes it. Returns false if neither this row nor any
     /// later one can be on the page.
     #[inline]
-    fn offer_row(&mut self, row: Result<Row, Malformed>) -> bool {
+    fn offer_row(&mut self, row: Result<Row, MalformedBytes>) -> bool {
         match row {
             Ok(row) if self.is_full_before(row.at) => return false,
             Ok(row) if row.is_wanted => self.keep(row),
@@ -190,7 +190,7 @@ struct Top {
     /// created, the value is the length of the payload in bytes.
     kept: BTreeMap<(Millis, TaskId), Option<u32>>,
     /// The first error from an index row that could not be read.
-    malformed: Option<Malformed>,
+    malformed: Option<MalformedBytes>,
 }
 
 impl Top {
@@ -219,7 +219,7 @@ impl Collector for Top {
         }
     }
 
-    fn malformed(&mut self) -> &mut Option<Malformed> {
+    fn malformed(&mut self) -> &mut Option<MalformedBytes> {
         &mut self.malformed
     }
 }
@@ -231,12 +231,12 @@ impl Collector for Top {
 /// # Errors
 /// If storage fails.
 pub fn list(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     filter: ListFilter,
     after: Option<&PageToken>,
     limit: u32,
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
     let Some(number) = queue_number(store, queue)? else {
         return Ok(Page { tasks: Vec::new(), next: None });
@@ -262,12 +262,12 @@ pub fn list(
 /// # Errors
 /// If storage fails.
 pub fn list_newest(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     filter: ListFilter,
     after: Option<&PageToken>,
     limit: u32,
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let limit = limit.clamp(1, LIST_PAGE_MAX) as usize;
     let Some(scan) = Scan::of(store, queue)? else { return Ok(Page { tasks: Vec::new(), next: None }) };
     let scan = scan.only(filter.states).new_ones_between(filter.tried_from, filter.tried_to);
@@ -296,13 +296,13 @@ impl Recent {
     /// Collects those that can be on the page, from `start` to `end`.
     pub(super) fn gather(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         queue: u32,
         states: TaskStates,
         start: (Millis, TaskId),
         end: Millis,
         top: &mut impl Collector,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if states.and(TaskStates::FINISHED).is_empty() {
             return Ok(());
         }
@@ -330,12 +330,12 @@ impl Recent {
 /// Returns the first `limit` waiting tasks of a queue in the order of `next_try`, between the position `after` and
 /// the time `end`. Can only be used between log entries, because it does not see the changes of the current one.
 pub(crate) fn in_line(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     after: (Millis, TaskId),
     end: Millis,
     limit: usize,
-) -> Result<Vec<(Millis, TaskId)>, Fault> {
+) -> Result<Vec<(Millis, TaskId)>, ReplicaFault> {
     let start = match after.1.0.checked_add(1) {
         Some(next) => (after.0, TaskId(next)),
         None => (Millis(after.0.0 + 1), TaskId(0)),
@@ -349,14 +349,14 @@ pub(crate) fn in_line(
 
 /// Collects from all indexes the tasks that can be on the page, from `start` to `end`.
 pub(super) fn gather<C: Collector>(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     filter: &ListFilter,
     start: (Millis, TaskId),
     end: Millis,
     time: BucketTime,
     top: &mut C,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let tried = filter.tried_from.unwrap_or(Millis(0))..filter.tried_to.unwrap_or(Millis::NEVER);
     // The index by date comes first. The others also have rows of tasks that are in this one. Once the page is full,
     // these rows can be skipped without reading on to the end.
@@ -400,17 +400,17 @@ pub(super) fn gather<C: Collector>(
 /// Collects the waiting tasks of a queue whose `next_try` is between `start` and `end`. If `untouched` is set, only
 /// tasks are collected that have not changed since they were created (they have no state row).
 fn gather_lines(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     start: (Millis, TaskId),
     end: Millis,
     untouched: bool,
     top: &mut impl Collector,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let record = store
         .get(&key::queue(queue))?
-        .ok_or_else(|| Fault::corrupt(format!("queue {queue} has no record")))?;
-    let mut offer = |at: Result<(Millis, TaskId), Malformed>, value: &[u8]| {
+        .ok_or_else(|| ReplicaFault::corrupt(format!("queue {queue} has no record")))?;
+    let mut offer = |at: Result<(Millis, TaskId), MalformedBytes>, value: &[u8]| {
         let read = || {
             let row = Scheduled::read(value)?;
             let payload_bytes = Some(row.payload_bytes).filter(|_| !row.has_state);
@@ -435,11 +435,11 @@ fn gather_lines(
 
 /// Creates a page from the collected tasks: reads them from storage until the page has enough bytes.
 fn fill(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     all: &[((Millis, TaskId), Option<u32>)],
     limit: usize,
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let shown = &all[..all.len().min(limit)];
     let has_state = |entry: &&((Millis, TaskId), Option<u32>)| entry.1.is_none();
     let states = read_states(store, shown.iter().filter(has_state).map(|((_, id), _)| *id))?;
@@ -453,7 +453,7 @@ fn fill(
             (Some(payload_bytes), _) => *payload_bytes,
             (None, Some(value)) => State::read(*id, value)?.0.payload_bytes,
             (None, None) => {
-                return Err(Fault::corrupt(format!("an index has task {id}, which has no state row")));
+                return Err(ReplicaFault::corrupt(format!("an index has task {id}, which has no state row")));
             }
         } as usize;
         if candidates > 0 && payloads > PAGE_BYTES_MAX {
@@ -473,7 +473,7 @@ fn fill(
         }
         let body = bodies
             .get(id)
-            .ok_or_else(|| Fault::corrupt(format!("an index has task {id}, which has no body row")))?;
+            .ok_or_else(|| ReplicaFault::corrupt(format!("an index has task {id}, which has no body row")))?;
         let task = describe(*id, queue, body, states.get(id).map(Vec::as_slice), time)?;
         bytes += task.weight();
         if !tasks.is_empty() && bytes > PAGE_BYTES_MAX {
@@ -501,9 +501,9 @@ impl TaskInfo {
 
 /// Returns the stored states of these tasks. New tasks, which have no stored state yet, are left out.
 pub(super) fn read_states(
-    store: &dyn Read,
+    store: &dyn RowReader,
     ids: impl Iterator<Item = TaskId>,
-) -> Result<BTreeMap<TaskId, Vec<u8>>, Fault> {
+) -> Result<BTreeMap<TaskId, Vec<u8>>, ReplicaFault> {
     let ids: Vec<TaskId> = ids.collect();
     let mut states = read_sorted(store, ids.iter().copied(), key::leased)?;
     let others = ids.iter().copied().filter(|id| !states.contains_key(id)).collect::<Vec<_>>();
@@ -513,10 +513,10 @@ pub(super) fn read_states(
 
 /// Reads one stored row for each task, in a single pass over storage.
 fn read_sorted(
-    store: &dyn Read,
+    store: &dyn RowReader,
     ids: impl Iterator<Item = TaskId>,
     row: impl Fn(TaskId) -> [u8; 17],
-) -> Result<BTreeMap<TaskId, Vec<u8>>, Fault> {
+) -> Result<BTreeMap<TaskId, Vec<u8>>, ReplicaFault> {
     let mut ids: Vec<TaskId> = ids.collect();
     ids.sort_unstable_by_key(key::order);
     let keys: Vec<[u8; 17]> = ids.iter().map(|id| row(*id)).collect();

@@ -11,7 +11,7 @@ use crate::command::{ErasureTarget, FollowUp};
 use crate::rows::QueueRecord;
 use crate::rows::key::{self, Callback};
 use crate::workflow::hand_over::{Content, Outgoing};
-use crate::{Fault, Read, TaskLine};
+use crate::{ReplicaFault, RowReader, TaskLine};
 
 /// A follow-up or a callback whose task does not exist yet.
 #[derive(Debug, Clone)]
@@ -32,8 +32,8 @@ impl PendingTask {
     pub fn export(&self) -> Option<TaskLine> {
         let ErasureTarget::Outgoing(row) = self.target else { return None };
 
-        // The id is made up, but the same each time, so a second import finds the task. The hash separates it from other
-        // tasks of its millisecond, and the row number keeps follow-ups in order.
+        // The id is made up, but the same each time, so a second import finds the task. The hash separates it from
+        // other tasks of its millisecond, and the row number keeps follow-ups in order.
         let offset = xxh3_64(&row.tag.to_le_bytes());
         let counter = 1 + u64::from(offset.wrapping_add(row.number) as u32);
         Some(TaskLine::of_follow_up(TaskId::new(self.since, u32::MAX, counter), &self.follow_up))
@@ -56,11 +56,11 @@ pub struct PendingPage {
 /// # Errors
 /// If storage fails.
 pub fn pending_tasks(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     from: &[u8],
     bytes_max: usize,
-) -> Result<PendingPage, Fault> {
+) -> Result<PendingPage, ReplicaFault> {
     let mut page = PendingPage::default();
     let mut rows = Vec::new();
     for [start, end] in b"kp".map(|letter| key::span(letter, bucket)) {
@@ -85,9 +85,9 @@ pub fn pending_tasks(
 }
 
 /// Returns `None` for the row of a dead letter, which is still a task of its queue.
-fn read_row(store: &dyn Read, row: &[u8], value: &[u8]) -> Result<Option<PendingTask>, Fault> {
+fn read_row(store: &dyn RowReader, row: &[u8], value: &[u8]) -> Result<Option<PendingTask>, ReplicaFault> {
     let record = store.get(&key::queue(key::read_queue(row)?))?;
-    let record = record.ok_or_else(|| Fault::corrupt("a pending task has no queue"))?;
+    let record = record.ok_or_else(|| ReplicaFault::corrupt("a pending task has no queue"))?;
     let source = QueueRecord::read(&record)?.name;
 
     if row.starts_with(b"k") {

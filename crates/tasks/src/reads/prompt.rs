@@ -8,12 +8,12 @@
 //! - The bodies can be large. So on a metered store, the page becomes shorter once it has cost [`PAGE_WORK_MAX`].
 
 use z4_machine::ReadExt as _;
-use z4_types::{Duration, Millis, TaskId, TaskState};
+use z4_types::{DurationMs, Millis, TaskId, TaskState};
 
 use super::list::{Collector, Row, read_states};
 use crate::counts::prompt::{BLOCK, block_of, is_prompt};
 use crate::rows::{State, key, read_unlabelled_body};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// The work after which a page ends early: eight times the bytes that a list can return.
 const PAGE_WORK_MAX: u64 = 16 << 20;
@@ -22,13 +22,13 @@ const PAGE_WORK_MAX: u64 = 16 << 20;
 /// is between `start` and `end`. Stops when the page is full. If `untouched` is set, only tasks are collected that
 /// have not changed since they were created (they have no state row).
 pub(super) fn visit(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: u32,
     start: (Millis, TaskId),
     end: Millis,
     untouched: bool,
     top: &mut impl Collector,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     let [mut from, end] = made_between(queue, start, end);
     while let Some(block) = next_block(store, queue, block_of(from), end)? {
         from = from.max(block);
@@ -51,7 +51,12 @@ pub(super) fn visit(
 
 /// Waiting tasks that were due when they were created are counted per block of ids. Returns the first block between
 /// two ids that has such tasks.
-fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result<Option<TaskId>, Fault> {
+fn next_block(
+    store: &dyn RowReader,
+    queue: u32,
+    from: TaskId,
+    end: TaskId,
+) -> Result<Option<TaskId>, ReplicaFault> {
     let mut first = None;
     if from < end {
         store.scan(&key::prompt(queue, from), Some(&key::prompt(queue, end)), &mut |key, _| {
@@ -64,7 +69,12 @@ fn next_block(store: &dyn Read, queue: u32, from: TaskId, end: TaskId) -> Result
 
 /// Returns the waiting tasks between two ids of the same block that have a group and were due when they were
 /// created. For each task, also returns the length of its payload in bytes.
-fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Result<Vec<(TaskId, u32)>, Fault> {
+fn waiting(
+    store: &dyn RowReader,
+    from: TaskId,
+    to: TaskId,
+    untouched: bool,
+) -> Result<Vec<(TaskId, u32)>, ReplicaFault> {
     let mut made = Vec::new();
     store.try_scan(&key::body(from), &key::body(to), |key, value| {
         let id = key::read_id(key)?;
@@ -94,8 +104,8 @@ fn waiting(store: &dyn Read, from: TaskId, to: TaskId, untouched: bool) -> Resul
 /// that were due when they were created, this is also the range of their due times.
 pub(super) fn made_between(queue: u32, start: (Millis, TaskId), end: Millis) -> [TaskId; 2] {
     // No task is created after the last valid time.
-    let first_made = |at: Millis| TaskId::new(at.min(Millis::MAX_NAMEABLE + Duration(1)), queue, 0);
+    let first_made = |at: Millis| TaskId::new(at.min(Millis::MAX_NAMEABLE + DurationMs(1)), queue, 0);
     // These tasks are sorted by id. But the last task of the previous page may be of another kind, so its id may
     // not fit its due time.
-    [start.1.clamp(first_made(start.0), first_made(start.0 + Duration(1))), first_made(end)]
+    [start.1.clamp(first_made(start.0), first_made(start.0 + DurationMs(1))), first_made(end)]
 }

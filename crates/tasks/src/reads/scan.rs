@@ -19,11 +19,11 @@ use z4_types::{BucketId, Millis, QueueName, TaskId, TaskState, TaskStates};
 use super::list::{Collector, ListFilter, Recent, Row, SHORT_PAGE_MIN, gather, read_states};
 use super::{TaskInfo, queue_number, some_time, time};
 use crate::clock::BucketTime;
-use crate::codec::{Item, Malformed};
+use crate::codec::{Item, MalformedBytes};
 use crate::containment::meter::MeteredStore;
 use crate::rows::signature::Signature;
 use crate::rows::{State, Texts, key, read_body};
-use crate::{Fault, LatestAttempt, Read};
+use crate::{LatestAttempt, ReplicaFault, RowReader};
 
 /// A call of [`Scan::read`] ends once the payloads and results have this many bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
@@ -191,7 +191,7 @@ impl<'a> Details<'a> {
 
 /// Reads the tasks of one queue.
 pub struct Scan<'a> {
-    store: &'a dyn Read,
+    store: &'a dyn RowReader,
     queue: u32,
     time: BucketTime,
     /// Only its states and its times of the next try are used.
@@ -207,7 +207,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn of(store: &'a dyn Read, queue: &QueueName) -> Result<Option<Self>, Fault> {
+    pub fn of(store: &'a dyn RowReader, queue: &QueueName) -> Result<Option<Self>, ReplicaFault> {
         let Some(number) = queue_number(store, queue)? else { return Ok(None) };
         Ok(Some(Self {
             store,
@@ -235,7 +235,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn first(&self, range: Range<ScanPosition>, limit: usize) -> Result<ScanPage, Fault> {
+    pub fn first(&self, range: Range<ScanPosition>, limit: usize) -> Result<ScanPage, ReplicaFault> {
         if range.is_empty() || limit == 0 {
             return Ok(ScanPage::default());
         }
@@ -262,7 +262,7 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn last(&self, mut range: Range<ScanPosition>, mut limit: usize) -> Result<ScanPage, Fault> {
+    pub fn last(&self, mut range: Range<ScanPosition>, mut limit: usize) -> Result<ScanPage, ReplicaFault> {
         let (mut last, mut from) = (Vec::new(), range.start);
         loop {
             let missing = limit - last.len();
@@ -293,7 +293,7 @@ impl<'a> Scan<'a> {
         tasks: &[ScannedTask],
         pairs: &[(&str, &str)],
         mut visit: impl FnMut(usize, &Details<'_>),
-    ) -> Result<usize, Fault> {
+    ) -> Result<usize, ReplicaFault> {
         let tasks = &tasks[..tasks.len().min(Self::READ_TASKS_MAX)];
         let changed = tasks.iter().filter(|task| task.payload_bytes.is_none());
         let states = read_states(self.store, changed.map(|task| task.id))?;
@@ -316,7 +316,7 @@ impl<'a> Scan<'a> {
         order.sort_unstable();
         let keys: Vec<[u8; 17]> = order.iter().map(|(id, _)| key::body(*id)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(<[u8; 17]>::as_slice).collect();
-        let mut show = |(id, position): (TaskId, usize), body: &[u8]| -> Result<(), Malformed> {
+        let mut show = |(id, position): (TaskId, usize), body: &[u8]| -> Result<(), MalformedBytes> {
             let item = read_body(body)?;
             if !pairs.iter().all(|(name, value)| item.has_pair(name, value)) {
                 return Ok(());
@@ -334,7 +334,7 @@ impl<'a> Scan<'a> {
             Ok(show(order[at], body)?)
         })?;
         if shown < order.len() {
-            return Err(Fault::corrupt("an index has a task that has no body row"));
+            return Err(ReplicaFault::corrupt("an index has a task that has no body row"));
         }
         Ok(passed)
     }
@@ -348,7 +348,7 @@ struct First {
     kept: Vec<ScannedTask>,
     /// The length at which `kept` is sorted and cut.
     sort_at: usize,
-    malformed: Option<Malformed>,
+    malformed: Option<MalformedBytes>,
 }
 
 impl First {
@@ -385,7 +385,7 @@ impl Collector for First {
         }
     }
 
-    fn malformed(&mut self) -> &mut Option<Malformed> {
+    fn malformed(&mut self) -> &mut Option<MalformedBytes> {
         &mut self.malformed
     }
 }

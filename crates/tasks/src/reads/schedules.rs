@@ -11,7 +11,7 @@ use super::{queue_number, queue_record};
 use crate::rows::{Definition, Progress, key, read_fate};
 use crate::schedule::slots::definition_row;
 use crate::schedule::{ScheduleInfo, SlotRecord};
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A page of schedules ends when it has this many bytes, because schedules contain payloads, which may be large.
 const PAGE_BYTES: usize = 1 << 20;
@@ -20,7 +20,11 @@ const PAGE_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// If storage fails.
-pub fn schedule(store: &dyn Read, queue: &QueueName, name: &str) -> Result<Option<ScheduleInfo>, Fault> {
+pub fn schedule(
+    store: &dyn RowReader,
+    queue: &QueueName,
+    name: &str,
+) -> Result<Option<ScheduleInfo>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     if store.get(&key::progress(number, name))?.is_none() {
         return Ok(None);
@@ -34,11 +38,11 @@ pub fn schedule(store: &dyn Read, queue: &QueueName, name: &str) -> Result<Optio
 /// # Errors
 /// If storage fails.
 pub fn schedules(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     after: Option<&str>,
     limit: usize,
-) -> Result<Option<Vec<ScheduleInfo>>, Fault> {
+) -> Result<Option<Vec<ScheduleInfo>>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let queue = queue_record(store, number)?.name;
     let mut page = Page::new(limit);
@@ -55,12 +59,12 @@ pub fn schedules(
 /// # Errors
 /// If storage fails.
 pub fn schedules_in(
-    store: &dyn Read,
+    store: &dyn RowReader,
     buckets: &BucketSet,
     wanted: &dyn Fn(&str) -> bool,
     after: Option<(&QueueName, &str)>,
     limit: usize,
-) -> Result<(Vec<ScheduleInfo>, bool), Fault> {
+) -> Result<(Vec<ScheduleInfo>, bool), ReplicaFault> {
     // The rows are sorted by the numbers of their queues, so we must see all names to know the first ones.
     let mut first: BTreeMap<QueueName, u32> = BTreeMap::new();
     let mut from = 0;
@@ -93,10 +97,10 @@ pub fn schedules_in(
 /// # Errors
 /// If storage fails.
 pub fn schedule_count(
-    store: &dyn Read,
+    store: &dyn RowReader,
     buckets: &BucketSet,
     wanted: &dyn Fn(&str) -> bool,
-) -> Result<usize, Fault> {
+) -> Result<usize, ReplicaFault> {
     let mut count = 0;
     let mut next = 0;
     while let Some(number) = next_with_schedules(store, next)? {
@@ -119,12 +123,12 @@ pub fn schedule_count(
 /// # Errors
 /// If storage fails.
 pub fn schedules_of_set(
-    store: &dyn Read,
+    store: &dyn RowReader,
     buckets: &BucketSet,
     wanted: &dyn Fn(&str) -> bool,
     set: &str,
-) -> Result<Vec<(QueueName, String)>, Fault> {
-    let name_if_member = |key: &[u8], value: &[u8]| -> Result<Option<String>, Fault> {
+) -> Result<Vec<(QueueName, String)>, ReplicaFault> {
+    let name_if_member = |key: &[u8], value: &[u8]| -> Result<Option<String>, ReplicaFault> {
         let is_member = Definition::read(value)?.schedule.template.pairs().any(|pair| pair == (SET, set));
         let (_, name) = key::read_schedule_of(key)?;
         Ok(is_member.then(|| name.to_owned()))
@@ -151,7 +155,7 @@ pub fn schedules_of_set(
 }
 
 /// Returns the lowest number of a queue that has schedules, beginning at `from`.
-fn next_with_schedules(store: &dyn Read, from: u32) -> Result<Option<u32>, Fault> {
+fn next_with_schedules(store: &dyn RowReader, from: u32) -> Result<Option<u32>, ReplicaFault> {
     let ([from, _], mut next) = (key::schedules_of(from), None);
     store.scan(&from, Some(b"t"), &mut |key, _| {
         next = Some(key::read_schedule_of(key).map(|(number, _)| number));
@@ -178,11 +182,11 @@ impl Page {
     /// Adds the schedules of a queue whose names come after `after`, as far as they fit.
     fn add(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         number: u32,
         queue: &QueueName,
         after: Option<&str>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let [mut from, to] = key::schedules_of(number);
         if let Some(after) = after {
             // The first possible key after that name.
@@ -214,12 +218,12 @@ impl Page {
 /// # Errors
 /// If storage fails.
 pub fn schedule_history(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     name: &str,
     before: Option<u64>,
     limit: usize,
-) -> Result<Option<Vec<SlotRecord>>, Fault> {
+) -> Result<Option<Vec<SlotRecord>>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(None) };
     let Some(value) = store.get(&key::progress(number, name))? else { return Ok(None) };
     let rows = Progress::read(&value)?.rows;
@@ -238,14 +242,14 @@ pub fn schedule_history(
 
 /// Creates the description of a schedule from its rows.
 fn describe(
-    store: &dyn Read,
+    store: &dyn RowReader,
     number: u32,
     queue: &QueueName,
     name: &str,
     definition: &[u8],
-) -> Result<ScheduleInfo, Fault> {
+) -> Result<ScheduleInfo, ReplicaFault> {
     let Definition { etag, created_at, paused, schedule } = Definition::read(definition)?;
-    let lost = || Fault::corrupt(format!("schedule {name} of queue {queue} has no progress row"));
+    let lost = || ReplicaFault::corrupt(format!("schedule {name} of queue {queue} has no progress row"));
     let value = store.get(&key::progress(number, name))?.ok_or_else(lost)?;
     let Progress { next, passed, buffered, last, counts, .. } = Progress::read(&value)?;
     Ok(ScheduleInfo {

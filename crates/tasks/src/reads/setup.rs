@@ -7,7 +7,7 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
-use z4_types::{QueueName, Time};
+use z4_types::{QueueName, ShardTime};
 
 use crate::command::{Command, PauseSchedule, SetGroup, SetMode, SetQueue, SetSchedule};
 use crate::{
@@ -94,7 +94,7 @@ impl SetupLine {
     }
 
     fn of(queue: &QueueName, commands: impl IntoIterator<Item = Command>) -> Self {
-        let mut entry = EntryBuilder::new(Time::default());
+        let mut entry = EntryBuilder::new(ShardTime::default());
         for command in commands {
             entry.push_encoded(&encode(&command));
         }

@@ -4,7 +4,7 @@
 //! the first waiting task and the counts by due time are remembered (`rows/head.rs`, `counts/due_counts.rs`).
 
 use z4_types::limits::LATE_AFTER;
-use z4_types::{BucketId, Duration, Millis, QueueName, TaskId, TaskState};
+use z4_types::{BucketId, DurationMs, Millis, QueueName, TaskId, TaskState};
 
 use super::leases::oldest_leased;
 use crate::counts::stats::{DueCounts, QueueStats};
@@ -15,10 +15,10 @@ use crate::queue::Queue;
 use crate::rows::{State, key};
 use crate::workflow::batch::home::oldest_unclosed;
 use crate::workflow::outgoing::oldest;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A batch that is open for longer than this has probably lost its creator.
-const BATCH_OPEN_MAX: Duration = Duration::from_secs(3_600);
+const BATCH_OPEN_MAX: DurationMs = DurationMs::from_secs(3_600);
 
 /// The numbers of one queue at one moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,11 +50,11 @@ impl Machine {
     /// If storage fails.
     pub fn survey(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         bucket: BucketId,
         now: Millis,
         visit: &mut dyn FnMut(QueueReading),
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some(bucket) = self.bucket(bucket) else { return Ok(()) };
         let now = now.max(bucket.time().wall);
         for (number, queue) in bucket.queues.iter() {
@@ -77,17 +77,17 @@ impl Machine {
 }
 
 /// Returns whether a task that has been delivered before is still to be done. If its row is damaged, we assume so.
-pub fn is_open(store: &dyn Read, id: TaskId) -> bool {
+pub fn is_open(store: &dyn RowReader, id: TaskId) -> bool {
     let read = || {
         let Some(value) = state_row(store, id)? else { return Ok(false) };
         let (state, _) = State::read(id, &value)?;
-        Ok::<_, Fault>(matches!(state.phase(), TaskState::Waiting | TaskState::Leased))
+        Ok::<_, ReplicaFault>(matches!(state.phase(), TaskState::Waiting | TaskState::Leased))
     };
     read().unwrap_or(true)
 }
 
 /// Ignores damaged rows, because one of them should not hide all queues of its shard.
-fn troubles(store: &dyn Read, number: u32, queue: &Queue, now: Millis) -> Option<Box<Troubles>> {
+fn troubles(store: &dyn RowReader, number: u32, queue: &Queue, now: Millis) -> Option<Box<Troubles>> {
     let outcomes = &queue.health.outcomes;
     let is_open = |id| is_open(store, id);
     let still_exists = |skip: &&Skip| !matches!(store.get(&key::progress(number, &skip.schedule)), Ok(None));
@@ -110,11 +110,11 @@ fn troubles(store: &dyn Read, number: u32, queue: &Queue, now: Millis) -> Option
 /// Returns the task that has been running longest and its start, if that is too long ago. A task with a time limit is
 /// never stuck: somebody has said how long it may take, and z4 will end it.
 fn stuck(
-    store: &dyn Read,
+    store: &dyn RowReader,
     number: u32,
     queue: &Queue,
     now: Millis,
-) -> Result<Option<(TaskId, Millis)>, Fault> {
+) -> Result<Option<(TaskId, Millis)>, ReplicaFault> {
     let health = &queue.health;
     let is_too_old = |start: Millis| now.since(start) > health.stuck_after();
     let clock_was_set_back = now < health.running_since.get();

@@ -2,7 +2,7 @@
 
 use z4_types::Millis;
 
-use crate::codec::{Malformed, Reader, Stored as _, put_long_text, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, Stored as _, put_long_text, put_u64};
 use crate::queue::paused::Paused;
 use crate::settings::{Policies, Settings};
 use crate::workflow::requeue::Requeue;
@@ -50,10 +50,10 @@ impl Config {
         }
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("config version")? != VERSION {
-            return Err(Malformed("unknown config version"));
+            return Err(MalformedBytes("unknown config version"));
         }
         let revision = reader.u64("config revision")?;
         let flags = reader.u8("config flags")?;
@@ -65,7 +65,7 @@ impl Config {
                 author: reader.long_text("pause author")?.to_owned(),
                 until: if flags & UNTIL != 0 { Some(Millis(reader.u64("paused until")?)) } else { None },
             }),
-            _ => return Err(Malformed("unknown config flags")),
+            _ => return Err(MalformedBytes("unknown config flags")),
         };
         let settings = Settings::read(&mut reader)?;
         let requeues = if reader.rest().is_empty() { Vec::new() } else { Vec::read(&mut reader)? };
@@ -80,10 +80,10 @@ pub(crate) fn write_policies(policies: &Policies, out: &mut Vec<u8>) {
     policies.put(out);
 }
 
-pub(crate) fn read_policies(value: &[u8]) -> Result<Policies, Malformed> {
-    let mut reader = Reader::new(value);
+pub(crate) fn read_policies(value: &[u8]) -> Result<Policies, MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     if reader.u8("policies version")? != VERSION {
-        return Err(Malformed("unknown policies version"));
+        return Err(MalformedBytes("unknown policies version"));
     }
     let policies = Policies::read(&mut reader)?;
     reader.end("trailing bytes in the policies row")?;

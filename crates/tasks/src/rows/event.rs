@@ -1,8 +1,8 @@
 //! The values of the rows for events: the stream of a queue, its events, and closed streams.
 
-use z4_types::{Millis, Priority, TaskId, Token};
+use z4_types::{LeaseToken, Millis, Priority, TaskId};
 
-use crate::codec::{Malformed, Reader, put_u32, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64};
 use crate::events::event::{Event, EventKind, Facts};
 
 const VERSION: u8 = 1;
@@ -54,10 +54,10 @@ impl StreamRow {
         value
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("stream version")? != VERSION {
-            return Err(Malformed("unknown stream version"));
+            return Err(MalformedBytes("unknown stream version"));
         }
         let row = Self {
             stream: reader.u64("stream number")?,
@@ -67,7 +67,7 @@ impl StreamRow {
         };
         reader.end("trailing bytes in the row of a stream")?;
         if row.first == 0 || row.first > row.next {
-            return Err(Malformed("stream sequences"));
+            return Err(MalformedBytes("stream sequences"));
         }
         Ok(row)
     }
@@ -89,10 +89,10 @@ impl ClosedStream {
         value
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("remains version")? != VERSION {
-            return Err(Malformed("unknown version of a closed stream"));
+            return Err(MalformedBytes("unknown version of a closed stream"));
         }
         let remains = Self { first: reader.u64("remains first")?, end: reader.u64("remains end")? };
         reader.end("trailing bytes in the row of a closed stream")?;
@@ -142,28 +142,28 @@ pub(crate) fn write_event(kind: EventKind, task: TaskId, at: Millis, facts: &Fac
 }
 
 /// Reads the kind of a stored event and the id of its task, but not the rest of the event.
-pub(crate) fn read_event_head(value: &[u8]) -> Result<(EventKind, TaskId), Malformed> {
-    let mut reader = Reader::new(value);
+pub(crate) fn read_event_head(value: &[u8]) -> Result<(EventKind, TaskId), MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     if reader.u8("event version")? != VERSION {
-        return Err(Malformed("unknown event version"));
+        return Err(MalformedBytes("unknown event version"));
     }
     Ok((EventKind::from_byte(reader.u8("event kind")?)?, TaskId(reader.u128("event task")?)))
 }
 
 /// Reads a stored event. Its sequence number comes from the key.
-pub(crate) fn read_event(sequence: u64, value: &[u8]) -> Result<Event, Malformed> {
+pub(crate) fn read_event(sequence: u64, value: &[u8]) -> Result<Event, MalformedBytes> {
     let (kind, task) = read_event_head(value)?;
-    let mut reader = Reader::new(value);
+    let mut reader = ByteReader::new(value);
     reader.bytes(18, "event head")?;
     let at = Millis(reader.u64("event time")?);
     let fields = reader.u16("event fields")?;
     if fields & !ALL != 0 {
-        return Err(Malformed("unknown event fields"));
+        return Err(MalformedBytes("unknown event fields"));
     }
     let has = |bit: u16| fields & bit != 0;
     let mut number = |bit, what| if has(bit) { reader.u64(what).map(Some) } else { Ok(None) };
     let next_try = number(NEXT_TRY, "event next_try")?.map(Millis);
-    let token = number(TOKEN, "event token")?.map(Token);
+    let token = number(TOKEN, "event token")?.map(LeaseToken);
     let until = number(UNTIL, "event until")?.map(Millis);
     let mut count = |bit, what| if has(bit) { reader.u32(what).map(Some) } else { Ok(None) };
     let deliveries = count(DELIVERIES, "event deliveries")?;
@@ -211,7 +211,7 @@ mod tests {
             group: Some("acme"),
             key: Some("k"),
             consumer: Some("w"),
-            token: Some(Token(3)),
+            token: Some(LeaseToken(3)),
             deliveries: Some(1),
             failures: Some(2),
             until: Some(Millis(8)),

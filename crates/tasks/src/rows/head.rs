@@ -19,8 +19,8 @@ use z4_machine::ReadExt as _;
 use z4_types::Millis;
 
 use crate::clock::Elapsed;
-use crate::codec::Malformed;
-use crate::{Fault, Read};
+use crate::codec::MalformedBytes;
+use crate::{ReplicaFault, RowReader};
 
 /// A position in an index that is sorted by time: a time in milliseconds, then a task id or lease token.
 pub(crate) type Point = (u64, u128);
@@ -123,12 +123,12 @@ pub(crate) fn sooner<T: Ord>(a: Option<T>, b: Option<T>) -> Option<T> {
 /// Returns the time of the first row of an index, or `None` if it is empty. Reads from storage only if `head` does
 /// not have the answer, and then stores the answer in `head`.
 pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
-    store: &dyn Read,
+    store: &dyn RowReader,
     head: &Cell<Head>,
     from: impl FnOnce(Point) -> K,
     to: &[u8],
-    read: impl Fn(&[u8]) -> Result<Point, Malformed>,
-) -> Result<Option<T>, Fault> {
+    read: impl Fn(&[u8]) -> Result<Point, MalformedBytes>,
+) -> Result<Option<T>, ReplicaFault> {
     let low = match head.get().first() {
         First::Nothing => return Ok(None),
         First::At(point) => return Ok(Some(T::of(point))),
@@ -147,14 +147,14 @@ pub(crate) fn locate<T: IndexTime, K: AsRef<[u8]>>(
 /// Returns up to `limit` due rows of an index that is sorted by time. Sets `head` to the first row that is not
 /// returned. The caller must delete the returned rows.
 pub(crate) fn collect_due<T, Clock: IndexTime, K: AsRef<[u8]>>(
-    store: &dyn Read,
+    store: &dyn RowReader,
     head: &Cell<Head>,
     from: impl FnOnce(Point) -> K,
     to: &[u8],
     now: Clock,
     limit: u32,
-    read: impl Fn(&[u8], &[u8]) -> Result<(Point, T), Malformed>,
-) -> Result<Vec<T>, Fault> {
+    read: impl Fn(&[u8], &[u8]) -> Result<(Point, T), MalformedBytes>,
+) -> Result<Vec<T>, ReplicaFault> {
     let low = match head.get().first() {
         First::Nothing => return Ok(Vec::new()),
         First::At(point) if Clock::of(point) > now => return Ok(Vec::new()),

@@ -2,7 +2,7 @@
 
 use z4_types::Millis;
 
-use crate::codec::{Malformed, Reader, put_long_text, put_u32, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_long_text, put_u32, put_u64};
 use crate::{AttemptInfo, AttemptOutcome, Cause};
 
 const IS_UNRECORDED: u8 = 1;
@@ -71,7 +71,7 @@ impl History {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let flags = reader.u8("history flags")?;
         let has = |flag| flags & flag != 0;
         let started_at = Millis(reader.u64("start of the attempt")?);
@@ -113,17 +113,17 @@ impl AttemptInfo {
         }
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("attempt version")? != ATTEMPT_VERSION {
-            return Err(Malformed("unknown attempt version"));
+            return Err(MalformedBytes("unknown attempt version"));
         }
         Ok(Self {
             outcome: match reader.u8("attempt outcome")? {
                 1 => AttemptOutcome::Succeeded,
                 2 => AttemptOutcome::Failed,
                 3 => AttemptOutcome::Interrupted,
-                _ => return Err(Malformed("unknown attempt outcome")),
+                _ => return Err(MalformedBytes("unknown attempt outcome")),
             },
             number: reader.u32("attempt number")?,
             started_at: Millis(reader.u64("attempt start")?),

@@ -24,10 +24,10 @@ pub(crate) use schedule::{
     schedules_of, slot, slots_from, watch,
 };
 
-use z4_types::{BucketId, Millis, QueueName, RequestId, TaskId, TaskState, Token};
+use z4_types::{BucketId, LeaseToken, Millis, QueueName, RequestId, TaskId, TaskState};
 
 use crate::clock::Elapsed;
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 
 /// The key of the row with the time of the last applied log entry.
 pub(crate) const TIME: [u8; 1] = *b"M";
@@ -96,7 +96,7 @@ fn by_queue(id: TaskId) -> [u8; 16] {
 }
 
 /// Reads a task id in a storage key. The id must have been written by [`by_queue`].
-pub(crate) fn read_by_queue(key: &[u8], at: usize) -> Result<TaskId, Malformed> {
+pub(crate) fn read_by_queue(key: &[u8], at: usize) -> Result<TaskId, MalformedBytes> {
     let value = u128::from_be_bytes(take(key, at)?);
     let created_at = Millis((value >> 48) as u64 & ((1 << 48) - 1));
     Ok(TaskId::new(created_at, (value >> 96) as u32, value as u64 & ((1 << 48) - 1)))
@@ -109,7 +109,7 @@ pub(crate) fn within(id: TaskId) -> [u8; 14] {
 }
 
 /// Reads a task id that is stored without its bucket. The bucket is taken from `key`, the key of the same row.
-pub(crate) fn read_within(key: &[u8], id: &[u8]) -> Result<TaskId, Malformed> {
+pub(crate) fn read_within(key: &[u8], id: &[u8]) -> Result<TaskId, MalformedBytes> {
     let mut whole = [0; 16];
     whole[..2].copy_from_slice(&take::<2>(key, 1)?);
     whole[2..].copy_from_slice(id);
@@ -121,8 +121,8 @@ pub(crate) fn order(id: &TaskId) -> (u32, TaskId) {
     (id.queue(), *id)
 }
 
-fn take<const N: usize>(key: &[u8], at: usize) -> Result<[u8; N], Malformed> {
-    key.get(at..).and_then(|rest| rest.first_chunk::<N>()).copied().ok_or(Malformed("key is too short"))
+fn take<const N: usize>(key: &[u8], at: usize) -> Result<[u8; N], MalformedBytes> {
+    key.get(at..).and_then(|rest| rest.first_chunk::<N>()).copied().ok_or(MalformedBytes("key is too short"))
 }
 
 /// Returns the key of the row with the counters of a bucket.
@@ -142,14 +142,14 @@ pub(crate) fn name_from(bucket: BucketId, name: &str) -> Vec<u8> {
 }
 
 /// Reads the queue name in a key that was created by [`name`].
-pub(crate) fn read_name(key: &[u8]) -> Result<&str, Malformed> {
-    let name = key.get(3..).ok_or(Malformed("key is too short"))?;
-    std::str::from_utf8(name).map_err(|_| Malformed("name row"))
+pub(crate) fn read_name(key: &[u8]) -> Result<&str, MalformedBytes> {
+    let name = key.get(3..).ok_or(MalformedBytes("key is too short"))?;
+    std::str::from_utf8(name).map_err(|_| MalformedBytes("name row"))
 }
 
 /// Reads which bucket a storage key belongs to.
-pub(crate) fn read_bucket(key: &[u8]) -> Result<BucketId, Malformed> {
-    BucketId::new(u16::from_be_bytes(take(key, 1)?)).ok_or(Malformed("unknown bucket"))
+pub(crate) fn read_bucket(key: &[u8]) -> Result<BucketId, MalformedBytes> {
+    BucketId::new(u16::from_be_bytes(take(key, 1)?)).ok_or(MalformedBytes("unknown bucket"))
 }
 
 /// Returns the key of the row with the counters of a queue.
@@ -158,7 +158,7 @@ pub(crate) fn queue(queue: u32) -> [u8; 5] {
 }
 
 /// Reads the queue number in a storage key, if the key has it right after the first letter.
-pub(crate) fn read_queue(key: &[u8]) -> Result<u32, Malformed> {
+pub(crate) fn read_queue(key: &[u8]) -> Result<u32, MalformedBytes> {
     take(key, 1).map(u32::from_be_bytes)
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn recent(queue: u32, row: u64) -> [u8; 13] {
 }
 
 /// Reads the number of the row in a key that was created by [`recent`].
-pub(crate) fn read_recent(key: &[u8]) -> Result<u64, Malformed> {
+pub(crate) fn read_recent(key: &[u8]) -> Result<u64, MalformedBytes> {
     take(key, 5).map(u64::from_be_bytes)
 }
 
@@ -198,7 +198,7 @@ pub(crate) fn event(bucket: BucketId, stream: u64, sequence: u64) -> [u8; 19] {
 }
 
 /// Reads the stream number and the sequence number in the key of a life-cycle event.
-pub(crate) fn read_event(key: &[u8]) -> Result<(u64, u64), Malformed> {
+pub(crate) fn read_event(key: &[u8]) -> Result<(u64, u64), MalformedBytes> {
     Ok((u64::from_be_bytes(take(key, 3)?), u64::from_be_bytes(take(key, 11)?)))
 }
 
@@ -208,7 +208,7 @@ pub(crate) fn closed_stream(bucket: BucketId, stream: u64) -> [u8; 11] {
 }
 
 /// Reads the stream number in a key that was created by [`closed_stream`].
-pub(crate) fn read_closed_stream(key: &[u8]) -> Result<u64, Malformed> {
+pub(crate) fn read_closed_stream(key: &[u8]) -> Result<u64, MalformedBytes> {
     take(key, 3).map(u64::from_be_bytes)
 }
 
@@ -219,7 +219,7 @@ pub(crate) fn step(queue: u32, step: u64) -> [u8; 13] {
 }
 
 /// Reads the number of the step in a key that was created by [`step`].
-pub(crate) fn read_step(key: &[u8]) -> Result<u64, Malformed> {
+pub(crate) fn read_step(key: &[u8]) -> Result<u64, MalformedBytes> {
     take(key, 5).map(u64::from_be_bytes)
 }
 
@@ -263,13 +263,13 @@ pub(crate) fn span_by_date(queue: u32, state: TaskState) -> [Vec<u8>; 2] {
 }
 
 /// Reads `deliver_at` and the task id in a key that was created by [`by_date`].
-pub(crate) fn read_by_date(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_by_date(key: &[u8]) -> Result<(Millis, TaskId), MalformedBytes> {
     // It has the same layout as a schedule row.
     read_schedule(key)
 }
 
 /// Reads the task id in a key that consists of a letter and a task id.
-pub(crate) fn read_id(key: &[u8]) -> Result<TaskId, Malformed> {
+pub(crate) fn read_id(key: &[u8]) -> Result<TaskId, MalformedBytes> {
     read_by_queue(key, 1)
 }
 
@@ -285,7 +285,7 @@ pub(crate) fn schedule_end(queue: u32, priority: u8) -> [u8; 30] {
 }
 
 /// Reads `deliver_at` and the task id in a key that was created by [`schedule`].
-pub(crate) fn read_schedule(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_schedule(key: &[u8]) -> Result<(Millis, TaskId), MalformedBytes> {
     Ok((Millis(u64::from_be_bytes(take(key, 6)?)), TaskId(u128::from_be_bytes(take(key, 14)?))))
 }
 
@@ -312,7 +312,7 @@ pub(crate) fn in_group_end(queue: u32, group: u32, priority: u8) -> [u8; 34] {
 
 /// Reads the parts of a key that was created by [`in_group`]: queue number, group number, priority, `deliver_at`,
 /// and the id.
-pub(crate) fn read_in_group(key: &[u8]) -> Result<(u32, u32, u8, Millis, TaskId), Malformed> {
+pub(crate) fn read_in_group(key: &[u8]) -> Result<(u32, u32, u8, Millis, TaskId), MalformedBytes> {
     let (queue, group) = read_group(key)?;
     let [priority] = take(key, 9)?;
     Ok((
@@ -336,7 +336,7 @@ pub(crate) fn timed_end(queue: u32) -> [u8; 29] {
 }
 
 /// Reads the due time and the task id in a key that was created by [`timed`].
-pub(crate) fn read_timed(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_timed(key: &[u8]) -> Result<(Millis, TaskId), MalformedBytes> {
     Ok((Millis(u64::from_be_bytes(take(key, 5)?)), TaskId(u128::from_be_bytes(take(key, 13)?))))
 }
 
@@ -352,7 +352,7 @@ pub(crate) fn prompt_end(queue: u32) -> [u8; 21] {
 }
 
 /// Reads the first task id of the block in a key that was created by [`prompt`].
-pub(crate) fn read_prompt(key: &[u8]) -> Result<TaskId, Malformed> {
+pub(crate) fn read_prompt(key: &[u8]) -> Result<TaskId, MalformedBytes> {
     take(key, 5).map(u128::from_be_bytes).map(TaskId)
 }
 
@@ -362,7 +362,7 @@ pub(crate) fn group(queue: u32, number: u32) -> [u8; 9] {
 }
 
 /// Reads the queue number and the group number in a key that was created by [`group`].
-pub(crate) fn read_group(key: &[u8]) -> Result<(u32, u32), Malformed> {
+pub(crate) fn read_group(key: &[u8]) -> Result<(u32, u32), MalformedBytes> {
     Ok((u32::from_be_bytes(take(key, 1)?), u32::from_be_bytes(take(key, 5)?)))
 }
 
@@ -372,20 +372,20 @@ pub(crate) fn group_settings(queue: u32, group: &str) -> Vec<u8> {
 }
 
 /// Reads the queue number and the name of the group in a key that was created by [`group_settings`].
-pub(crate) fn read_group_settings(key: &[u8]) -> Result<(u32, &str), Malformed> {
+pub(crate) fn read_group_settings(key: &[u8]) -> Result<(u32, &str), MalformedBytes> {
     let queue = u32::from_be_bytes(take(key, 1)?);
-    let name = std::str::from_utf8(&key[5..]).map_err(|_| Malformed("group name"))?;
+    let name = std::str::from_utf8(&key[5..]).map_err(|_| MalformedBytes("group name"))?;
     Ok((queue, name))
 }
 
 /// Returns the key of the row of a lease. The leases of a bucket are sorted by when they end.
-pub(crate) fn lease(bucket: BucketId, until: Elapsed, token: Token) -> [u8; 19] {
+pub(crate) fn lease(bucket: BucketId, until: Elapsed, token: LeaseToken) -> [u8; 19] {
     key!(19, b'L', bucket.number().to_be_bytes(), until.0.to_be_bytes(), token.0.to_be_bytes())
 }
 
 /// Reads when a lease ends, and its token, in the key of the lease's row.
-pub(crate) fn read_lease(key: &[u8]) -> Result<(Elapsed, Token), Malformed> {
-    Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), Token(u64::from_be_bytes(take(key, 11)?))))
+pub(crate) fn read_lease(key: &[u8]) -> Result<(Elapsed, LeaseToken), MalformedBytes> {
+    Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), LeaseToken(u64::from_be_bytes(take(key, 11)?))))
 }
 
 /// Returns the key of the row that marks a task as failed and waiting for its next attempt.
@@ -404,12 +404,12 @@ pub(crate) fn by_time(letter: u8, bucket: BucketId, at: Millis, id: TaskId) -> [
 }
 
 /// Reads the expiry time and the task id in a key that was created by [`ttl`].
-pub(crate) fn read_ttl(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_ttl(key: &[u8]) -> Result<(Millis, TaskId), MalformedBytes> {
     Ok((Millis(u64::from_be_bytes(take(key, 3)?)), TaskId(u128::from_be_bytes(take(key, 11)?))))
 }
 
 /// Reads the time at which a finished task has ended, and its id, in a key that was created by [`finished`].
-pub(crate) fn read_finished(key: &[u8]) -> Result<(Millis, TaskId), Malformed> {
+pub(crate) fn read_finished(key: &[u8]) -> Result<(Millis, TaskId), MalformedBytes> {
     // It has the same layout as a key by due time.
     read_timed(key)
 }
@@ -421,9 +421,9 @@ pub(crate) fn task_key(queue: u32, key: &str) -> Vec<u8> {
 }
 
 /// Reads the task key in a storage key that was created by [`task_key`].
-pub(crate) fn read_task_key(key: &[u8]) -> Result<&str, Malformed> {
-    let name = key.get(5..).ok_or(Malformed("key is too short"))?;
-    std::str::from_utf8(name).map_err(|_| Malformed("key row"))
+pub(crate) fn read_task_key(key: &[u8]) -> Result<&str, MalformedBytes> {
+    let name = key.get(5..).ok_or(MalformedBytes("key is too short"))?;
+    std::str::from_utf8(name).map_err(|_| MalformedBytes("key row"))
 }
 
 /// Some task keys stay reserved for a while after the end of their tasks. An index sorts them by when they become
@@ -439,7 +439,7 @@ pub(crate) fn key_end_in(bucket: BucketId, until: Elapsed, id: TaskId) -> [u8; 2
 
 /// Reads when a reserved task key becomes free, and the id of the task that had it, in a storage key that was
 /// created by [`key_end`].
-pub(crate) fn read_key_end(key: &[u8]) -> Result<(Elapsed, TaskId), Malformed> {
+pub(crate) fn read_key_end(key: &[u8]) -> Result<(Elapsed, TaskId), MalformedBytes> {
     // It has the same layout as a TTL.
     read_ttl(key).map(|(until, id)| (Elapsed(until.0), id))
 }
@@ -457,7 +457,7 @@ pub(crate) fn edges(predecessor: TaskId) -> ([u8; 33], [u8; 33]) {
 
 /// Reads the ids of both tasks in a key that was created by [`edge`]: first the one that is waited for, then the
 /// one that waits.
-pub(crate) fn read_edge(key: &[u8]) -> Result<(TaskId, TaskId), Malformed> {
+pub(crate) fn read_edge(key: &[u8]) -> Result<(TaskId, TaskId), MalformedBytes> {
     Ok((read_by_queue(key, 1)?, read_by_queue(key, 17)?))
 }
 
@@ -468,7 +468,7 @@ pub(crate) fn ending(predecessor: TaskId, bound: TaskId) -> [u8; 33] {
 }
 
 /// Reads the id of the ended task and the bound in a key that was created by [`ending`].
-pub(crate) fn read_ending(key: &[u8]) -> Result<(TaskId, TaskId), Malformed> {
+pub(crate) fn read_ending(key: &[u8]) -> Result<(TaskId, TaskId), MalformedBytes> {
     // It has the same layout as an edge.
     read_edge(key)
 }
@@ -487,7 +487,7 @@ pub(crate) fn eviction(bucket: BucketId, at: Elapsed, request: RequestId, scope:
 
 /// Reads when a request was answered, its id, and what the id was used for, in a key that was created by
 /// [`eviction`].
-pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, Scope), Malformed> {
+pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, Scope), MalformedBytes> {
     let scope = match take::<1>(key, 27)? {
         [0] => Scope::Batch,
         [1] => Scope::Task,
@@ -497,7 +497,7 @@ pub(crate) fn read_eviction(key: &[u8]) -> Result<(Elapsed, RequestId, Scope), M
         [5] => Scope::Purged,
         [6] => Scope::Dead,
         [7] => Scope::Opened,
-        _ => return Err(Malformed("unknown request scope")),
+        _ => return Err(MalformedBytes("unknown request scope")),
     };
     Ok((Elapsed(u64::from_be_bytes(take(key, 3)?)), RequestId(u128::from_be_bytes(take(key, 11)?)), scope))
 }
@@ -531,7 +531,10 @@ mod tests {
         assert_eq!(read_group_settings(&group_settings(7, "é")), Ok((7, "é")));
         assert_eq!(read_by_date(&by_date(9, TaskState::Dead, late, b)), Ok((late, b)));
         assert_eq!(read_ttl(&ttl(late, b)), Ok((late, b)));
-        assert_eq!(read_lease(&lease(bucket, Elapsed(256), Token(9))), Ok((Elapsed(256), Token(9))));
+        assert_eq!(
+            read_lease(&lease(bucket, Elapsed(256), LeaseToken(9))),
+            Ok((Elapsed(256), LeaseToken(9)))
+        );
         let gone = eviction(bucket, Elapsed(256), RequestId(5), Scope::Task);
         assert_eq!(read_eviction(&gone), Ok((Elapsed(256), RequestId(5), Scope::Task)));
         assert_eq!(read_id(&body(b)), Ok(b));
@@ -556,7 +559,7 @@ mod tests {
             name(&queue),
             body(id).into(),
             schedule(number, 1, Millis(5), id).into(),
-            lease(bucket, Elapsed(5), Token(1)).into(),
+            lease(bucket, Elapsed(5), LeaseToken(1)).into(),
             ttl(Millis(5), id).into(),
             edge(id, id).into(),
             linked_edge(bucket, TaskId(1), id),

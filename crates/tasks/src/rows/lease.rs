@@ -4,7 +4,7 @@ use z4_types::TaskId;
 
 use super::key::{read_within, within};
 use crate::Owner;
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 
 /// The stored value for a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +27,8 @@ impl LeaseRow {
     }
 
     /// Reads the row of a lease. Part of the data is in its key.
-    pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let id = read_within(key, reader.bytes(14, "lease id")?)?;
         let owner = if reader.rest().is_empty() { Owner::NONE } else { Owner(reader.u64("lease owner")?) };
         reader.end("trailing bytes in a lease row")?;

@@ -2,7 +2,7 @@
 
 use z4_types::{Millis, TaskId};
 
-use crate::codec::{Malformed, Reader, put_u32, put_u64, put_u128};
+use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64, put_u128};
 
 /// When the wall clock is set back, some tasks have to be moved. We remember at most this many such clock changes
 /// whose tasks are not all moved yet. If there are more, the last two are merged into one.
@@ -65,7 +65,7 @@ impl Moves {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let retries = match reader.u8("retries to move")? {
             0 => None,
             _ => Some(TaskId(reader.u128("retries to move")?)),

@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 use z4_types::{BucketId, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{EntryReader, Malformed, Raw, RawCreate, RawVerdict, read_command};
+use crate::codec::{EntryReader, MalformedBytes, Raw, RawCreate, RawVerdict, read_command};
 use crate::command::{Target, Which};
 use crate::counts::prompt::block_of;
 use crate::groups::chunks::GroupLine;
 use crate::rows::key::{self, Scope};
 use crate::rows::{State, read_unlabelled_body};
 use crate::workflow::unique_keys::Holder;
-use crate::{Machine, Read};
+use crate::{Machine, RowReader};
 
 /// Bodies are read ahead until they have this many bytes. More might push each other out of the caches.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -46,15 +46,15 @@ struct Wanted {
 
 impl Machine {
     /// Reads what these encoded commands will need, so that [`Machine::probe`] does not wait for the disk.
-    pub fn prefetch<'c>(&self, store: &dyn Read, commands: impl Iterator<Item = &'c [u8]>) {
+    pub fn prefetch<'c>(&self, store: &dyn RowReader, commands: impl Iterator<Item = &'c [u8]>) {
         self.prefetch_all(store, commands.flat_map(read_command));
     }
 
-    pub(crate) fn prefetch_entry(&self, store: &dyn Read, mut entry: EntryReader<'_>) {
+    pub(crate) fn prefetch_entry(&self, store: &dyn RowReader, mut entry: EntryReader<'_>) {
         self.prefetch_all(store, std::iter::from_fn(|| entry.next().ok()?));
     }
 
-    fn prefetch_all<'c>(&self, store: &dyn Read, commands: impl Iterator<Item = Raw<'c>>) {
+    fn prefetch_all<'c>(&self, store: &dyn RowReader, commands: impl Iterator<Item = Raw<'c>>) {
         let mut wanted = Wanted::default();
         for command in commands {
             let _ = self.want(command, &mut wanted);
@@ -70,7 +70,7 @@ impl Machine {
         load_tasks(store, &tasks, |id| self.bucket(id));
     }
 
-    fn want(&self, command: Raw<'_>, wanted: &mut Wanted) -> Result<(), Malformed> {
+    fn want(&self, command: Raw<'_>, wanted: &mut Wanted) -> Result<(), MalformedBytes> {
         match command {
             Raw::Create(create) | Raw::CreateLinked(_, create) => self.want_new(create, wanted)?,
             Raw::Offer(offer) => {
@@ -106,7 +106,7 @@ impl Machine {
         Ok(())
     }
 
-    fn want_new(&self, mut create: RawCreate<'_>, wanted: &mut Wanted) -> Result<(), Malformed> {
+    fn want_new(&self, mut create: RawCreate<'_>, wanted: &mut Wanted) -> Result<(), MalformedBytes> {
         let bucket = BucketId::of_name(create.queue);
         wanted.rows.extend(create.request.map(|id| key::request(bucket, Scope::Batch, id).into()));
         while let Some(item) = create.items.next_item()? {
@@ -131,7 +131,7 @@ impl Machine {
 
 /// Reads what is needed to end these tasks, or to move them in their queues.
 pub(crate) fn load_tasks<'b>(
-    store: &dyn Read,
+    store: &dyn RowReader,
     ids: &[TaskId],
     bucket: impl Fn(BucketId) -> Option<&'b Bucket>,
 ) {
@@ -182,13 +182,13 @@ pub(crate) fn load_tasks<'b>(
 }
 
 /// Reads the beginning of the lines of groups, from these rows on.
-pub(crate) fn load_lines(store: &dyn Read, rows: &[[u8; 34]]) {
+pub(crate) fn load_lines(store: &dyn RowReader, rows: &[[u8; 34]]) {
     store.prepare_scans(&Vec::from_iter(rows.iter().map(|row| &row[..])));
 }
 
 /// Reads rows together, and shows those that exist to `see`. Its result only lets it use `?`.
 pub(crate) fn load(
-    store: &dyn Read,
+    store: &dyn RowReader,
     keys: impl IntoIterator<Item: AsRef<[u8]>>,
     mut see: impl FnMut(&[u8], &[u8]) -> Option<()>,
 ) {

@@ -1,12 +1,12 @@
 //! The values of rows with counters: those of the shard, of a bucket and of a queue. Each is written at most once
 //! for each log entry.
 
-use z4_types::{ClusterVersion, Millis, QueueName, Time, Token};
+use z4_types::{ClusterVersion, LeaseToken, Millis, QueueName, ShardTime};
 
 use super::RecentIndex;
 use super::moves::Moves;
 use crate::clock::{BucketTime, Elapsed};
-use crate::codec::{Malformed, Reader, put_u32, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64};
 use crate::counts::stats::QueueStats;
 use crate::fair::TokenBucket;
 
@@ -14,18 +14,19 @@ const META_VERSION: u8 = 1;
 const QUEUE_VERSION: u8 = 1;
 
 /// Returns the stored value for the version and the time of the last applied log entry.
-pub(crate) fn write_time(version: ClusterVersion, time: Time) -> [u8; 17] {
+pub(crate) fn write_time(version: ClusterVersion, time: ShardTime) -> [u8; 17] {
     let mut value = [version.number(); 17];
     value[1..9].copy_from_slice(&time.elapsed.0.to_le_bytes());
     value[9..].copy_from_slice(&time.wall.0.to_le_bytes());
     value
 }
 
-pub(crate) fn read_time(value: &[u8]) -> Result<(ClusterVersion, Time), Malformed> {
-    let mut reader = Reader::new(value);
-    let version = ClusterVersion::new(reader.u8("time version")?).ok_or(Malformed("unknown time version"))?;
+pub(crate) fn read_time(value: &[u8]) -> Result<(ClusterVersion, ShardTime), MalformedBytes> {
+    let mut reader = ByteReader::new(value);
+    let version =
+        ClusterVersion::new(reader.u8("time version")?).ok_or(MalformedBytes("unknown time version"))?;
     let elapsed = Millis(reader.u64("elapsed time")?);
-    let time = Time { elapsed, wall: Millis(reader.u64("wall clock")?) };
+    let time = ShardTime { elapsed, wall: Millis(reader.u64("wall clock")?) };
     reader.end("trailing bytes in the time row")?;
     Ok((version, time))
 }
@@ -82,10 +83,10 @@ impl Meta {
         self.moves.write(out);
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("bucket version")? != META_VERSION {
-            return Err(Malformed("unknown bucket version"));
+            return Err(MalformedBytes("unknown bucket version"));
         }
         let meta = Self {
             ahead_ms: reader.u64("bucket time")?.cast_signed(),
@@ -104,7 +105,7 @@ impl Meta {
 
     /// Converts a time of the shard to the time of this bucket, whose elapsed time may have started in another
     /// shard.
-    pub(crate) fn time_at(&self, time: Time) -> BucketTime {
+    pub(crate) fn time_at(&self, time: ShardTime) -> BucketTime {
         BucketTime { elapsed: Elapsed(time.elapsed.0.saturating_add_signed(self.ahead_ms)), wall: time.wall }
     }
 }
@@ -134,7 +135,7 @@ pub(crate) struct Served {
     pub(crate) failed: u32,
     /// The token of the lease with which the circuit breaker tests whether deliveries succeed again. 0 if there is
     /// no such lease.
-    pub(crate) probe: Token,
+    pub(crate) probe: LeaseToken,
 }
 
 /// The stored value for a queue: its name and counters.
@@ -185,17 +186,17 @@ impl QueueRecord {
         put_u64(out, served.probe.0);
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("queue version")? != QUEUE_VERSION {
-            return Err(Malformed("unknown queue version"));
+            return Err(MalformedBytes("unknown queue version"));
         }
         let len = reader.u8("queue name length")?;
-        let name =
-            QueueName::new(reader.text(len.into(), "queue name")?).map_err(|_| Malformed("queue name"))?;
+        let name = QueueName::new(reader.text(len.into(), "queue name")?)
+            .map_err(|_| MalformedBytes("queue name"))?;
         let known = usize::from(reader.u8("queue counters")?);
         let mut counters = [0; QueueStats::COUNTERS];
-        let used = counters.get_mut(..known).ok_or(Malformed("more queue counters than are known"))?;
+        let used = counters.get_mut(..known).ok_or(MalformedBytes("more queue counters than are known"))?;
         for counter in used {
             *counter = reader.u64("queue counter")?;
         }
@@ -210,7 +211,7 @@ impl QueueRecord {
             window: Elapsed(reader.u64("breaker window")?),
             ended: reader.u32("breaker deliveries")?,
             failed: reader.u32("breaker failures")?,
-            probe: Token(reader.u64("breaker probe")?),
+            probe: LeaseToken(reader.u64("breaker probe")?),
         };
         let recent = RecentIndex::read(&mut reader)?;
         reader.end("trailing bytes in a queue record")?;
@@ -228,7 +229,7 @@ fn write_lines(lines: impl Iterator<Item = (u8, u64)> + Clone, out: &mut Vec<u8>
     }
 }
 
-fn read_lines(reader: &mut Reader<'_>) -> Result<Vec<(u8, u64)>, Malformed> {
+fn read_lines(reader: &mut ByteReader<'_>) -> Result<Vec<(u8, u64)>, MalformedBytes> {
     let count = reader.u16("queue lines")?;
     let mut lines = Vec::with_capacity(usize::from(count).min(256));
     for _ in 0..count {
@@ -238,6 +239,6 @@ fn read_lines(reader: &mut Reader<'_>) -> Result<Vec<(u8, u64)>, Malformed> {
 }
 
 /// Reads the number of a queue from the value of the row that maps the queue's name to its number.
-pub(crate) fn read_queue_id(value: &[u8]) -> Result<u32, Malformed> {
-    Reader::new(value).u32("queue number")
+pub(crate) fn read_queue_id(value: &[u8]) -> Result<u32, MalformedBytes> {
+    ByteReader::new(value).u32("queue number")
 }

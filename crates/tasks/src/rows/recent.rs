@@ -2,7 +2,7 @@
 
 use z4_types::{Millis, TaskId, TaskState};
 
-use crate::codec::{Malformed, Reader, put_u32, put_u64, put_u128};
+use crate::codec::{ByteReader, MalformedBytes, put_u32, put_u64, put_u128};
 
 const ROW_VERSION: u8 = 1;
 
@@ -52,7 +52,7 @@ impl RecentIndex {
         put_u32(out, self.extras_max);
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         if reader.rest().is_empty() {
             return Ok(Self::default());
         }
@@ -83,10 +83,10 @@ impl RecentRow {
         out
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("recent version")? != ROW_VERSION {
-            return Err(Malformed("unknown recent version"));
+            return Err(MalformedBytes("unknown recent version"));
         }
         let ended_at = Millis(reader.u64("recent end")?);
 
@@ -97,7 +97,7 @@ impl RecentRow {
                 deliver_at: Millis(reader.u64("recent deliver_at")?),
                 bytes: reader.u32("recent size")?,
                 phase: TaskState::from_number(reader.u8("recent state")?)
-                    .ok_or(Malformed("unknown recent state"))?,
+                    .ok_or(MalformedBytes("unknown recent state"))?,
                 has_result: reader.u8("recent result")? != 0,
                 attempt_rows: reader.u8("recent attempts")?,
             });

@@ -3,7 +3,7 @@
 use z4_types::TaskId;
 
 use crate::clock::Elapsed;
-use crate::codec::{Malformed, Reader, put_len, put_u32, put_u64, put_u128};
+use crate::codec::{ByteReader, MalformedBytes, put_len, put_u32, put_u64, put_u128};
 
 const VERSION: u8 = 1;
 const RUN: u8 = 1;
@@ -39,10 +39,10 @@ pub(crate) fn write_list(at: Elapsed, ids: impl ExactSizeIterator<Item = TaskId>
 }
 
 impl Remembered {
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("request version")? != VERSION {
-            return Err(Malformed("unknown request version"));
+            return Err(MalformedBytes("unknown request version"));
         }
         let at = Elapsed(reader.u64("request time")?);
         let ids = match reader.u8("request kind")? {
@@ -54,11 +54,11 @@ impl Remembered {
             LIST => {
                 let count = reader.u32("id count")?;
                 if count as usize > reader.rest().len() / 16 {
-                    return Err(Malformed("id count exceeds its bytes"));
+                    return Err(MalformedBytes("id count exceeds its bytes"));
                 }
                 (0..count).map(|_| reader.u128("id").map(TaskId)).collect::<Result<_, _>>()?
             }
-            _ => return Err(Malformed("unknown request kind")),
+            _ => return Err(MalformedBytes("unknown request kind")),
         };
         reader.end("trailing bytes in a request row")?;
         Ok(Self { at, ids })

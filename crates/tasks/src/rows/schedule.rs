@@ -3,7 +3,7 @@
 use z4_types::{Millis, TaskId};
 
 use crate::codec::{
-    Malformed, RawSchedule, Reader, put_long_text, put_schedule, put_some_time, put_u64, put_u128,
+    ByteReader, MalformedBytes, RawSchedule, put_long_text, put_schedule, put_some_time, put_u64, put_u128,
     read_some_time,
 };
 use crate::queue::paused::Paused;
@@ -27,7 +27,7 @@ fn put_some_task(out: &mut Vec<u8>, task: Option<TaskId>) {
     put_u128(out, task.map_or(NO_TASK, |task| task.0));
 }
 
-fn read_some_task(reader: &mut Reader<'_>, what: &'static str) -> Result<Option<TaskId>, Malformed> {
+fn read_some_task(reader: &mut ByteReader<'_>, what: &'static str) -> Result<Option<TaskId>, MalformedBytes> {
     let task = reader.u128(what)?;
     Ok((task != NO_TASK).then_some(TaskId(task)))
 }
@@ -64,10 +64,10 @@ pub(crate) fn write_definition(
 }
 
 impl<'a> Definition<'a> {
-    pub(crate) fn read(value: &'a [u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &'a [u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("schedule version")? != VERSION {
-            return Err(Malformed("unknown schedule version"));
+            return Err(MalformedBytes("unknown schedule version"));
         }
         let etag = reader.u64("schedule etag")?;
         let created_at = Millis(reader.u64("schedule creation")?);
@@ -79,7 +79,7 @@ impl<'a> Definition<'a> {
                 author: reader.long_text("pause author")?.to_owned(),
                 until: None,
             }),
-            _ => return Err(Malformed("unknown schedule flags")),
+            _ => return Err(MalformedBytes("unknown schedule flags")),
         };
         let schedule = RawSchedule::read(&mut reader)?;
         reader.end("trailing bytes in a schedule")?;
@@ -127,10 +127,10 @@ impl Progress {
         }
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         if reader.u8("schedule progress version")? != VERSION {
-            return Err(Malformed("unknown schedule progress version"));
+            return Err(MalformedBytes("unknown schedule progress version"));
         }
         let next = read_some_time(&mut reader, "next slot")?;
         let passed = Millis(reader.u64("passed slot")?);
@@ -186,10 +186,10 @@ pub(crate) fn write_fate(slot: Millis, at: Millis, fate: &SlotFate, out: &mut Ve
 }
 
 /// Reads a record in the history of a schedule. Its number comes from the key of the row.
-pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<SlotRecord, Malformed> {
-    let mut reader = Reader::new(value);
+pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<SlotRecord, MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     if reader.u8("history version")? != VERSION {
-        return Err(Malformed("unknown history version"));
+        return Err(MalformedBytes("unknown history version"));
     }
     let slot = Millis(reader.u64("history slot")?);
     let at = Millis(reader.u64("history time")?);
@@ -205,7 +205,7 @@ pub(crate) fn read_fate(number: u64, value: &[u8]) -> Result<SlotRecord, Malform
         }
         REFUSED => SlotFate::Refused { why: reader.long_text("why refused")?.to_owned() },
         DROPPED => SlotFate::Dropped,
-        _ => return Err(Malformed("unknown slot fate")),
+        _ => return Err(MalformedBytes("unknown slot fate")),
     };
     reader.end("trailing bytes in a history row")?;
     Ok(SlotRecord { number, slot, at, fate })

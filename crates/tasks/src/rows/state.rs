@@ -1,12 +1,12 @@
 //! The values of the rows of a task: body, schedule and state.
 
-use z4_types::{Duration, Millis, Priority, TaskId, TaskState, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, Priority, TaskId, TaskState};
 
 use super::History;
 use super::run::Run;
 use crate::Cause;
 use crate::clock::{BucketTime, Elapsed};
-use crate::codec::{Item, Malformed, Reader, put_retry, put_u32, put_u64, read_retry};
+use crate::codec::{ByteReader, Item, MalformedBytes, put_retry, put_u32, put_u64, read_retry};
 use crate::command::{Due, Retry};
 use crate::fair::Number;
 use crate::lifecycle::{LeaseTerm, Status};
@@ -58,7 +58,7 @@ pub(crate) struct Defaults {
     pub(crate) priority: Option<Priority>,
     /// How long after its creation the task expires, unless it has a TTL of its own. Computed from the queue's
     /// setting, which counts from the due time.
-    pub(crate) ttl: Option<Duration>,
+    pub(crate) ttl: Option<DurationMs>,
     pub(crate) max_attempts: Option<u32>,
     pub(crate) retry: Option<Retry>,
 }
@@ -86,17 +86,17 @@ impl Defaults {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let flags = reader.u8("defaults flags")?;
         if flags & !(DEFAULT_PRIORITY | DEFAULT_TTL | DEFAULT_MAX_ATTEMPTS | DEFAULT_RETRY) != 0 {
-            return Err(Malformed("unknown defaults flags"));
+            return Err(MalformedBytes("unknown defaults flags"));
         }
         let mut defaults = Self::default();
         if flags & DEFAULT_PRIORITY != 0 {
             defaults.priority = Some(Priority(reader.u8("default priority")?));
         }
         if flags & DEFAULT_TTL != 0 {
-            defaults.ttl = Some(Duration(reader.u64("default ttl")?));
+            defaults.ttl = Some(DurationMs(reader.u64("default ttl")?));
         }
         if flags & DEFAULT_MAX_ATTEMPTS != 0 {
             defaults.max_attempts = Some(reader.u32("default max_attempts")?);
@@ -124,28 +124,28 @@ pub(crate) fn write_body(defaults: &Defaults, item: &Item<'_>, out: &mut Vec<u8>
 }
 
 /// Reads only the queue's defaults in the stored body of a task.
-pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, Malformed> {
-    let mut reader = Reader::new(value);
+pub(crate) fn read_defaults(value: &[u8]) -> Result<Defaults, MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     check_body(&mut reader)?;
     Defaults::read(&mut reader)
 }
 
 /// Reads the stored body of a task. Returns the task as it was in the log entry, with the defaults of its queue
 /// filled in.
-pub(crate) fn read_body(value: &[u8]) -> Result<Item<'_>, Malformed> {
+pub(crate) fn read_body(value: &[u8]) -> Result<Item<'_>, MalformedBytes> {
     read_body_with(value, Item::read)
 }
 
 /// Like [`read_body`], but leaves out the labels, so the size of the task does not matter.
-pub(crate) fn read_unlabelled_body(value: &[u8]) -> Result<Item<'_>, Malformed> {
+pub(crate) fn read_unlabelled_body(value: &[u8]) -> Result<Item<'_>, MalformedBytes> {
     read_body_with(value, Item::read_without_labels)
 }
 
 fn read_body_with<'a>(
     value: &'a [u8],
-    read_item: impl FnOnce(&mut Reader<'a>) -> Result<Item<'a>, Malformed>,
-) -> Result<Item<'a>, Malformed> {
-    let mut reader = Reader::new(value);
+    read_item: impl FnOnce(&mut ByteReader<'a>) -> Result<Item<'a>, MalformedBytes>,
+) -> Result<Item<'a>, MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     check_body(&mut reader)?;
     let defaults = Defaults::read(&mut reader)?;
     let mut item = read_item(&mut reader)?;
@@ -154,8 +154,12 @@ fn read_body_with<'a>(
     Ok(item)
 }
 
-fn check_body(reader: &mut Reader<'_>) -> Result<(), Malformed> {
-    if reader.u8("body version")? == BODY_VERSION { Ok(()) } else { Err(Malformed("unknown body version")) }
+fn check_body(reader: &mut ByteReader<'_>) -> Result<(), MalformedBytes> {
+    if reader.u8("body version")? == BODY_VERSION {
+        Ok(())
+    } else {
+        Err(MalformedBytes("unknown body version"))
+    }
 }
 
 /// The stored value for a waiting task in the order of its queue. It has everything that is needed to lease the
@@ -203,8 +207,8 @@ impl Scheduled {
         }
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let flags = reader.u8("schedule flags")?;
         let payload_bytes = reader.u32("schedule payload length")?;
         let ttl_at = if flags & HAS_TTL != 0 { Millis(reader.u64("schedule ttl")?) } else { Millis::NEVER };
@@ -235,8 +239,8 @@ impl Dated {
         value
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let dated =
             Self { next_try: Millis(reader.u64("next try")?), held_until: Elapsed(reader.u64("hold")?) };
         reader.end("trailing bytes in a row by date").map(|()| dated)
@@ -286,7 +290,7 @@ pub(crate) struct State {
     pub(crate) payload_bytes: u32,
     /// The token of the last lease, or 0 if the task was never leased. Invariant: unique in the bucket, and grows
     /// with each lease.
-    pub(crate) token: Token,
+    pub(crate) token: LeaseToken,
     /// When the task expires, or `Millis::NEVER`. If it is dead or finished: when it is deleted, unless the retention
     /// of its queue decides that.
     pub(crate) ttl_at: Millis,
@@ -307,10 +311,10 @@ pub(crate) struct State {
     /// Whether the last lease has ended without a report, and nothing has happened to the task since.
     pub(crate) takes_late_ack: bool,
     /// The task's own limit for an attempt, as in its body. Zero: none. Invariant: a task with a limit has a state row.
-    pub(crate) time_limit: Duration,
+    pub(crate) time_limit: DurationMs,
     /// How long the task itself asks to be kept, as in its body. Zero: it does not. Invariant: if it does, it has a
     /// state row.
-    pub(crate) keep: Duration,
+    pub(crate) keep: DurationMs,
     /// What is known about the attempts of the task.
     pub(crate) history: History,
 }
@@ -443,14 +447,14 @@ impl State {
     }
 
     /// Reads the stored state of a task, and its texts.
-    pub(crate) fn read(id: TaskId, value: &[u8]) -> Result<(Self, Texts<'_>), Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(id: TaskId, value: &[u8]) -> Result<(Self, Texts<'_>), MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let version = reader.u8("state version")?;
         if !matches!(version, STATE_VERSION | STATE_WITH_HISTORY) {
-            return Err(Malformed("unknown state version"));
+            return Err(MalformedBytes("unknown state version"));
         }
         let phase =
-            TaskState::from_number(reader.u8("task state")?).ok_or(Malformed("unknown task state"))?;
+            TaskState::from_number(reader.u8("task state")?).ok_or(MalformedBytes("unknown task state"))?;
         let flags = reader.u16("state flags")?;
 
         let has = |flag| flags & flag != 0;
@@ -476,7 +480,7 @@ impl State {
             next_try: deliver_at,
             is_dated: has(STATE_IS_DATED),
             retry_at: None,
-            token: Token(reader.u64("state token")?),
+            token: LeaseToken(reader.u64("state token")?),
             deliveries: reader.u32("deliveries")?,
             failures: reader.u32("failures")?,
             payload_bytes: reader.u32("state payload length")?,
@@ -493,8 +497,8 @@ impl State {
                 (true, false) => Run::Unmanaged,
             },
             takes_late_ack: has(STATE_TAKES_LATE_ACK),
-            time_limit: Duration(0),
-            keep: Duration(0),
+            time_limit: DurationMs(0),
+            keep: DurationMs(0),
             history: History::default(),
         };
         if has(STATE_HAS_NEXT_TRY) {
@@ -510,12 +514,12 @@ impl State {
             state.member = match reader.u32("state group")? {
                 NAMED => Member::Named,
                 number if phase == TaskState::Leased => Member::Leased(Number(number)),
-                _ => return Err(Malformed("a task that is not leased refers to its group by number")),
+                _ => return Err(MalformedBytes("a task that is not leased refers to its group by number")),
             };
         }
         if has(STATE_HAS_BLOCKERS) {
             let Status::Blocked { blockers } = &mut state.status else {
-                return Err(Malformed("a task that is not blocked has blockers"));
+                return Err(MalformedBytes("a task that is not blocked has blockers"));
             };
             *blockers = reader.u32("state blockers")?;
         }
@@ -529,16 +533,16 @@ impl State {
             state.interruptions = reader.u8("state interruptions")?;
         }
         if has(STATE_HAS_TIME_LIMIT) {
-            state.time_limit = Duration(reader.u64("state time limit")?);
+            state.time_limit = DurationMs(reader.u64("state time limit")?);
         }
         if has(STATE_HAS_DEADLINE) {
             let Status::Leased(term) = &mut state.status else {
-                return Err(Malformed("a task that is not leased has a deadline"));
+                return Err(MalformedBytes("a task that is not leased has a deadline"));
             };
             term.deadline = Elapsed(reader.u64("state deadline")?);
         }
         if has(STATE_HAS_KEEP) {
-            state.keep = Duration(reader.u64("state keep")?);
+            state.keep = DurationMs(reader.u64("state keep")?);
         }
         if version == STATE_WITH_HISTORY {
             state.history = History::read(&mut reader)?;
@@ -583,7 +587,7 @@ impl State {
             deliveries: 0,
             failures: 0,
             payload_bytes: item.payload_bytes(),
-            token: Token(0),
+            token: LeaseToken(0),
             ttl_at: item.ttl_at(id.created_at()),
             revision: 0,
             result_bytes: None,

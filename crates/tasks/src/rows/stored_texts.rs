@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use z4_types::{Duration, QueueName, TaskId};
+use z4_types::{DurationMs, QueueName, TaskId};
 
 /// A sentence in a row.
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +22,7 @@ pub(crate) enum StoredText<'a> {
     /// The author of a pause by the circuit breaker.
     BreakerAuthor,
     /// The note of such a pause.
-    BreakerTripped { failed: u32, ended: u32, span: Duration, reason: &'a str },
+    BreakerTripped { failed: u32, ended: u32, span: DurationMs, reason: &'a str },
     /// The note of such a pause when it begins again.
     ProbeFailed { reason: &'a str },
     /// Why a schedule has created no task: its queue is full.
@@ -62,7 +62,7 @@ impl fmt::Display for StoredText<'_> {
             Self::SentBack => write!(f, "sent back"),
             Self::Moved { to, error } => write!(f, "moved to queue {to}: {error}"),
             Self::BreakerAuthor => write!(f, "z4 (circuit breaker)"),
-            Self::BreakerTripped { failed, ended, span: Duration(ms), reason } => {
+            Self::BreakerTripped { failed, ended, span: DurationMs(ms), reason } => {
                 write!(f, "{failed} of {ended} deliveries failed within {ms}ms; the last one: {reason}")
             }
             Self::ProbeFailed { reason } => write!(f, "the test delivery failed: {reason}"),

@@ -10,10 +10,10 @@ use crate::bucket::Bucket;
 use crate::codec::Stored as _;
 use crate::rows::key;
 use crate::workflow::hand_over::Outgoing;
-use crate::{BatchCounts, Fault, Part, QueueStats};
+use crate::{BatchCounts, Part, QueueStats, ReplicaFault};
 
 /// Call this after the tasks were added.
-pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Result<(), Fault> {
+pub(super) fn count_again(rows: &mut dyn DamagedRows, bucket: &mut Bucket) -> Result<(), ReplicaFault> {
     let mut parts = BTreeMap::<TaskId, BatchCounts>::new();
     rows.each(&prefix(b'p', bucket.id), &mut |rows, row, value| {
         let content = Outgoing::from_row(value)?.content;

@@ -14,7 +14,7 @@ use crate::lifecycle::index::state_row;
 use crate::rows::key;
 use crate::rows::prefetch::load_tasks;
 use crate::workflow::unique_keys::holder;
-use crate::{Fault, Machine, Read};
+use crate::{Machine, ReplicaFault, RowReader};
 
 /// How many queues are named.
 const NAMED_MAX: usize = 5;
@@ -29,7 +29,12 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn probe(&self, store: &dyn Read, encoded: &[u8], tasks_max: usize) -> Result<usize, Fault> {
+    pub fn probe(
+        &self,
+        store: &dyn RowReader,
+        encoded: &[u8],
+        tasks_max: usize,
+    ) -> Result<usize, ReplicaFault> {
         let Some(command) = change_of_tasks(encoded) else { return Ok(0) };
         let bucket = |queue| self.bucket(BucketId::of(queue));
         let mut ids = match &command {
@@ -78,9 +83,9 @@ impl Machine {
 
     fn ids_of<'t>(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         targets: impl IntoIterator<Item = &'t Target>,
-    ) -> Result<Vec<TaskId>, Fault> {
+    ) -> Result<Vec<TaskId>, ReplicaFault> {
         let mut ids = Vec::new();
         for target in targets {
             match &target.which {

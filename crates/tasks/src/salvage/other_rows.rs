@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_machine::DamagedRows;
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
-use z4_types::{BucketId, Losses, Millis};
+use z4_types::{BucketId, Millis, SalvageLosses};
 
 use super::prefix;
 use super::tasks::{is_open, queue_name};
-use crate::Fault;
+use crate::ReplicaFault;
 use crate::bucket::Bucket;
 use crate::rows::key::{self, Waits};
 use crate::rows::{Definition, Progress, QueueRecord, Remembered, StreamRow};
@@ -19,8 +19,8 @@ use crate::workflow::unique_keys::{Holder, read_end};
 pub(super) fn keep_whole_streams(
     rows: &mut dyn DamagedRows,
     id: BucketId,
-    losses: &mut Losses,
-) -> Result<(), Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<(), ReplicaFault> {
     let mut kept = BTreeMap::new();
     let mut has_lost_stream = false;
     rows.each(&prefix(b'V', id), &mut |rows, row, value| {
@@ -61,7 +61,7 @@ pub(super) fn keep_whole_streams(
 
 /// Keeps the keys that are reserved after the end of their tasks. Each has two rows, and one is enough. Open tasks take
 /// their keys again later.
-pub(super) fn keep_reserved_keys(rows: &mut dyn DamagedRows, id: BucketId) -> Result<(), Fault> {
+pub(super) fn keep_reserved_keys(rows: &mut dyn DamagedRows, id: BucketId) -> Result<(), ReplicaFault> {
     rows.each(&prefix(b'Z', id), &mut |rows, row, value| {
         let (until, id) = key::read_key_end(row)?;
         let holder = key::task_key(id.queue(), read_end(value)?);
@@ -84,7 +84,7 @@ pub(super) fn keep_reserved_keys(rows: &mut dyn DamagedRows, id: BucketId) -> Re
 }
 
 /// Sorts the remembered requests by their age again.
-pub(super) fn index_requests(rows: &mut dyn DamagedRows, bucket: &Bucket) -> Result<(), Fault> {
+pub(super) fn index_requests(rows: &mut dyn DamagedRows, bucket: &Bucket) -> Result<(), ReplicaFault> {
     rows.each(&prefix(b'P', bucket.id), &mut |rows, row, value| {
         let at = Remembered::read(value)?.at;
         match row {
@@ -105,8 +105,8 @@ pub(super) fn index_requests(rows: &mut dyn DamagedRows, bucket: &Bucket) -> Res
 pub(super) fn index_schedules(
     rows: &mut dyn DamagedRows,
     bucket: &mut Bucket,
-    losses: &mut Losses,
-) -> Result<(), Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<(), ReplicaFault> {
     let mut seen = BTreeSet::new();
     let mut slots = BTreeMap::new();
     rows.each(&prefix(b't', bucket.id), &mut |rows, row, _| {
@@ -169,7 +169,7 @@ fn progress(
     name: &str,
     is_paused: bool,
     slot: Option<Millis>,
-) -> Result<Option<Progress>, Fault> {
+) -> Result<Option<Progress>, ReplicaFault> {
     let row = key::progress(queue, name);
     let stored = rows.get(&row)?.map(|value| Progress::read(&value)).transpose()?;
     let can_begin_again = rows.is_doubtful(&row) && (is_paused || slot.is_some());
@@ -193,7 +193,7 @@ fn index_schedule(
     queue: u32,
     name: &str,
     mut progress: Progress,
-) -> Result<(), Fault> {
+) -> Result<(), ReplicaFault> {
     if let Some(next) = progress.next {
         rows.put(&key::slot(next, queue, Waits::Next, name), &[]);
     }

@@ -7,23 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::empty;
 
 use z4_machine::DamagedRows;
-use z4_types::{BucketId, Losses, QueueName, Time, Token};
+use z4_types::{BucketId, LeaseToken, QueueName, SalvageLosses, ShardTime};
 
 use super::{first_key, prefix, read_meta};
 use crate::bucket::Bucket;
 use crate::counts::due_counts::step_of;
 use crate::rows::{Counted, QueueRecord, Served, key, read_queue_id};
-use crate::{Fault, QueueStats};
+use crate::{QueueStats, ReplicaFault};
 
 /// Writes a record without tasks for each queue, and the counters of the bucket. Returns how many tasks the queues had,
 /// as far as that is certain.
 pub(super) fn reset(
     rows: &mut dyn DamagedRows,
     id: BucketId,
-    time: Time,
+    time: ShardTime,
     floor: u64,
-    losses: &mut Losses,
-) -> Result<BTreeMap<u32, u64>, Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<BTreeMap<u32, u64>, ReplicaFault> {
     let names = names(rows, id, losses)?;
     rows.clear(&prefix(b'N', id))?;
     for letter in *b"CIQV" {
@@ -80,7 +80,7 @@ pub(super) fn reset(
         };
         let steps = Counted { step: step_of(time.wall), ..Counted::default() };
         // The circuit breaker must not wait for a lease that is lost.
-        let served = Served { probe: Token(0), ..served };
+        let served = Served { probe: LeaseToken(0), ..served };
         let mut value = Vec::new();
         QueueRecord::write(name, &stats, steps, empty(), empty(), &served, &mut value);
         rows.put(&key::queue(number), &value);
@@ -98,8 +98,8 @@ pub(super) fn reset(
 fn names(
     rows: &mut dyn DamagedRows,
     id: BucketId,
-    losses: &mut Losses,
-) -> Result<BTreeMap<u32, QueueName>, Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<BTreeMap<u32, QueueName>, ReplicaFault> {
     let mut claims = Vec::new();
     rows.each(&prefix(b'Q', id), &mut |rows, row, value| {
         claims.push((rows.is_doubtful(row), key::read_queue(row)?, QueueRecord::read(value)?.name));
@@ -107,7 +107,7 @@ fn names(
     })?;
     rows.each(&prefix(b'N', id), &mut |rows, row, value| {
         let name = QueueName::new(key::read_name(row)?)
-            .map_err(|_| Fault::corrupt("a queue has an invalid name"))?;
+            .map_err(|_| ReplicaFault::corrupt("a queue has an invalid name"))?;
         claims.push((rows.is_doubtful(row), read_queue_id(value)?, name));
         Ok(())
     })?;
@@ -151,8 +151,8 @@ fn names(
 pub(super) fn balance(
     bucket: &mut Bucket,
     counted: &BTreeMap<u32, u64>,
-    losses: &mut Losses,
-) -> Result<(), Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<(), ReplicaFault> {
     for number in bucket.queues.numbers() {
         // It gets a new stream if it has lost its own.
         bucket.tune_events(number)?;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_machine::DamagedRows;
-use z4_types::{Losses, Millis, TaskId, TaskState};
+use z4_types::{Millis, SalvageLosses, TaskId, TaskState};
 
 use super::traces::{Trace, Traces, is_body_lost};
 use super::{has_gap, prefix};
@@ -20,12 +20,12 @@ use crate::lifecycle::retention::Finished;
 use crate::rows::{Member, OwnedTexts, State, key, read_body};
 use crate::workflow::dependencies::{Ending, read_edge};
 use crate::workflow::unique_keys::{Holder, holder};
-use crate::{Fault, Owner};
+use crate::{Owner, ReplicaFault};
 
 /// A bucket whose tasks are being added.
 struct Indexer<'b> {
     bucket: &'b mut Bucket,
-    losses: &'b mut Losses,
+    losses: &'b mut SalvageLosses,
     traces: Traces,
     /// The rows of the edges that led to tasks of this bucket.
     edges: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -39,8 +39,8 @@ pub(super) fn index_all(
     bucket: &mut Bucket,
     traces: Traces,
     floor: u64,
-    losses: &mut Losses,
-) -> Result<(), Fault> {
+    losses: &mut SalvageLosses,
+) -> Result<(), ReplicaFault> {
     let id = bucket.id;
     let revision = ((floor / 1_000_000) as u32).max(1);
     let mut this = Indexer { bucket, losses, traces, edges: BTreeMap::new(), revision };
@@ -87,7 +87,7 @@ pub(super) fn queue_name(bucket: &Bucket, number: u32) -> &str {
 
 impl Indexer<'_> {
     /// Takes the edges out of the rows, apart from the links that other buckets rely on.
-    fn take_edges(&mut self, rows: &mut dyn DamagedRows) -> Result<(), Fault> {
+    fn take_edges(&mut self, rows: &mut dyn DamagedRows) -> Result<(), ReplicaFault> {
         for letter in *b"Aa" {
             rows.each(&prefix(letter, self.bucket.id), &mut |rows, row, value| {
                 if letter == b'A' && key::read_edge(row)?.1.bucket() != self.bucket.id {
@@ -102,7 +102,7 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    fn add(&mut self, rows: &mut dyn DamagedRows, id: TaskId, item: &Item<'_>) -> Result<(), Fault> {
+    fn add(&mut self, rows: &mut dyn DamagedRows, id: TaskId, item: &Item<'_>) -> Result<(), ReplicaFault> {
         let trace = self.traces.tasks.remove(&id).unwrap_or_default();
         let (mut state, texts, is_guess) = self.take_state(rows, id, item, &trace)?;
 
@@ -156,7 +156,7 @@ impl Indexer<'_> {
         id: TaskId,
         item: &Item<'_>,
         trace: &Trace,
-    ) -> Result<(State, OwnedTexts, bool), Fault> {
+    ) -> Result<(State, OwnedTexts, bool), ReplicaFault> {
         let pristine = State::pristine(id, item);
         let mut state = pristine;
         let mut texts = OwnedTexts::default();
@@ -214,14 +214,15 @@ impl Indexer<'_> {
         }
     }
 
-    /// Only a task and one that is blocked behind it can share a key. Otherwise the newer one stays, as after a coalesce.
+    /// Only a task and one that is blocked behind it can share a key. Otherwise the newer one stays, as after a
+    /// coalesce.
     fn take_key(
         &mut self,
         rows: &mut dyn DamagedRows,
         id: TaskId,
         state: &State,
         name: &str,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let earlier = holder(rows, state.queue, name)?.filter(|holder| holder.is_open());
         let mut partner = None;
         for other in earlier.into_iter().flat_map(|Holder { id, next, .. }| [Some(id), next]).flatten() {
@@ -260,7 +261,7 @@ impl Indexer<'_> {
         id: TaskId,
         item: &Item<'_>,
         state: &mut State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let bucket = self.bucket.id;
         let row_of = |predecessor: TaskId| match predecessor.bucket() == bucket {
             true => key::edge(predecessor, id).to_vec(),
@@ -304,7 +305,7 @@ impl Indexer<'_> {
         item: &Item<'_>,
         state: &mut State,
         texts: &OwnedTexts,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let bucket = &mut *self.bucket;
         let time = bucket.time();
         bucket.meta.latest = bucket.meta.latest.max(id.created_at());
@@ -354,7 +355,7 @@ impl Indexer<'_> {
     }
 
     /// Gives an ending to each task that others still wait for, but that has ended or is lost.
-    fn notify_all_dependents(&mut self, rows: &mut dyn DamagedRows) -> Result<(), Fault> {
+    fn notify_all_dependents(&mut self, rows: &mut dyn DamagedRows) -> Result<(), ReplicaFault> {
         let mut bounds = BTreeMap::new();
         rows.each(&prefix(b'Y', self.bucket.id), &mut |_, row, _| {
             bounds.extend([key::read_ending(row)?]);
@@ -401,7 +402,7 @@ impl Indexer<'_> {
         id: TaskId,
         phase: Option<TaskState>,
         text: &str,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         // Whoever waits for its result must not think that it is done.
         if !phase.is_some_and(TaskState::is_finished) {
             self.bucket.delete_tombstone(rows, id)?;

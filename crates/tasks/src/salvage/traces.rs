@@ -10,7 +10,7 @@ use crate::groups::chunks;
 use crate::lifecycle::retention::Finished;
 use crate::rows::{LeaseRow, RecentRow, Scheduled, State, key, read_queue_id};
 use crate::workflow::unique_keys::Holder;
-use crate::{Fault, Machine, Owner};
+use crate::{Machine, Owner, ReplicaFault};
 
 /// What is known about one task.
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub(super) struct Traces {
 ///
 /// # Errors
 /// If storage fails.
-pub fn lost_tasks(rows: &mut dyn DamagedRows, queue: &QueueName) -> Result<Vec<TaskId>, Fault> {
+pub fn lost_tasks(rows: &mut dyn DamagedRows, queue: &QueueName) -> Result<Vec<TaskId>, ReplicaFault> {
     let number = rows.get(&key::name(queue))?.map(|value| read_queue_id(&value)).transpose()?;
     let mut lost = Vec::new();
     for id in Traces::read(rows, BucketId::of(queue))?.tasks.into_keys() {
@@ -48,13 +48,13 @@ pub fn lost_tasks(rows: &mut dyn DamagedRows, queue: &QueueName) -> Result<Vec<T
     Ok(lost)
 }
 
-pub(super) fn is_body_lost(rows: &dyn DamagedRows, id: TaskId) -> Result<bool, Fault> {
+pub(super) fn is_body_lost(rows: &dyn DamagedRows, id: TaskId) -> Result<bool, ReplicaFault> {
     Ok(rows.is_doubtful(&key::body(id)) && rows.get(&key::body(id))?.is_none())
 }
 
 impl Traces {
     /// Reads the indexes. Those that say more come later, and win.
-    pub(super) fn read(rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<Self, Fault> {
+    pub(super) fn read(rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<Self, ReplicaFault> {
         let mut this = Self::default();
         this.read_lines(rows, bucket)?;
 
@@ -107,7 +107,7 @@ impl Traces {
         Ok(this)
     }
 
-    fn read_lines(&mut self, rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<(), Fault> {
+    fn read_lines(&mut self, rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<(), ReplicaFault> {
         // The row of a group's first task can still list tasks that have gone. Only the group knows which.
         let machine = Machine::open_some(rows, &BucketSet::from_iter([bucket])).ok();
         let groups = machine.as_ref().and_then(|machine| machine.bucket(bucket));

@@ -33,7 +33,7 @@ use crate::rows::head::locate;
 use crate::rows::key::{self, Waits};
 use crate::rows::{Definition, Progress, write_definition, write_fate};
 use crate::schedule::{DueSlot, Schedule, SlotFate};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Returns whether a task in this state still has to be done: it is waiting, blocked or leased.
 fn is_open(phase: TaskState) -> bool {
@@ -46,7 +46,7 @@ impl Bucket {
     ///
     /// # Errors
     /// If storage fails.
-    pub(crate) fn next_slot(&self, store: &dyn Read) -> Result<Option<Millis>, Fault> {
+    pub(crate) fn next_slot(&self, store: &dyn RowReader) -> Result<Option<Millis>, ReplicaFault> {
         locate(
             &self.runnable(store, Some(&self.slots.head)),
             &self.slots.head,
@@ -62,16 +62,16 @@ impl Bucket {
     /// If storage fails.
     pub(crate) fn due_slots(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         now: Millis,
         limit: usize,
-    ) -> Result<Vec<DueSlot>, Fault> {
+    ) -> Result<Vec<DueSlot>, ReplicaFault> {
         if self.next_slot(store)?.is_none_or(|at| at > now) {
             return Ok(Vec::new());
         }
         let mut found = Vec::new();
         let from = key::slots_from(self.id, Millis(self.slots.head.get().low().0));
-        let to = key::slots_from(self.id, now + z4_types::Duration(1));
+        let to = key::slots_from(self.id, now + z4_types::DurationMs(1));
         self.runnable(store, None).try_scan(&from, &to, |key, _| {
             let (at, queue, waits, name) = key::read_slot(key)?;
             found.push((at, queue, waits, name.to_owned()));
@@ -102,10 +102,10 @@ impl Bucket {
     /// Returns the number of the queue and the progress of a schedule, or `None` if there is no such schedule.
     pub(crate) fn progress(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         queue: &str,
         name: &str,
-    ) -> Result<Option<(u32, Progress)>, Fault> {
+    ) -> Result<Option<(u32, Progress)>, ReplicaFault> {
         let Some(&number) = self.names.get(queue) else { return Ok(None) };
         let Some(value) = store.get(&key::progress(number, name))? else { return Ok(None) };
         Ok(Some((number, Progress::read(&value)?)))
@@ -114,7 +114,7 @@ impl Bucket {
     /// Stores the progress of a schedule.
     pub(crate) fn write_progress(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         name: &str,
         progress: &Progress,
@@ -127,7 +127,7 @@ impl Bucket {
     /// Stores the definition of a schedule.
     pub(crate) fn write_definition(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         (number, name): (u32, &str),
         etag: u64,
         created_at: Millis,
@@ -142,7 +142,7 @@ impl Bucket {
     /// Sets the next time at which a schedule creates a task.
     pub(crate) fn set_next_slot(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         name: &str,
         progress: &mut Progress,
@@ -159,7 +159,7 @@ impl Bucket {
     /// Notes that the next task of a schedule must not be created before the task `open` has ended.
     pub(crate) fn remember_slot(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         name: &str,
         progress: &mut Progress,
         slot: Millis,
@@ -174,7 +174,7 @@ impl Bucket {
     /// waiting task: it will not be created.
     pub(crate) fn forget_buffered(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         name: &str,
         progress: &mut Progress,
@@ -192,7 +192,7 @@ impl Bucket {
     /// If this schedule was waiting for the end of the task `ended`, makes it create the next one now.
     pub(crate) fn release_buffered(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         name: &str,
         progress: &mut Progress,
@@ -211,17 +211,18 @@ impl Bucket {
 
     /// If a schedule was waiting for the end of this task, makes it create the next one now.
     #[inline]
-    pub(crate) fn release_slot(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn release_slot(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<(), ReplicaFault> {
         if self.slots.watched.is_empty() {
             return Ok(());
         }
         self.release_watched(store, id)
     }
 
-    fn release_watched(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    fn release_watched(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<(), ReplicaFault> {
         let Some(name) = self.slots.watched.get(&id).cloned() else { return Ok(()) };
         let number = id.queue();
-        let lost = || Fault::corrupt(format!("schedule {name} waits for task {id}, but has no progress row"));
+        let lost =
+            || ReplicaFault::corrupt(format!("schedule {name} waits for task {id}, but has no progress row"));
         let value = store.get(&key::progress(number, &name))?.ok_or_else(lost)?;
         let mut progress = Progress::read(&value)?;
         drop(value);
@@ -233,7 +234,7 @@ impl Bucket {
     /// Adds a record to the history of a schedule, and deletes the oldest one if there are too many.
     pub(crate) fn record_fate(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         number: u32,
         name: &str,
         progress: &mut Progress,
@@ -255,14 +256,22 @@ impl Bucket {
     }
 
     /// Returns the last task that a schedule has created, if it is still open.
-    pub(crate) fn open_task(&self, store: &dyn Store, progress: &Progress) -> Result<Option<TaskId>, Fault> {
+    pub(crate) fn open_task(
+        &self,
+        store: &dyn RowStore,
+        progress: &Progress,
+    ) -> Result<Option<TaskId>, ReplicaFault> {
         let Some(last) = progress.last else { return Ok(None) };
         let found = self.find(store, last.task)?;
         Ok(found.filter(|found| is_open(found.state.phase())).map(|_| last.task))
     }
 
     /// Returns the name of the first schedule of a queue, if there is one.
-    pub(crate) fn first_schedule(&self, store: &dyn Read, number: u32) -> Result<Option<String>, Fault> {
+    pub(crate) fn first_schedule(
+        &self,
+        store: &dyn RowReader,
+        number: u32,
+    ) -> Result<Option<String>, ReplicaFault> {
         let mut first = None;
         let [from, to] = key::schedules_of(number);
         store.scan(&from, Some(&to), &mut |key, _| {
@@ -272,12 +281,12 @@ impl Bucket {
         Ok(first.transpose()?)
     }
 
-    fn add_slot(&mut self, store: &mut dyn Store, at: Millis, number: u32, waits: Waits, name: &str) {
+    fn add_slot(&mut self, store: &mut dyn RowStore, at: Millis, number: u32, waits: Waits, name: &str) {
         store.put(&key::slot(at, number, waits, name), &[]);
         self.slots.head.get_mut().inserted((at.0, 0));
     }
 
-    fn remove_slot(&mut self, store: &mut dyn Store, at: Millis, number: u32, waits: Waits, name: &str) {
+    fn remove_slot(&mut self, store: &mut dyn RowStore, at: Millis, number: u32, waits: Waits, name: &str) {
         store.delete(&key::slot(at, number, waits, name));
         self.slots.head.get_mut().deleted((at.0, 0));
     }
@@ -285,11 +294,11 @@ impl Bucket {
 
 /// Returns the stored definition of a schedule, which must exist.
 pub(crate) fn definition_row<'s>(
-    store: &'s dyn Read,
+    store: &'s dyn RowReader,
     number: u32,
     name: &str,
-) -> Result<std::borrow::Cow<'s, [u8]>, Fault> {
-    store
-        .get(&key::schedule_of(number, name))?
-        .ok_or_else(|| Fault::corrupt(format!("schedule {name} of queue {number} has no definition row")))
+) -> Result<std::borrow::Cow<'s, [u8]>, ReplicaFault> {
+    store.get(&key::schedule_of(number, name))?.ok_or_else(|| {
+        ReplicaFault::corrupt(format!("schedule {name} of queue {number} has no definition row"))
+    })
 }

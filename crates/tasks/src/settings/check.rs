@@ -4,7 +4,7 @@ use z4_types::limits::{
     LEASE_MS_MAX, LEASE_MS_MIN, NON_RETRYABLE_MAX, POLICIES_MAX, QUEUE_LABELS_BYTES_MAX, QUEUE_LABELS_MAX,
     QUEUE_NAME_BYTES_MAX, REASON_BYTES_MAX, WEBHOOK_TIMEOUT_MS_MAX,
 };
-use z4_types::{Duration, QueueName};
+use z4_types::{DurationMs, QueueName};
 
 use super::{Breaker, Patch, Policies, Rate, Settings};
 use crate::command::Invalid;
@@ -109,7 +109,7 @@ impl Settings {
         }
         if let Some(ttl) = self.ttl {
             check_span("ttl", ttl)?;
-            if ttl == Duration(0) {
+            if ttl == DurationMs(0) {
                 return invalid(
                     "ttl",
                     "is 0, so every task would expire at once; give a longer one or clear it".into(),
@@ -267,19 +267,21 @@ mod tests {
     fn every_limit_of_settings_is_checked_and_named() {
         let rate = |billionths, burst| Some(Rate { billionths, burst });
         let breaker = |deliveries, failure_percent, window, cool_down| {
-            let (window, cool_down) = (Duration(window), Duration(cool_down));
+            let (window, cool_down) = (DurationMs(window), DurationMs(cool_down));
             Some(Breaker { deliveries, failure_percent, window, cool_down })
         };
-        refused("lease_duration", |s| s.lease_duration = Some(Duration(99)));
+        refused("lease_duration", |s| s.lease_duration = Some(DurationMs(99)));
         refused("retry.jitter_percent", |s| {
             s.retry = Some(Retry { jitter_percent: 101, ..Retry::default() })
         });
         refused("max_attempts", |s| s.max_attempts = Some(0));
         refused("non_retryable", |s| s.non_retryable = Some(vec!["x".into(); 65]));
         refused("non_retryable", |s| s.non_retryable = Some(vec![String::new()]));
-        refused("retention.age", |s| s.retention = Some(Retention { age: Duration(u64::MAX), count: None }));
-        refused("retention.count", |s| s.retention = Some(Retention { age: Duration(9), count: Some(0) }));
-        refused("ttl", |s| s.ttl = Some(Duration(0)));
+        refused("retention.age", |s| {
+            s.retention = Some(Retention { age: DurationMs(u64::MAX), count: None })
+        });
+        refused("retention.count", |s| s.retention = Some(Retention { age: DurationMs(9), count: Some(0) }));
+        refused("ttl", |s| s.ttl = Some(DurationMs(0)));
         refused("max_backlog", |s| s.max_backlog = Some(0));
         refused("rate.per_second", |s| s.rate = rate(0, 1));
         refused("rate.per_second", |s| s.rate = rate(u64::MAX, 1));
@@ -290,7 +292,7 @@ mod tests {
         refused("group.rate.burst", |s| s.group_rate = rate(1, 0));
         refused("group.weight", |s| s.group_weight = Some(0));
         refused("group.weight", |s| s.group_weight = Some(1_001));
-        refused("ageing", |s| s.ageing = Some(Duration(999)));
+        refused("ageing", |s| s.ageing = Some(DurationMs(999)));
         refused("breaker.min_deliveries", |s| s.breaker = breaker(0, 50, 1_000, 1_000));
         refused("breaker.failure_percent", |s| s.breaker = breaker(1, 0, 1_000, 1_000));
         refused("breaker.window", |s| s.breaker = breaker(1, 50, 0, 1_000));

@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 use z4_types::limits::{LEASE_MS_DEFAULT, MAX_ATTEMPTS_DEFAULT, RECENT_MS_MAX, RECENT_TASKS_MAX};
-use z4_types::{Duration, Priority, QueueName};
+use z4_types::{DurationMs, Priority, QueueName};
 
 use super::{Breaker, Rate, Retention, Settings};
 use crate::command::Retry;
 
 /// With the default back-off, a receiver can be down for a day.
 const WEBHOOK_ATTEMPTS: u32 = 40;
-const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+const WEBHOOK_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// Without a limit, a backlog would flood the receiver.
 const WEBHOOK_CONCURRENCY: u32 = 16;
 /// The same for a queue whose tasks name their receivers.
@@ -19,7 +19,7 @@ const WEBHOOK_HOSTS_CONCURRENCY: u32 = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Effective {
     /// Default lease duration, for consumers that do not ask for one.
-    pub lease_duration: Duration,
+    pub lease_duration: DurationMs,
     /// How failed tasks are tried again.
     pub retry: Retry,
     /// After how many failures a task is dead.
@@ -29,7 +29,7 @@ pub struct Effective {
     /// How long finished tasks are kept.
     pub retention: Retention,
     /// How long after its due time an unfinished task expires. `None`: never.
-    pub ttl: Option<Duration>,
+    pub ttl: Option<DurationMs>,
     /// The priority of tasks that do not have one of their own.
     pub priority: Priority,
     /// The largest number of unfinished tasks: those that are waiting, blocked or leased. Beyond that, new tasks
@@ -49,15 +49,15 @@ pub struct Effective {
     /// Whether the tasks of each group run one at a time and in order.
     pub group_serial: bool,
     /// How long a task must wait to become more urgent by one step of priority.
-    pub ageing: Option<Duration>,
+    pub ageing: Option<DurationMs>,
     /// The circuit breaker: when the queue is paused automatically because most deliveries fail.
     pub breaker: Option<Breaker>,
     /// How many life-cycle events of its tasks the queue keeps.
     pub events: u64,
     /// How long one attempt may take.
-    pub time_limit: Option<Duration>,
+    pub time_limit: Option<DurationMs>,
     /// How long dead tasks are kept.
-    pub dead_retention: Option<Duration>,
+    pub dead_retention: Option<DurationMs>,
     /// Whether nobody has set a retention, so that the latest finished tasks are kept.
     pub keeps_recent: bool,
     /// The queue to which dead tasks move.
@@ -65,12 +65,12 @@ pub struct Effective {
     /// Whether a new `max_attempts` and a longer `ttl` also apply to existing tasks.
     pub retroactive: bool,
     /// How long a request of the queue's webhook may take. `None`: it has no webhook.
-    pub webhook_timeout: Option<Duration>,
+    pub webhook_timeout: Option<DurationMs>,
 }
 
 impl Retention {
     /// What a queue without a retention keeps at most.
-    pub const OF_RECENT: Self = Self { age: Duration(RECENT_MS_MAX), count: Some(RECENT_TASKS_MAX) };
+    pub const OF_RECENT: Self = Self { age: DurationMs(RECENT_MS_MAX), count: Some(RECENT_TASKS_MAX) };
 }
 
 impl From<Settings> for Effective {
@@ -88,11 +88,11 @@ impl From<Settings> for Effective {
         }
 
         Self {
-            lease_duration: settings.lease_duration.unwrap_or(Duration(LEASE_MS_DEFAULT)),
+            lease_duration: settings.lease_duration.unwrap_or(DurationMs(LEASE_MS_DEFAULT)),
             retry: settings.retry.unwrap_or_default(),
             max_attempts: settings.max_attempts.unwrap_or(MAX_ATTEMPTS_DEFAULT),
             non_retryable: settings.non_retryable.unwrap_or_default(),
-            retention: settings.retention.unwrap_or(Retention { age: Duration(0), count: None }),
+            retention: settings.retention.unwrap_or(Retention { age: DurationMs(0), count: None }),
             ttl: settings.ttl,
             priority: settings.priority.unwrap_or_default(),
             max_backlog: settings.max_backlog,

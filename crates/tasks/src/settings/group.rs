@@ -6,7 +6,7 @@ use z4_types::QueueName;
 
 use super::check::{check_limit, check_rate, check_weight};
 use super::{Effective, Rate, Value};
-use crate::codec::{Malformed, Reader};
+use crate::codec::{ByteReader, MalformedBytes};
 use crate::command::Invalid;
 use crate::fair::{GroupLimits, Limits};
 use crate::task::check::check_group;
@@ -47,9 +47,9 @@ impl GroupFields {
         self.0 & other.0 == other.0
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let fields = Self(reader.u8("group fields")?);
-        if Self::ALL.contains(fields) { Ok(fields) } else { Err(Malformed("unknown group field")) }
+        if Self::ALL.contains(fields) { Ok(fields) } else { Err(MalformedBytes("unknown group field")) }
     }
 }
 
@@ -116,7 +116,7 @@ impl GroupSettings {
         }
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let fields = GroupFields::read(reader)?;
         let has = |field| fields.contains(field);
         Ok(Self {
@@ -161,7 +161,7 @@ impl GroupPatch {
         self.set.put(out);
     }
 
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         Ok(Self { clear: GroupFields::read(reader)?, set: GroupSettings::read(reader)? })
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Effective, Settings};
-use crate::codec::{Malformed, Reader, put_len, put_long_text, put_u64};
+use crate::codec::{ByteReader, MalformedBytes, put_len, put_long_text, put_u64};
 
 /// The policies of a cluster: settings for all queues whose names match a pattern. Every shard has a copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl Policies {
     }
 
     /// Reads encoded policies.
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(crate) fn read(reader: &mut ByteReader<'_>) -> Result<Self, MalformedBytes> {
         let version = reader.u64("policies version")?;
         let floor = reader.u64("floor")?;
         let flags = reader.u8("policies flags")?;

@@ -11,13 +11,13 @@ use z4_types::limits::{
     AFTER_TASKS_MAX, DATA_BYTES_MAX, GROUP_NAME_BYTES_MAX, KEY_BYTES_MAX, LEASE_MS_MIN, METADATA_BYTES_MAX,
     METADATA_KEYS_MAX, PAYLOAD_BYTES_MAX, TYPE_BYTES_MAX,
 };
-use z4_types::{Duration, Millis, labels};
+use z4_types::{DurationMs, Millis, labels};
 
 use super::{Due, NewTask, OnConflict, Retry};
 
 /// The longest duration that a caller can ask for. Anything longer than the calendar that z4 supports must be a
 /// mistake.
-const SPAN_MAX: Duration = Duration(Millis::MAX_NAMEABLE.0);
+const SPAN_MAX: DurationMs = DurationMs(Millis::MAX_NAMEABLE.0);
 
 /// The room for the labels that z4 adds, beside that for the others.
 const ADDED_KEYS_MAX: usize = 12;
@@ -42,7 +42,7 @@ pub(crate) fn invalid(field: &'static str, problem: String) -> Result<(), Invali
 }
 
 /// Checks the time limit of a task or a queue.
-pub(crate) fn check_time_limit(limit: Option<Duration>) -> Result<(), Invalid> {
+pub(crate) fn check_time_limit(limit: Option<DurationMs>) -> Result<(), Invalid> {
     match limit {
         Some(span) if span.0 < LEASE_MS_MIN => {
             invalid("time_limit", format!("is {span}; give 100 ms or more, or leave it out for no limit"))
@@ -53,9 +53,9 @@ pub(crate) fn check_time_limit(limit: Option<Duration>) -> Result<(), Invalid> {
 }
 
 /// Checks for how long a task should be kept.
-pub(crate) fn check_kept(field: &'static str, span: Option<Duration>) -> Result<(), Invalid> {
+pub(crate) fn check_kept(field: &'static str, span: Option<DurationMs>) -> Result<(), Invalid> {
     match span {
-        Some(Duration(0)) => {
+        Some(DurationMs(0)) => {
             invalid(field, "is 0; give a longer time, or leave it out for the default".into())
         }
         Some(span) => check_span(field, span),
@@ -304,7 +304,7 @@ pub(crate) fn check_retry(retry: &Retry) -> Result<(), Invalid> {
     Ok(())
 }
 
-pub(crate) fn check_span(field: &'static str, span: Duration) -> Result<(), Invalid> {
+pub(crate) fn check_span(field: &'static str, span: DurationMs) -> Result<(), Invalid> {
     if span > SPAN_MAX {
         return invalid(field, format!("is {span}; give at most {SPAN_MAX}"));
     }
@@ -350,17 +350,17 @@ mod tests {
         refused("group", |t| t.group = Some(String::new()));
         refused("group", |t| t.group = Some("x".repeat(GROUP_NAME_BYTES_MAX + 1)));
         refused("deliver_at", |t| t.due = Due::At(Millis(Millis::MAX_NAMEABLE.0 + 1)));
-        refused("delay", |t| t.due = Due::After(Duration(u64::MAX)));
+        refused("delay", |t| t.due = Due::After(DurationMs(u64::MAX)));
         refused("max_attempts", |t| t.max_attempts = Some(0));
-        refused("retry.initial_delay", |t| t.retry = retry(|r| r.cap = Duration(1)));
-        refused("retry.max_delay", |t| t.retry = retry(|r| r.cap = Duration(u64::MAX)));
+        refused("retry.initial_delay", |t| t.retry = retry(|r| r.cap = DurationMs(1)));
+        refused("retry.max_delay", |t| t.retry = retry(|r| r.cap = DurationMs(u64::MAX)));
         refused("retry.multiplier_percent", |t| t.retry = retry(|r| r.multiplier_percent = 99));
         refused("retry.jitter_percent", |t| t.retry = retry(|r| r.jitter_percent = 101));
         let key = |len: usize| Some(Box::new(Key { name: "k".repeat(len), ..Key::default() }));
         refused("key", |t| t.key = key(0));
         refused("key", |t| t.key = key(KEY_BYTES_MAX + 1));
-        refused("ttl", |t| t.ttl = Some(Duration(0)));
-        refused("ttl", |t| (t.ttl, t.due) = (Some(Duration(5)), Due::After(Duration(5))));
+        refused("ttl", |t| t.ttl = Some(DurationMs(0)));
+        refused("ttl", |t| (t.ttl, t.due) = (Some(DurationMs(5)), Due::After(DurationMs(5))));
     }
 
     #[test]

@@ -4,7 +4,8 @@
 
 use z4_types::limits::{AFTER_TASKS_MAX, BATCH_TASKS_MAX, LEASE_TASKS_MAX, SETTLE_BATCH_MAX};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Millis, QueueName, RequestId, TaskId, TaskStates, Token, labels,
+    BucketId, ClusterVersion, DurationMs, LeaseToken, Millis, QueueName, RequestId, TaskId, TaskStates,
+    labels,
 };
 
 use super::cold::Cold;
@@ -16,7 +17,7 @@ use crate::containment::meter::MeteredStore;
 use crate::outcome::{Outcome, Pick, Refusal};
 use crate::{
     BatchStep, EntryBuilder, LinkAnswer, LinkStep, ListFilter, Machine, MemoryStore, Notice, Offer,
-    OpenBatch, Owner, Patch, Policies, Read, RowId, Scan, ScanPosition, Settings, Source, Standing,
+    OpenBatch, Owner, Patch, Policies, RowId, RowReader, Scan, ScanPosition, Settings, Source, Standing,
     batch_part, export, list, list_newest,
 };
 
@@ -113,7 +114,7 @@ fn lease() -> Command {
         in_runs: false,
         max: LEASE_TASKS_MAX,
         max_bytes: u64::MAX,
-        ttl: Duration(1_000),
+        ttl: DurationMs(1_000),
     }
 }
 
@@ -164,7 +165,7 @@ fn a_list_that_repeats_a_large_task_stops_from_the_third_version_on() {
         let id = shard.push("a", large(1))[0];
         let commands = [
             run_now(id, 500),
-            Command::Settle(vec![Settlement::new(id, Token(7), Verdict::Ack); 500]),
+            Command::Settle(vec![Settlement::new(id, LeaseToken(7), Verdict::Ack); 500]),
             Command::CancelIf(vec![Target::id(id, Some(7)); 500]),
         ];
         let counts = commands.map(|command| match shard.run(command) {
@@ -212,7 +213,7 @@ fn the_largest_ordinary_commands_have_next_to_no_excess() {
     let task = |number| NewTask {
         payload: vec![0; 1_000].into(),
         request: Some(RequestId(number as u128)),
-        ttl: Some(Duration(60_000)),
+        ttl: Some(DurationMs(60_000)),
         ..keyed(number, OnConflict::Fail)
     };
     let after = shard.push("a", (0..SETTLE_BATCH_MAX.max(AFTER_TASKS_MAX)).map(task));
@@ -310,7 +311,7 @@ fn a_purge_returns_a_cursor_for_the_rest() {
 fn tasks_expire_in_several_entries() {
     for command in [ADVANCE, lease()] {
         let mut shard = Replicas::new();
-        shard.push("a", large(MANY).map(|task| NewTask { ttl: Some(Duration(1)), ..task }));
+        shard.push("a", large(MANY).map(|task| NewTask { ttl: Some(DurationMs(1)), ..task }));
         shard.now = Millis(5_000);
         shard.drain(&command);
     }
@@ -336,7 +337,7 @@ fn a_lease_does_not_end_in_the_entry_that_refuses_its_renewal() {
     let id = shard.push("a", large(1))[0];
     shard.now = Millis(5_000);
 
-    let renew = Settlement::new(pick.id, pick.token, Verdict::Renew { ttl: Duration(1_000) });
+    let renew = Settlement::new(pick.id, pick.token, Verdict::Renew { ttl: DurationMs(1_000) });
     let outcomes = shard.apply(&[run_now(id, 500), Command::Settle(vec![renew]), ADVANCE]);
     assert_eq!(outcomes[1], Outcome::Settled(vec![Err(Refusal::OverBudget)]));
     assert_eq!(shard.machine.totals().leased, 1);

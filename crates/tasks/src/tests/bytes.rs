@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use z4_types::{Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskStates, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, TaskId, TaskStates};
 
 use crate::command::{
     Command, Due, Fire, Firing, Key, NewTask, OnConflict, OnFailure, Pause, PauseSchedule, Purge,
@@ -19,15 +19,15 @@ fn due() -> impl Strategy<Value = Due> {
     prop_oneof![
         Just(Due::Now),
         any::<u64>().prop_map(|at| Due::At(Millis(at))),
-        any::<u64>().prop_map(|delay| Due::After(Duration(delay))),
+        any::<u64>().prop_map(|delay| Due::After(DurationMs(delay))),
     ]
 }
 
 fn retry() -> impl Strategy<Value = Retry> {
     (any::<u64>(), any::<u64>(), any::<u32>(), any::<u8>()).prop_map(
         |(initial, cap, multiplier_percent, jitter_percent)| Retry {
-            initial: Duration(initial),
-            cap: Duration(cap),
+            initial: DurationMs(initial),
+            cap: DurationMs(cap),
             multiplier_percent,
             jitter_percent,
         },
@@ -38,7 +38,7 @@ fn task() -> impl Strategy<Value = NewTask> {
     let options = (
         proptest::option::of(any::<u32>()),
         proptest::option::of(retry()),
-        proptest::option::of(any::<u64>().prop_map(Duration)),
+        proptest::option::of(any::<u64>().prop_map(DurationMs)),
         proptest::option::of((0..4u128).prop_map(RequestId)),
         proptest::option::of(any::<u8>().prop_map(Priority)),
         proptest::option::weighted(
@@ -95,7 +95,12 @@ fn key() -> impl Strategy<Value = Key> {
         Just(OnConflict::Coalesce)
     ];
     ("[a-c]{1,2}", on_conflict, prop_oneof![Just(0), any::<u64>()], span()).prop_map(
-        |(name, on_conflict, window, max_wait)| Key { name, on_conflict, window: Duration(window), max_wait },
+        |(name, on_conflict, window, max_wait)| Key {
+            name,
+            on_conflict,
+            window: DurationMs(window),
+            max_wait,
+        },
     )
 }
 
@@ -107,8 +112,8 @@ fn id() -> impl Strategy<Value = TaskId> {
     (0..3u64, 1..6u64).prop_map(|(at, counter)| TaskId::new(Millis(at), 1, counter))
 }
 
-fn span() -> impl Strategy<Value = Option<Duration>> {
-    proptest::option::of(any::<u64>().prop_map(Duration))
+fn span() -> impl Strategy<Value = Option<DurationMs>> {
+    proptest::option::of(any::<u64>().prop_map(DurationMs))
 }
 
 fn verdict() -> impl Strategy<Value = Verdict> {
@@ -119,20 +124,20 @@ fn verdict() -> impl Strategy<Value = Verdict> {
             slow_group,
             reason
         }),
-        any::<u64>().prop_map(|delay| Verdict::Release { delay: Duration(delay) }),
+        any::<u64>().prop_map(|delay| Verdict::Release { delay: DurationMs(delay) }),
         Just(Verdict::Unsent),
         Just(Verdict::Lost),
         Just(Verdict::Silent),
         Just(Verdict::Overdue),
-        any::<u64>().prop_map(|ttl| Verdict::Renew { ttl: Duration(ttl) }),
-        any::<u64>().prop_map(|ttl| Verdict::Spare { ttl: Duration(ttl) }),
-        any::<(u64, bool)>().prop_map(|(ttl, is_alone)| Verdict::Alone { ttl: Duration(ttl), is_alone }),
-        any::<u64>().prop_map(|ttl| Verdict::Extend { ttl: Duration(ttl) }),
+        any::<u64>().prop_map(|ttl| Verdict::Renew { ttl: DurationMs(ttl) }),
+        any::<u64>().prop_map(|ttl| Verdict::Spare { ttl: DurationMs(ttl) }),
+        any::<(u64, bool)>().prop_map(|(ttl, is_alone)| Verdict::Alone { ttl: DurationMs(ttl), is_alone }),
+        any::<u64>().prop_map(|ttl| Verdict::Extend { ttl: DurationMs(ttl) }),
         proptest::collection::vec(any::<u8>(), 0..5)
             .prop_map(|bytes| Verdict::AckWith { result: bytes.into() }),
         ".{0,8}".prop_map(|reason| Verdict::NackDead { reason }),
         (any::<u64>(), ".{0,8}")
-            .prop_map(|(ttl, progress)| Verdict::ExtendWith { ttl: Duration(ttl), progress }),
+            .prop_map(|(ttl, progress)| Verdict::ExtendWith { ttl: DurationMs(ttl), progress }),
     ]
 }
 
@@ -143,13 +148,13 @@ fn settings() -> impl Strategy<Value = Settings> {
         proptest::option::of(rate)
     };
     let retention = (any::<u64>(), proptest::option::of(0..u64::MAX))
-        .prop_map(|(age, count)| Retention { age: Duration(age), count });
+        .prop_map(|(age, count)| Retention { age: DurationMs(age), count });
     let breaker =
         (any::<u32>(), any::<u8>(), any::<u64>()).prop_map(|(deliveries, failure_percent, span)| Breaker {
             deliveries,
             failure_percent,
-            window: Duration(span),
-            cool_down: Duration(span / 2),
+            window: DurationMs(span),
+            cool_down: DurationMs(span / 2),
         });
     let reasons = proptest::collection::vec(".{0,4}", 0..3);
     let tasks = (
@@ -254,8 +259,8 @@ fn schedule() -> impl Strategy<Value = Schedule> {
             start,
             end,
             overlap,
-            catch_up: Duration(catch_up),
-            jitter: Duration(jitter),
+            catch_up: DurationMs(catch_up),
+            jitter: DurationMs(jitter),
             template,
         },
     )
@@ -307,7 +312,7 @@ fn of_tasks() -> impl Strategy<Value = Command> {
         prop_oneof![2 => id().prop_map(Which::Id), 1 => by_key]
     };
     let target = || (which(), proptest::option::of(0..3u64)).prop_map(|(which, etag)| Target { which, etag });
-    let redrive = (target(), any::<u64>()).prop_map(|(target, delay)| (target, Duration(delay)));
+    let redrive = (target(), any::<u64>()).prop_map(|(target, delay)| (target, DurationMs(delay)));
     let metadata = proptest::collection::vec((".{0,4}", ".{0,4}"), 0..3);
     let parts = (
         proptest::option::of(due()),
@@ -352,7 +357,7 @@ fn of_links() -> impl Strategy<Value = Command> {
 
 fn command() -> impl Strategy<Value = Command> {
     let settlement = (id(), 0..6u64, verdict())
-        .prop_map(|(id, token, verdict)| Settlement::new(id, Token(token), verdict));
+        .prop_map(|(id, token, verdict)| Settlement::new(id, LeaseToken(token), verdict));
     prop_oneof![
         (
             queue(),
@@ -369,7 +374,7 @@ fn command() -> impl Strategy<Value = Command> {
                 in_runs: false,
                 max,
                 max_bytes,
-                ttl: Duration(ttl)
+                ttl: DurationMs(ttl)
             }
         ),
         proptest::collection::vec(settlement, 0..4).prop_map(Command::Settle),

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use z4_types::{ClusterVersion, Duration, Millis, Priority, QueueName, RequestId, TaskId};
+use z4_types::{ClusterVersion, DurationMs, Millis, Priority, QueueName, RequestId, TaskId};
 
 use crate::command::{Command, Key, NewTask, OnConflict, Settlement, Target, UpdateTask, Verdict, Which};
 use crate::outcome::{Outcome, Pick};
 use crate::{
-    EntryBuilder, EntryCompressor, Fault, Machine, MemoryStore, Owner, Read, Store, Visit, decode_entry,
+    EntryBuilder, EntryCompressor, Machine, MemoryStore, Owner, ReplicaFault, RowReader, RowStore,
+    RowVisitor, decode_entry,
 };
 
 const GROUPS: u32 = 100;
@@ -38,8 +39,8 @@ impl Cold {
     }
 }
 
-impl Read for Cold {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Cold {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         // The place to which a task moves in its group is not read ahead. It is empty, which a filter tells.
         let value = self.rows.get(key)?;
         if value.is_some() || key[0] != b'F' {
@@ -48,13 +49,13 @@ impl Read for Cold {
         Ok(value)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.need(from);
         self.scans.update(|scans| scans + 1);
         self.rows.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.cache(keys);
         self.rows.get_many(keys, found)
     }
@@ -68,7 +69,7 @@ impl Read for Cold {
     }
 }
 
-impl Store for Cold {
+impl RowStore for Cold {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.put(key, value);
     }
@@ -106,7 +107,7 @@ impl Shard {
     fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Outcome {
         self.store = Cold { rows: std::mem::take(&mut self.store.rows), ..Cold::default() };
         let mut entry =
-            EntryBuilder::new(self.machine.time().wall + Duration(1)).with_version(ClusterVersion::SECOND);
+            EntryBuilder::new(self.machine.time().wall + DurationMs(1)).with_version(ClusterVersion::SECOND);
         commands.into_iter().for_each(|command| entry.push(&command));
         let entry = EntryCompressor::default().compress(entry.finish());
         self.machine.apply(&mut self.store, &entry).expect("applies").remove(0)
@@ -129,7 +130,7 @@ impl Shard {
             in_runs: false,
             max: GROUPS,
             max_bytes: u64::MAX,
-            ttl: Duration(0),
+            ttl: DurationMs(0),
         };
         let Outcome::Leased(leased) = self.run([lease]) else { unreachable!("a lease") };
         assert_eq!(leased.picks.len(), GROUPS as usize);

@@ -8,7 +8,9 @@ use z4_types::{ClusterVersion, Millis, QueueName, RequestId};
 
 use crate::command::{Command, Import, NewTask, Settlement, Target, Verdict};
 use crate::outcome::{Outcome, Refusal};
-use crate::{EntryBuilder, Fault, ListFilter, Machine, MemoryStore, Read, Store, Visit, list};
+use crate::{
+    EntryBuilder, ListFilter, Machine, MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor, list,
+};
 
 fn create(machine: &mut Machine, rows: &mut MemoryStore, queue: &str, request: Option<RequestId>) -> Outcome {
     let task = NewTask { payload: "x".into(), ..NewTask::default() };
@@ -66,20 +68,20 @@ fn a_page_ends_early_when_its_bytes_are_in_metadata() {
 /// Counts the rows that are read from a store.
 struct Counted(MemoryStore, Cell<usize>);
 
-impl Read for Counted {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Counted {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.1.update(|rows| rows + 1);
         self.0.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.0.scan(from, to, &mut |key, value| {
             self.1.update(|rows| rows + 1);
             visit(key, value)
         })
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.1.update(|rows| rows + keys.len());
         self.0.get_many(keys, found)
     }
@@ -108,7 +110,7 @@ fn listing_a_queue_with_groups_reads_few_rows_however_many_tasks_have_the_same_t
     }
 }
 
-impl Store for Counted {
+impl RowStore for Counted {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.0.insert(key, value);
     }

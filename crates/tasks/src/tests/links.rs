@@ -2,7 +2,7 @@
 //! steps.
 
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{BucketId, BucketSet, Duration, Millis, QueueName, TaskId, TaskState, Time};
+use z4_types::{BucketId, BucketSet, DurationMs, Millis, QueueName, ShardTime, TaskId, TaskState};
 
 use super::moving::to_new_shard;
 use super::strict::StrictStore;
@@ -72,7 +72,7 @@ impl Shard {
             in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
-            ttl: Duration(0),
+            ttl: DurationMs(0),
         };
         let Outcome::Leased(leased) = self.run(lease) else { panic!("no answer") };
         self.run(Command::Settle(vec![Settlement::new(leased.picks[0].id, leased.picks[0].token, verdict)]));
@@ -98,7 +98,7 @@ impl Shard {
 
     fn moved(self) -> Self {
         let (machine, store) =
-            to_new_shard(&self.machine, &self.store, BucketId::of(&self.queue), Time::from(self.now));
+            to_new_shard(&self.machine, &self.store, BucketId::of(&self.queue), ShardTime::from(self.now));
         Self { machine, store, ..self }
     }
 }
@@ -136,7 +136,7 @@ fn a_create_that_its_notice_has_overtaken_does_nothing_even_in_a_bucket_without_
     assert_eq!(publish.create(&standings, OnFailure::Cancel, 1), Outcome::LinksTooOld);
     assert_eq!(cut.link(&publish, &[first])[&first], Standing::Done);
     publish.one(&still_open, OnFailure::Cancel).expect("the notice of another task does not count");
-    publish.now = NOW + Duration(REQUEST_WINDOW_MS);
+    publish.now = NOW + DurationMs(REQUEST_WINDOW_MS);
     publish.run(Command::Advance { limit: 10 });
     assert_eq!(
         publish.create(&standings, OnFailure::Cancel, 1),
@@ -157,7 +157,7 @@ fn a_failure_ends_only_the_links_from_before_the_redrive() {
     let failed = cut.link(&publish, &[first]);
     assert_eq!(failed[&first], Standing::Failed);
     assert_eq!(publish.one(&failed, OnFailure::Cancel), Err(Refusal::AfterFailed(first)));
-    cut.run(Command::Redrive(vec![(Target::id(first, None), Duration(0))]));
+    cut.run(Command::Redrive(vec![(Target::id(first, None), DurationMs(0))]));
     let later = publish.one(&cut.link(&publish, &[first]), OnFailure::Cancel).expect("is created");
     let failure = cut.notices();
     publish.run(Command::Link(LinkStep::Notify(failure)));

@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX, REQUEST_WINDOW_MS};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskState, Time,
-    Token,
+    BucketId, ClusterVersion, DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, ShardTime,
+    TaskId, TaskState,
 };
 
 use super::moving;
@@ -235,7 +235,7 @@ impl Model {
         }
     }
 
-    fn redrive(&mut self, target: &Target, delay: Duration) -> Result<Millis, Refusal> {
+    fn redrive(&mut self, target: &Target, delay: DurationMs) -> Result<Millis, Refusal> {
         let position = self.target(target)?;
         let effective = self.effective(&self.tasks[position].queue);
         let task = &mut self.tasks[position];
@@ -503,7 +503,7 @@ impl Model {
         ids
     }
 
-    fn lease(&mut self, queue: &QueueName, max: u32, max_bytes: u64, ttl: Duration) -> Outcome {
+    fn lease(&mut self, queue: &QueueName, max: u32, max_bytes: u64, ttl: DurationMs) -> Outcome {
         let ttl = if ttl.0 == 0 { self.effective(queue).lease_duration } else { ttl };
         let until = self.now + ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX);
         let most = self.effective(queue).concurrency.map_or(u64::MAX, u64::from);
@@ -534,7 +534,7 @@ impl Model {
             (task.state, task.held) = (State::Leased { until, token: self.token }, None);
             picks.push(Pick {
                 id: task.id,
-                token: Token(self.token),
+                token: LeaseToken(self.token),
                 deliver_at: Millis(task.deliver_at),
                 due: Millis(task.place),
                 deliveries: task.deliveries,
@@ -668,13 +668,13 @@ impl Model {
         let task = &mut self.tasks[position];
         let State::Leased { token, .. } = task.state else { unreachable!("it is leased") };
         (task.late_token, task.interruptions) = (Some(token), task.interruptions.saturating_add(1));
-        self.fail(position, Some(Duration(0)), false)
+        self.fail(position, Some(DurationMs(0)), false)
     }
 
-    fn fail(&mut self, position: usize, delay: Option<Duration>, is_final: bool) -> Settled {
+    fn fail(&mut self, position: usize, delay: Option<DurationMs>, is_final: bool) -> Settled {
         let task = &self.tasks[position];
         let wait = match delay {
-            _ if is_final => Duration(0),
+            _ if is_final => DurationMs(0),
             Some(delay) => delay,
             None => backoff::wait(&task.retry, task.failures + 1, task.id),
         };
@@ -787,7 +787,7 @@ proptest! {
                 if moves && now > 0 {
                     behind = (behind + 7_654_321) % 10_000_000;
                     let wall = machine.time().wall;
-                    let time = Time { wall, elapsed: wall + Duration(behind) };
+                    let time = ShardTime { wall, elapsed: wall + DurationMs(behind) };
                     (machine, store) = moving::to_new_shard(&machine, &store, BucketId::of(&steps::queue(0)), time);
                 } else {
                     machine = Machine::open(&store).expect("opens");
@@ -796,7 +796,7 @@ proptest! {
                 continue;
             };
             let wall = Millis(now as u64);
-            let mut entry = EntryBuilder::new(Time { wall, elapsed: wall + Duration(behind) })
+            let mut entry = EntryBuilder::new(ShardTime { wall, elapsed: wall + DurationMs(behind) })
                 .with_version(ClusterVersion::NEWEST);
             entry.push(&command);
             let outcomes = machine.apply(&mut store, &entry.finish()).expect("a built entry applies");

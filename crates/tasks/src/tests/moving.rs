@@ -4,16 +4,16 @@
 //! a difference. This test has a single move that is easy to follow.
 
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{BucketId, Duration, Millis, QueueName, RequestId, Time};
+use z4_types::{BucketId, DurationMs, Millis, QueueName, RequestId, ShardTime};
 
 use super::strict::StrictStore;
 use crate::command::{Command, Due, Key, NewTask, OnConflict, Settlement, Verdict};
 use crate::outcome::{Leased, Outcome, Refusal, Settled};
 use crate::rows::key::ranges as bucket_rows;
-use crate::{EntryBuilder, ListFilter, Machine, Owner, Read, Store, list};
+use crate::{EntryBuilder, ListFilter, Machine, Owner, RowReader, RowStore, list};
 
 /// Copies the rows of a bucket to the store of another shard.
-fn copy(from: &dyn Read, to: &mut dyn Store, bucket: BucketId) {
+fn copy(from: &dyn RowReader, to: &mut dyn RowStore, bucket: BucketId) {
     for [first, end] in bucket_rows(bucket) {
         from.scan(&first, Some(&end), &mut |key, value| {
             to.put(key, value);
@@ -24,7 +24,7 @@ fn copy(from: &dyn Read, to: &mut dyn Store, bucket: BucketId) {
 }
 
 /// Deletes the rows of a bucket that has moved.
-fn delete(store: &mut dyn Store, bucket: BucketId) {
+fn delete(store: &mut dyn RowStore, bucket: BucketId) {
     for [first, end] in bucket_rows(bucket) {
         let mut keys = Vec::new();
         store
@@ -42,13 +42,15 @@ pub(super) fn to_new_shard(
     machine: &Machine,
     store: &StrictStore,
     bucket: BucketId,
-    time: Time,
+    time: ShardTime,
 ) -> (Machine, StrictStore) {
     let mut other = StrictStore::default();
     let mut there = Machine::open(&other).expect("an empty store is a new shard");
     let ago = time.wall.0.min(time.elapsed.0).min(7_200_000);
-    let mut entry =
-        EntryBuilder::new(Time { wall: Millis(time.wall.0 - ago), elapsed: Millis(time.elapsed.0 - ago) });
+    let mut entry = EntryBuilder::new(ShardTime {
+        wall: Millis(time.wall.0 - ago),
+        elapsed: Millis(time.elapsed.0 - ago),
+    });
     // The registry gives all shards the same policies.
     entry.push(&Command::SetPolicies(machine.policies().clone()));
     there.apply(&mut other, &entry.finish()).expect("applies");
@@ -60,7 +62,12 @@ pub(super) fn to_new_shard(
     (there, other)
 }
 
-pub(super) fn run(machine: &mut Machine, store: &mut StrictStore, time: Time, command: &Command) -> Outcome {
+pub(super) fn run(
+    machine: &mut Machine,
+    store: &mut StrictStore,
+    time: ShardTime,
+    command: &Command,
+) -> Outcome {
     let mut entry = EntryBuilder::new(time);
     entry.push(command);
     let outcome = machine.apply(store, &entry.finish()).expect("applies").remove(0);
@@ -77,7 +84,7 @@ pub(super) fn lease(queue: &QueueName) -> Command {
         in_runs: false,
         max: 1,
         max_bytes: u64::MAX,
-        ttl: Duration(30_000),
+        ttl: DurationMs(30_000),
     }
 }
 
@@ -88,12 +95,12 @@ fn tasks_leases_counters_and_answers_to_repeated_requests_move_with_their_bucket
     assert_ne!(BucketId::of(&mail), BucketId::of(&sms));
     // The shards were created at different times. In the old one, elapsed time is ten minutes behind the wall
     // clock, in the new one an hour.
-    let here = |wall: u64| Time { wall: Millis(wall), elapsed: Millis(wall - 600_000) };
-    let there = |wall: u64| Time { wall: Millis(wall), elapsed: Millis(wall - 3_600_000) };
+    let here = |wall: u64| ShardTime { wall: Millis(wall), elapsed: Millis(wall - 600_000) };
+    let there = |wall: u64| ShardTime { wall: Millis(wall), elapsed: Millis(wall - 3_600_000) };
     let (mut store, start) = (StrictStore::default(), 10_000_000);
     let mut old = Machine::open(&store).expect("an empty store is a new shard");
     let key =
-        Key { name: "welcome".into(), on_conflict: OnConflict::Fail, window: Duration(0), max_wait: None };
+        Key { name: "welcome".into(), on_conflict: OnConflict::Fail, window: DurationMs(0), max_wait: None };
     let task = |due| NewTask { due, key: Some(Box::new(key.clone())), ..NewTask::default() };
     let create = |queue: &QueueName, due| Command::Create {
         queue: queue.clone(),

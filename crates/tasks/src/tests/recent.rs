@@ -1,6 +1,6 @@
 //! Recent tasks where scripts cannot reach: at their limit, in a move, and in an import.
 
-use z4_types::{BucketId, Millis, QueueName, Time};
+use z4_types::{BucketId, Millis, QueueName, ShardTime};
 
 use super::moving::{lease, run, to_new_shard};
 use super::strict::StrictStore;
@@ -11,7 +11,7 @@ use crate::{EntryBuilder, ListFilter, Machine, list};
 #[test]
 fn the_latest_ten_thousand_finished_tasks_are_kept_and_move_with_their_bucket() {
     let mail = QueueName::new("mail").expect("a valid name");
-    let time = Time { wall: Millis(1_000), elapsed: Millis(1_000) };
+    let time = ShardTime { wall: Millis(1_000), elapsed: Millis(1_000) };
     let mut store = StrictStore::default();
     let mut machine = Machine::open(&store).expect("an empty store is a new shard");
     let policies = crate::Policies { recent_bytes: 16 << 20, ..Default::default() };
@@ -36,7 +36,7 @@ fn the_latest_ten_thousand_finished_tasks_are_kept_and_move_with_their_bucket() 
 #[test]
 fn an_import_brings_back_a_task_that_is_kept_only_by_default() {
     let queue = QueueName::new("mail").expect("a valid name");
-    let time = Time { wall: Millis(1_000), elapsed: Millis(1_000) };
+    let time = ShardTime { wall: Millis(1_000), elapsed: Millis(1_000) };
     let mut store = crate::MemoryStore::new();
     let mut machine = Machine::open(&store).expect("an empty store is a new shard");
     let mut run = |store: &mut crate::MemoryStore, command| {

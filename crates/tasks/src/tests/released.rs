@@ -1,7 +1,7 @@
 //! The entries of each release still cause the same writes, and stored sentences keep their words (ADR-0040).
 
 use z4_golden::{DigestStore, Log, ROWS_ADVICE, TEXTS_ADVICE};
-use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId};
+use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId};
 
 use crate::command::{Command, NewTask, SetMode, SetQueue};
 use crate::outcome::Outcome;
@@ -40,7 +40,7 @@ fn stored_texts_have_the_released_words() {
         ("author", StoredText::BreakerAuthor),
         (
             "breaker",
-            StoredText::BreakerTripped { failed: 2, ended: 3, span: Duration(60_000), reason: "why" },
+            StoredText::BreakerTripped { failed: 2, ended: 3, span: DurationMs(60_000), reason: "why" },
         ),
         ("probe", StoredText::ProbeFailed { reason: "why" }),
         ("backlog", StoredText::BacklogFull { queue, limit: 1_000 }),
@@ -101,7 +101,7 @@ fn labels_and_webhook() -> Settings {
         labels: Some([("team".to_owned(), "shop".to_owned())].into()),
         webhook: Some("https://a.example/hook".into()),
         webhook_hosts: Some("*.b.example".into()),
-        webhook_timeout: Some(Duration(5_000)),
+        webhook_timeout: Some(DurationMs(5_000)),
         webhook_secret: Some("sealed:AAAA".into()),
         webhook_headers: Some("sealed:BBBB".into()),
         ..Settings::default()

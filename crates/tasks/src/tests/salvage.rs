@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use z4_machine::WithGap;
-use z4_types::{BucketSet, Losses};
+use z4_machine::StoreWithGap;
+use z4_types::{BucketSet, SalvageLosses};
 
 use crate::rows::key;
 use crate::{Machine, MemoryStore, Surroundings, salvage};
@@ -63,14 +63,14 @@ fn check(
     gap: Range<Vec<u8>>,
     below: &MemoryStore,
     rest: &[Vec<u8>],
-) -> Result<Losses, String> {
+) -> Result<SalvageLosses, String> {
     let surroundings = Surroundings {
         policies: machine.policies().clone(),
         buckets: BucketSet::ALL,
         last_move: Some(0),
         floor: 1 << 40,
     };
-    let mut after = WithGap::new(before, gap.clone(), below);
+    let mut after = StoreWithGap::new(before, gap.clone(), below);
     let losses = salvage(&mut after, &surroundings).map_err(|fault| fault.what)?;
     let mut machine = Machine::open(&after).map_err(|fault| fault.what)?;
     machine.check(&after)?;

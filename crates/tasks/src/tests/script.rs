@@ -52,7 +52,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use z4_golden::{Log, Script};
-use z4_types::{ClusterVersion, Millis, TaskId, TaskState, TaskStates, Time, Token};
+use z4_types::{ClusterVersion, LeaseToken, Millis, ShardTime, TaskId, TaskState, TaskStates};
 
 use super::strict::StrictStore;
 use crate::command::Command;
@@ -96,7 +96,7 @@ struct Runner {
     clock: u64,
     /// How far elapsed time is ahead of the wall clock, in milliseconds.
     behind: i64,
-    tokens: BTreeMap<TaskId, Token>,
+    tokens: BTreeMap<TaskId, LeaseToken>,
     /// Where to continue reading events: the position after the last page.
     resume: Option<Vec<u8>>,
     /// The tasks whose end is news. A restart forgets them, so they are named again before each entry.
@@ -161,8 +161,8 @@ impl Runner {
         runner
     }
 
-    fn time(&self) -> Time {
-        Time { wall: Millis(self.clock), elapsed: Millis(self.clock.saturating_add_signed(self.behind)) }
+    fn time(&self) -> ShardTime {
+        ShardTime { wall: Millis(self.clock), elapsed: Millis(self.clock.saturating_add_signed(self.behind)) }
     }
 
     fn apply(&mut self, entry: EntryBuilder) -> Vec<Outcome> {

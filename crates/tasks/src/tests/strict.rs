@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use crate::{Fault, MemoryStore, Read, Store, Visit};
+use crate::{MemoryStore, ReplicaFault, RowReader, RowStore, RowVisitor};
 
 /// A store in memory that panics if a key is inserted that was used before. In real storage, an old row with this
 /// key could reappear later, unless it was deleted.
@@ -74,17 +74,17 @@ impl StrictStore {
     }
 }
 
-impl Read for StrictStore {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for StrictStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.rows.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         assert!(to.is_none_or(|to| from <= to), "a scan goes forward");
         self.rows.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         assert!(keys.is_sorted(), "get_many promises sorted keys");
         self.rows.get_many(keys, found)
     }
@@ -95,7 +95,7 @@ impl Read for StrictStore {
     }
 }
 
-impl Store for StrictStore {
+impl RowStore for StrictStore {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         let may_reuse = self.has_imports && matches!(self.rows.get(key), Ok(None));
         assert!(self.used.insert(key.to_vec()) || may_reuse, "inserted a key that was used before: {key:?}");

@@ -1,6 +1,6 @@
 //! Moves a bucket between two shards step by step, while it is in use.
 
-use z4_types::{BucketId, Duration, Millis, QueueName, Time};
+use z4_types::{BucketId, DurationMs, Millis, QueueName, ShardTime};
 
 use super::strict::StrictStore;
 use crate::command::{Command, NewTask, Settlement, Verdict};
@@ -14,7 +14,7 @@ const FIRST: Attempt = Attempt { number: 1, count: 1 };
 struct Shard {
     machine: Machine,
     store: StrictStore,
-    time: Time,
+    time: ShardTime,
 }
 
 impl Shard {
@@ -51,7 +51,7 @@ impl Shard {
             in_runs: false,
             max: 1,
             max_bytes: 1,
-            ttl: Duration(30_000),
+            ttl: DurationMs(30_000),
         };
         let Outcome::Leased(leased) = self.run(lease) else { panic!("the bucket is served") };
         leased.picks[0]
@@ -165,7 +165,7 @@ fn a_new_attempt_thaws_the_bucket_and_the_old_one_can_do_no_harm() {
 #[test]
 fn leases_do_not_end_early_if_the_clock_of_the_target_is_ahead() {
     let (mut source, mut target) = started();
-    target.time.wall = target.time.wall + Duration(3_600_000);
+    target.time.wall = target.time.wall + DurationMs(3_600_000);
     let held = source.lease();
     finish(&mut source, &mut target);
     target.run(Command::Advance { limit: 100 });
@@ -189,7 +189,7 @@ fn the_newer_policies_apply_whichever_shard_has_them() {
 fn a_renewal_restarts_the_copy() {
     let (mut source, mut target) = started();
     send(&mut source, &mut target);
-    let renewal = z4_types::Renewal { floor: 1_000, is_restore: false };
+    let renewal = z4_types::CounterFloor { floor: 1_000, is_restore: false };
     source.machine.renew(&mut source.store, renewal).expect("renews");
     assert_eq!(source.machine.next_chunk(&source.store, FIRST, 1, 5), Ok(None));
 }

@@ -23,7 +23,7 @@ use z4_types::{BucketSet, PlantedBug};
 
 use crate::rows::key;
 use crate::transfer::{Attempt, CopiedRow};
-use crate::{Fault, Read, Store, Visit};
+use crate::{ReplicaFault, RowReader, RowStore, RowVisitor};
 
 /// How many changed keys can be noted. They take about 25 MiB, and outlast an election at the target even if the
 /// buckets get 50,000 tasks a second.
@@ -78,7 +78,7 @@ impl Copier {
 
     /// Returns the changed rows, and rows from the cursor: `limit` more than may have been added ahead of it. Otherwise
     /// the cursor could chase the end of a growing queue for ever.
-    pub(crate) fn next(&mut self, store: &dyn Read, limit: u32) -> Result<Chunk, Fault> {
+    pub(crate) fn next(&mut self, store: &dyn RowReader, limit: u32) -> Result<Chunk, ReplicaFault> {
         let repaid = self.owed_bytes.min(ENTRY_BYTES_TARGET);
         let step = (limit as usize * ROW_BYTES).min(ENTRY_BYTES_TARGET);
         let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -134,13 +134,13 @@ pub(crate) fn is_row_of(buckets: &BucketSet, key: &[u8]) -> bool {
 /// Visits rows of the buckets, beginning at the key `from`, until one of the limits is reached. Returns the next key,
 /// if there are more.
 pub(crate) fn walk(
-    store: &dyn Read,
+    store: &dyn RowReader,
     buckets: &BucketSet,
     from: &[u8],
     rows_max: u32,
     bytes_max: usize,
     mut visit: impl FnMut(&[u8], &[u8]),
-) -> Result<Option<Vec<u8>>, Fault> {
+) -> Result<Option<Vec<u8>>, ReplicaFault> {
     let (runs, mut rows, mut bytes, mut next) = (buckets.runs(), 0, 0, None);
     let ranges = key::LETTERS.iter().flat_map(|&letter| {
         runs.iter().map(move |&(first, last)| (key::span(letter, first)[0], key::span(letter, last)[1]))
@@ -164,20 +164,20 @@ pub(crate) fn walk(
 
 /// A store that tells a running copy about each change.
 pub(crate) struct Tracked<'a> {
-    pub(crate) store: &'a mut dyn Store,
+    pub(crate) store: &'a mut dyn RowStore,
     pub(crate) copier: &'a mut Copier,
 }
 
-impl Read for Tracked<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, Fault> {
+impl RowReader for Tracked<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>, ReplicaFault> {
         self.store.get(key)
     }
 
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fault> {
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut RowVisitor<'_>) -> Result<(), ReplicaFault> {
         self.store.scan(from, to, visit)
     }
 
-    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), Fault> {
+    fn get_many(&self, keys: &[&[u8]], found: &mut dyn FnMut(usize, &[u8])) -> Result<(), ReplicaFault> {
         self.store.get_many(keys, found)
     }
 
@@ -190,7 +190,7 @@ impl Read for Tracked<'_> {
     }
 }
 
-impl Store for Tracked<'_> {
+impl RowStore for Tracked<'_> {
     fn insert(&mut self, key: &[u8], value: &[u8]) {
         self.copier.note(key, value, true);
         self.store.insert(key, value);

@@ -9,12 +9,12 @@
 
 use std::borrow::Cow;
 
-use z4_types::{BucketSet, ClusterVersion, Time};
+use z4_types::{BucketSet, ClusterVersion, ShardTime};
 
 use crate::machine::{known, move_state};
 use crate::rows::{Meta, key, read_policies, read_time, write_time};
 use crate::transfer::copy::is_row_of;
-use crate::{Fault, MemoryStore, MoveState, QueueInfo, Read as _, Store as _, queues_in};
+use crate::{MemoryStore, MoveState, QueueInfo, ReplicaFault, RowReader as _, RowStore as _, queues_in};
 
 /// The few rows of a saved shard that say which buckets and queues it has.
 pub struct Outline(MemoryStore);
@@ -33,7 +33,7 @@ impl Outline {
         }
     }
 
-    fn time(&self) -> Result<(ClusterVersion, Time), Fault> {
+    fn time(&self) -> Result<(ClusterVersion, ShardTime), ReplicaFault> {
         Ok(self.0.get(&key::TIME)?.map_or(Ok(Default::default()), |value| read_time(&value))?)
     }
 }
@@ -55,7 +55,7 @@ impl Regrouping {
     ///
     /// # Errors
     /// If a row is malformed.
-    pub fn new(saved: &[Outline], wanted: &BucketSet) -> Result<Self, Fault> {
+    pub fn new(saved: &[Outline], wanted: &BucketSet) -> Result<Self, ReplicaFault> {
         let shares = shares(saved, wanted)?;
         let mut queues = Vec::new();
         for (outline, share) in saved.iter().zip(&shares) {
@@ -95,7 +95,7 @@ impl Regrouping {
         source: usize,
         key: &[u8],
         value: &'a [u8],
-    ) -> Result<Option<Cow<'a, [u8]>>, Fault> {
+    ) -> Result<Option<Cow<'a, [u8]>>, ReplicaFault> {
         if !is_row_of(&self.shares[source], key) {
             return Ok(None);
         }
@@ -112,7 +112,7 @@ impl Regrouping {
 }
 
 /// Gives each bucket to the shard with its newest complete rows. While a bucket moves, two shards have rows of it.
-fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, Fault> {
+fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, ReplicaFault> {
     let mut claims = Vec::new();
     for (source, Outline(rows)) in saved.iter().enumerate() {
         let state = move_state(rows)?;
@@ -131,7 +131,7 @@ fn shares(saved: &[Outline], wanted: &BucketSet) -> Result<Vec<BucketSet>, Fault
     Ok(shares)
 }
 
-fn newest_policies(saved: &[Outline]) -> Result<Option<Vec<u8>>, Fault> {
+fn newest_policies(saved: &[Outline]) -> Result<Option<Vec<u8>>, ReplicaFault> {
     let mut newest = None;
     for Outline(rows) in saved {
         if let Some(row) = rows.get(&key::POLICIES)? {
@@ -161,7 +161,7 @@ mod tests {
         let buckets = BucketSet::from_iter([BUCKET]);
         let closed = if matches!(phase, Phase::Done | Phase::Sending(_)) { BucketSet::NONE } else { buckets };
         let state = MoveState { closed, attempt: Attempt { number: 1, count: 1 }, buckets, phase };
-        let time = Time { elapsed: Millis(elapsed), wall: Millis(wall) };
+        let time = ShardTime { elapsed: Millis(elapsed), wall: Millis(wall) };
 
         let mut outline = Outline::default();
         outline.note(&key::MOVE, &state.encode());
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_moving_bucket_comes_from_the_shard_with_its_newest_complete_rows() {
-        let released = || Phase::Released(Frozen { at: Time::default(), policies: Default::default() });
+        let released = || Phase::Released(Frozen { at: ShardTime::default(), policies: Default::default() });
         let receiving = || Phase::Receiving(1, Millis(0));
         for (source, target, expected) in [
             (Phase::Sending(0), receiving(), [true, false]),

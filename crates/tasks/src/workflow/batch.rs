@@ -79,7 +79,7 @@ pub struct Part {
     /// Whether tasks that still arrive are cancelled.
     pub(crate) is_cancelled: bool,
     /// Whether pushes and imports are refused, because the batch is about to finish.
-    #[serde(with = "z4_types::Since::<3>")]
+    #[serde(with = "z4_types::SinceVersion::<3>")]
     pub(crate) is_sealed: bool,
 }
 

@@ -1,8 +1,8 @@
 //! Dead-letter queues: a dead task moves to another queue, and can be sent back.
 //!
-//! The task stays dead where it is until its copy exists (`workflow/outgoing.rs`), and then counts as cancelled. Meanwhile it
-//! can be seen and cancelled, but not redriven or changed, because the copy may be on its way. A task that is sent back
-//! is first made dead, and then takes the same path.
+//! The task stays dead where it is until its copy exists (`workflow/outgoing.rs`), and then counts as cancelled.
+//! Meanwhile it can be seen and cancelled, but not redriven or changed, because the copy may be on its way. A task that
+//! is sent back is first made dead, and then takes the same path.
 //!
 //! # Caveats
 //! - The copy has no attempts, due time, TTL or key. The key is free while the task is away.
@@ -10,7 +10,7 @@
 //! Sources: ADR-0057.
 
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{ClusterVersion, QueueName, Reader, TaskId, TaskState, cut, labels};
+use z4_types::{ByteReader, ClusterVersion, QueueName, TaskId, TaskState, cut, labels};
 
 use crate::bucket::Bucket;
 use crate::codec::Item;
@@ -22,14 +22,18 @@ use crate::rows::{QueueRecord, State, key, read_unlabelled_body};
 use crate::workflow::hand_over::Content;
 use crate::workflow::outgoing::moving_to;
 use crate::workflow::unique_keys::holder;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How often a task moves to a dead-letter queue at most. This ends a loop that the settings have made.
 pub const DEAD_LETTER_MOVES_MAX: u32 = 4;
 
 impl Bucket {
     /// Begins to move a task that is dying to its dead-letter queue, if it should go there.
-    pub(crate) fn move_if_wanted(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn move_if_wanted(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+    ) -> Result<(), ReplicaFault> {
         let queue = self.queue(id.queue())?;
         let Some(to) = queue.effective.dead_letter_queue.clone().filter(|to| *to != queue.name) else {
             return Ok(());
@@ -47,10 +51,10 @@ impl Bucket {
     /// Begins to move a dead letter to the queue `to`.
     pub(crate) fn send_back(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         target: &Target,
         to: QueueName,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let (id, found) = match self.target(store, target)? {
             Ok(task) => task,
             Err(refusal) => return Ok(Err(refusal)),
@@ -75,7 +79,11 @@ impl Bucket {
     }
 
     /// Returns a refusal if a dead task is on its way to another queue.
-    pub(crate) fn refuse_if_moving(&self, store: &dyn Read, id: TaskId) -> Result<Option<Refusal>, Fault> {
+    pub(crate) fn refuse_if_moving(
+        &self,
+        store: &dyn RowReader,
+        id: TaskId,
+    ) -> Result<Option<Refusal>, ReplicaFault> {
         if self.queue(id.queue())?.stats.outgoing == 0 {
             return Ok(None);
         }
@@ -85,10 +93,10 @@ impl Bucket {
     /// Ends a dead task whose copy now exists in the queue `to`.
     pub(crate) fn end_moved(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         to: &QueueName,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let mut found = self.find(store, id)?.ok_or_else(|| lost(id))?;
         if self.version >= ClusterVersion::THIRD {
             self.edit_body(store, id, &mut found.state, |task| {
@@ -120,7 +128,7 @@ impl Bucket {
 }
 
 /// Returns the copy of a dead task for its dead-letter queue.
-pub(crate) fn copy(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+pub(crate) fn copy(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let mut task = content(store, id)?;
     let moves = number(&task, labels::DEAD_MOVES);
     let earlier_deliveries = number(&task, labels::DEAD_DELIVERIES);
@@ -144,7 +152,7 @@ pub(crate) fn copy(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
 }
 
 /// Returns the task that a dead letter is a copy of.
-pub(crate) fn original(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+pub(crate) fn original(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let mut task = content(store, id)?;
     let key = labels::get(&task.metadata, labels::DEAD_KEY);
     task.key = key.map(|name| Box::new(Key { name: name.to_owned(), ..Key::default() }));
@@ -153,9 +161,9 @@ pub(crate) fn original(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
 }
 
 /// Returns what a task takes along. The defaults of its queue stay behind.
-fn content(store: &dyn Read, id: TaskId) -> Result<NewTask, Fault> {
+fn content(store: &dyn RowReader, id: TaskId) -> Result<NewTask, ReplicaFault> {
     let body = store.get(&key::body(id))?.ok_or_else(|| lost(id))?;
-    let mut task = Item::read(&mut Reader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
+    let mut task = Item::read(&mut ByteReader::new(read_unlabelled_body(&body)?.raw))?.to_new_task();
     task.metadata.retain(|(name, _)| name != labels::BATCH);
     Ok(NewTask {
         due: Due::Now,
@@ -171,6 +179,6 @@ fn number(task: &NewTask, label: &str) -> u32 {
     labels::get(&task.metadata, label).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-fn lost(id: TaskId) -> Fault {
-    Fault::corrupt(format!("task {id} moves to another queue, but has lost a row"))
+fn lost(id: TaskId) -> ReplicaFault {
+    ReplicaFault::corrupt(format!("task {id} moves to another queue, but has lost a row"))
 }

@@ -41,14 +41,14 @@ use z4_machine::bug_log::WorkScope;
 use z4_types::{BucketId, ClusterVersion, Millis, PlantedBug, TaskId, TaskState};
 
 use crate::bucket::Bucket;
-use crate::codec::{Item, Malformed, Reader, on_failure_byte, read_on_failure};
+use crate::codec::{ByteReader, Item, MalformedBytes, on_failure_byte, read_on_failure};
 use crate::command::{NewTask, OnFailure};
 use crate::outcome::Refusal;
 use crate::queue::decrease;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_unlabelled_body};
 use crate::workflow::link::{Standing, Standings};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// How many dependents are told at the end of each entry that a task has ended. `Advance` commands tell the rest.
 const EDGES_PER_ENTRY: u32 = 64;
@@ -85,7 +85,7 @@ impl NewTask {
 }
 
 /// Returns whether there is an edge from this id.
-pub(crate) fn is_awaited(store: &dyn Read, id: TaskId) -> Result<bool, Fault> {
+pub(crate) fn is_awaited(store: &dyn RowReader, id: TaskId) -> Result<bool, ReplicaFault> {
     let mut is_awaited = false;
     let (from, to) = key::edges(id);
     store.scan(&from, Some(&to), &mut |_, _| {
@@ -114,34 +114,35 @@ pub(crate) struct Blocker {
 
 /// Reads the value of an edge from a task of another bucket: what happens if that task fails, and the number of the
 /// link.
-pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), Malformed> {
-    let mut reader = Reader::new(value);
+pub(crate) fn read_linked_edge(value: &[u8]) -> Result<(OnFailure, u64), MalformedBytes> {
+    let mut reader = ByteReader::new(value);
     let edge = (read_on_failure(reader.u8("failure policy")?)?, reader.u64("link")?);
     reader.end("bytes behind an edge").map(|()| edge)
 }
 
 /// Reads the value of the row that links a task to one that waits for it: what happens to the waiting task if the
 /// other one fails.
-pub(crate) fn read_edge(value: &[u8]) -> Result<OnFailure, Malformed> {
+pub(crate) fn read_edge(value: &[u8]) -> Result<OnFailure, MalformedBytes> {
     match value {
         [byte] => read_on_failure(*byte),
-        _ => Err(Malformed("an edge's value is one byte")),
+        _ => Err(MalformedBytes("an edge's value is one byte")),
     }
 }
 
 /// Reads the value of the row that says how a task has ended.
-pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, Malformed> {
+pub(crate) fn read_ending(value: &[u8]) -> Result<Ending, MalformedBytes> {
     match value {
         [1] => Ok(Ending::Done),
         [2] => Ok(Ending::Failed),
-        _ => Err(Malformed("unknown ending")),
+        _ => Err(MalformedBytes("unknown ending")),
     }
 }
 
 /// Caches whether a bucket has endings, so that most entries need not scan for them.
 #[derive(Debug, Default)]
 pub(crate) struct PendingEndings {
-    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`). `None`: not known.
+    /// Whether tasks have ended and those that wait for them must still be told (see `workflow/dependencies.rs`).
+    /// `None`: not known.
     exist: Cell<Option<bool>>,
 }
 
@@ -163,12 +164,12 @@ impl Bucket {
     /// of a batch may wait for the same ones.
     pub(crate) fn blockers(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         item: &Item<'_>,
         replaced: Option<TaskId>,
         standings: &Standings,
         known_open: &mut BTreeSet<TaskId>,
-    ) -> Result<Result<Vec<Blocker>, Refusal>, Fault> {
+    ) -> Result<Result<Vec<Blocker>, Refusal>, ReplicaFault> {
         let mut open: Vec<Blocker> = Vec::new();
         let Some(after) = &item.after else { return Ok(Ok(open)) };
         // A predecessor that is named twice has only one edge.
@@ -229,7 +230,7 @@ impl Bucket {
 
     /// Returns the state of a task, also if it has ended and is no longer stored. For its final end, a dead task is
     /// still waiting.
-    pub(crate) fn phase(&self, store: &dyn Store, id: TaskId) -> Result<Option<TaskState>, Fault> {
+    pub(crate) fn phase(&self, store: &dyn RowStore, id: TaskId) -> Result<Option<TaskState>, ReplicaFault> {
         let task = task_of(id);
         if task != id && self.version >= ClusterVersion::SECOND {
             let phase = self.phase(store, task)?;
@@ -244,9 +245,9 @@ impl Bucket {
     /// Does the same as [`Bucket::phase`] for a new dependent, which may need the task's result.
     pub(crate) fn phase_for_dependent(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
-    ) -> Result<Option<TaskState>, Fault> {
+    ) -> Result<Option<TaskState>, ReplicaFault> {
         let phase = self.phase(store, id)?;
         if phase == Some(TaskState::Done) && id == final_end(id) {
             self.keep_result(store, task_of(id))?;
@@ -257,11 +258,11 @@ impl Bucket {
     /// Adds an edge from each of a new task's open dependencies.
     pub(crate) fn add_edges(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         blockers: &[Blocker],
         on_failure: OnFailure,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let policy = [on_failure_byte(on_failure)];
         for &Blocker { id: predecessor, link } in blockers {
             if let Some(link) = link {
@@ -281,10 +282,10 @@ impl Bucket {
     /// Removes the edges from other tasks to a blocked task, because it no longer waits for them.
     pub(crate) fn remove_edges(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         decrease(&mut self.queue_mut(state.queue)?.stats.blocked, "blocked")?;
         for predecessor in edges_to(store, id, usize::MAX)? {
             self.remove_edge(store, predecessor, id)?;
@@ -296,10 +297,10 @@ impl Bucket {
     /// row.
     pub(crate) fn remove_edge(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         predecessor: TaskId,
         id: TaskId,
-    ) -> Result<Option<OnFailure>, Fault> {
+    ) -> Result<Option<OnFailure>, ReplicaFault> {
         let Some(edge) = find_edge(store, self.id, predecessor, id)? else { return Ok(None) };
         if predecessor.bucket() == self.id {
             store.delete(&key::edge(predecessor, id));
@@ -314,18 +315,23 @@ impl Bucket {
     #[inline]
     pub(crate) fn notify_dependents(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         queue: u32,
         ending: Ending,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if self.queue(queue)?.stats.awaited == 0 {
             return Ok(());
         }
         self.add_ending(store, id, ending)
     }
 
-    fn add_ending(&mut self, store: &mut dyn Store, id: TaskId, ending: Ending) -> Result<(), Fault> {
+    fn add_ending(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+        ending: Ending,
+    ) -> Result<(), ReplicaFault> {
         if is_awaited(store, id)? {
             // Tasks that are created from now on do not belong to this ending: a dead task can be redriven and end
             // again. The bound has no time, so that the endings of a task stay in order if the clock is set back.
@@ -341,9 +347,9 @@ impl Bucket {
     /// tasks their old ids, so these endings would apply to the dependents that it brings back.
     pub(crate) fn delete_unneeded_endings(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         task: TaskId,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         for id in [task, final_end(task)] {
             let mut rows = Vec::new();
             store.scan(
@@ -363,7 +369,7 @@ impl Bucket {
     }
 
     /// Returns whether tasks have ended and those that wait for them must still be told.
-    pub(crate) fn has_endings(&self, store: &dyn Read) -> Result<bool, Fault> {
+    pub(crate) fn has_endings(&self, store: &dyn RowReader) -> Result<bool, ReplicaFault> {
         if let Some(known) = self.endings.exist.get() {
             return Ok(known);
         }
@@ -374,7 +380,7 @@ impl Bucket {
 
     /// Returns the first task that has ended and whose dependents must still be told, and how it has ended. The
     /// second id is a bound: only dependents that were created before it are meant.
-    fn first_ending(&self, store: &dyn Read) -> Result<Option<(TaskId, TaskId, Ending)>, Fault> {
+    fn first_ending(&self, store: &dyn RowReader) -> Result<Option<(TaskId, TaskId, Ending)>, ReplicaFault> {
         let mut first = None;
         let [from, to] = key::span(b'Y', self.id);
         self.runnable(store, None).scan(&from, Some(&to), &mut |key, value| {
@@ -385,13 +391,17 @@ impl Bucket {
     }
 
     /// Tells a limited number of waiting tasks that others have ended. This is done at the end of each entry.
-    pub(crate) fn process_some_endings(&mut self, store: &mut dyn Store) -> Result<(), Fault> {
+    pub(crate) fn process_some_endings(&mut self, store: &mut dyn RowStore) -> Result<(), ReplicaFault> {
         self.isolated(WorkScope::Timers(self.id), |bucket| bucket.process_endings(store, EDGES_PER_ENTRY))
             .map(|_| ())
     }
 
     /// Tells up to `limit` waiting tasks that one of the tasks they wait for has ended. Returns how many were told.
-    pub(crate) fn process_endings(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn process_endings(
+        &mut self,
+        store: &mut dyn RowStore,
+        limit: u32,
+    ) -> Result<u32, ReplicaFault> {
         let mut left = limit;
         while left > 0 && !self.budget.is_used_up() && self.has_endings(store)? {
             let Some((predecessor, bound, ending)) = self.first_ending(store)? else {
@@ -435,19 +445,19 @@ impl Bucket {
     /// Tells a waiting task that one of the tasks it waits for has ended.
     pub(crate) fn process_edge(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         predecessor: TaskId,
         id: TaskId,
         ending: Ending,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let on_failure = self.remove_edge(store, predecessor, id)?;
         self.failpoint("dependent", id.queue())?;
         let on_failure = on_failure.ok_or_else(|| {
-            Fault::corrupt(format!("there is no edge from task {predecessor} to task {id}"))
+            ReplicaFault::corrupt(format!("there is no edge from task {predecessor} to task {id}"))
         })?;
         let found = self.find(store, id)?.filter(|found| found.state.phase() == TaskState::Blocked);
         let found = found.ok_or_else(|| {
-            Fault::corrupt(format!(
+            ReplicaFault::corrupt(format!(
                 "there is an edge from task {predecessor} to task {id}, which is not blocked"
             ))
         })?;
@@ -462,11 +472,11 @@ impl Bucket {
 
 /// Returns the failure policy of the edge between two tasks, if `bucket` has that edge.
 fn find_edge(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     predecessor: TaskId,
     id: TaskId,
-) -> Result<Option<OnFailure>, Fault> {
+) -> Result<Option<OnFailure>, ReplicaFault> {
     let edge = if predecessor.bucket() == bucket {
         store.get(&key::edge(predecessor, id))?.map(|value| read_edge(&value))
     } else {
@@ -478,19 +488,24 @@ fn find_edge(
 }
 
 /// Returns the tasks that a blocked task still waits for, in the order in which its creator listed them.
-pub(crate) fn blockers_of(store: &dyn Read, id: TaskId) -> Result<Vec<TaskId>, Fault> {
+pub(crate) fn blockers_of(store: &dyn RowReader, id: TaskId) -> Result<Vec<TaskId>, ReplicaFault> {
     first_blockers(store, id, usize::MAX)
 }
 
 /// Returns the first `limit` tasks of [`blockers_of`], without looking for the others.
-pub(crate) fn first_blockers(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
+pub(crate) fn first_blockers(
+    store: &dyn RowReader,
+    id: TaskId,
+    limit: usize,
+) -> Result<Vec<TaskId>, ReplicaFault> {
     Ok(edges_to(store, id, limit)?.into_iter().map(task_of).collect())
 }
 
 /// Returns where the first `limit` edges to a blocked task come from.
-fn edges_to(store: &dyn Read, id: TaskId, limit: usize) -> Result<Vec<TaskId>, Fault> {
-    let value =
-        store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+fn edges_to(store: &dyn RowReader, id: TaskId, limit: usize) -> Result<Vec<TaskId>, ReplicaFault> {
+    let value = store
+        .get(&key::body(id))?
+        .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
     let item = read_unlabelled_body(&value)?;
     let named: Vec<TaskId> = item.after.iter().flat_map(|after| after.awaited()).collect();
     drop(value);

@@ -28,7 +28,7 @@
 mod sender;
 
 use serde::{Deserialize, Serialize};
-use z4_types::{BucketId, Duration, Millis, QueueName, TaskId};
+use z4_types::{BucketId, DurationMs, Millis, QueueName, TaskId};
 
 use crate::task::{Due, NewTask};
 pub use sender::{Cleanup, Sender};
@@ -118,7 +118,7 @@ impl Content {
 
 impl NewTask {
     /// Shortens the delay and the TTL by the time that the task has waited at its source.
-    pub fn count_wait(&mut self, waited: Duration) {
+    pub fn count_wait(&mut self, waited: DurationMs) {
         if let Due::After(delay) = &mut self.due {
             delay.0 = delay.0.saturating_sub(waited.0);
         }

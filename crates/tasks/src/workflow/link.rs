@@ -12,9 +12,9 @@
 //!                          │                                   │                            ↑
 //! bucket of b              └─▶ CreateLinked: b is blocked      └─▶ Notify: b is due ────────┘
 //! ```
-//! In the bucket of `a`, a link is an ordinary edge (`workflow/dependencies.rs`) whose dependent is only a number and a bucket. So it
-//! ends like any other edge, also if `a` is redriven. Notices are rows. They are sent until they are handled, so they
-//! can arrive twice or late, which does no harm.
+//! In the bucket of `a`, a link is an ordinary edge (`workflow/dependencies.rs`) whose dependent is only a number and a
+//! bucket. So it ends like any other edge, also if `a` is redriven. Notices are rows. They are sent until they are
+//! handled, so they can arrive twice or late, which does no harm.
 //!
 //! A notice can also arrive *early*: `a` ends at once, and its notice overtakes the create of `b`. Then `b` would wait
 //! for ever. So a bucket remembers each notice for ten minutes, and creates nothing with a link that has ended. The
@@ -38,7 +38,7 @@ use z4_types::{BucketId, BucketSet, TaskId};
 
 use crate::machine::Machine;
 use crate::rows::key;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// A command that links tasks of different buckets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Notice {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn stored(self, store: &dyn Read) -> Result<Option<Self>, Fault> {
+    pub fn stored(self, store: &dyn RowReader) -> Result<Option<Self>, ReplicaFault> {
         let row = store.get(&key::notice(self.task.bucket(), self.to, self.link))?;
         Ok(row.map(|value| Self::read_row(&value)).transpose()?.filter(|stored| stored.task == self.task))
     }
@@ -116,7 +116,12 @@ impl Machine {
     ///
     /// # Errors
     /// If storage fails.
-    pub fn notices(&self, store: &dyn Read, busy: &BucketSet, limit: usize) -> Result<Vec<Notice>, Fault> {
+    pub fn notices(
+        &self,
+        store: &dyn RowReader,
+        busy: &BucketSet,
+        limit: usize,
+    ) -> Result<Vec<Notice>, ReplicaFault> {
         self.notices_between(store, [&key::NOTICES[0], &key::NOTICES[1]], busy, limit)
     }
 
@@ -127,11 +132,11 @@ impl Machine {
     /// If storage fails.
     pub fn notices_after(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         last: Notice,
         busy: &BucketSet,
         limit: usize,
-    ) -> Result<Vec<Notice>, Fault> {
+    ) -> Result<Vec<Notice>, ReplicaFault> {
         let cursor = key::notice(last.task.bucket(), last.to, u64::MAX);
         let mut notices = self.notices_between(store, [&cursor, &key::NOTICES[1]], busy, limit)?;
         if notices.len() < limit {
@@ -147,11 +152,11 @@ impl Machine {
 
     fn notices_between(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         [first, end]: [&[u8]; 2],
         busy: &BucketSet,
         limit: usize,
-    ) -> Result<Vec<Notice>, Fault> {
+    ) -> Result<Vec<Notice>, ReplicaFault> {
         let mut notices = Vec::new();
         let mut from = Some(first.to_vec()).filter(|_| !self.policies.is_held);
         while let Some(start) = from.take().filter(|start| **start < *end) {
@@ -175,10 +180,10 @@ impl Machine {
     /// If storage fails.
     pub fn awaited_notices(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         from: &[u8],
         limit: usize,
-    ) -> Result<(Vec<Notice>, Option<Vec<u8>>), Fault> {
+    ) -> Result<(Vec<Notice>, Option<Vec<u8>>), ReplicaFault> {
         let (mut rows, mut notices) = (Vec::new(), Vec::new());
         store.scan(from.max(b"a"), Some(b"b"), &mut |key, value| {
             rows.push((key.to_vec(), value.to_vec()));

@@ -1,8 +1,8 @@
 //! Outgoing rows: tasks on their way from a queue of this bucket to another queue.
 //!
 //! An entry can change only one bucket. So one that must create a task elsewhere writes a row here, and the leader
-//! hands it over (`workflow/hand_over.rs`). The rows from one queue to another are next to each other, the oldest first. So a
-//! target that is full costs one seek, however many rows wait for it.
+//! hands it over (`workflow/hand_over.rs`). The rows from one queue to another are next to each other, the oldest
+//! first. So a target that is full costs one seek, however many rows wait for it.
 //!
 //! # Invariants
 //! - A queue counts its outgoing rows and their bytes.
@@ -25,7 +25,7 @@ use crate::rows::key;
 use crate::rows::stored_texts::StoredText;
 use crate::workflow::dead_letters;
 use crate::workflow::hand_over::{Content, Outgoing, RowId, SourceRow};
-use crate::{Fault, Machine, Read, Store};
+use crate::{Machine, ReplicaFault, RowReader, RowStore};
 
 /// How many rows are selected at a time.
 const SELECTED_ROWS_MAX: usize = 1_000;
@@ -38,12 +38,12 @@ const SURVEYED_TARGETS_MAX: usize = 32;
 /// # Errors
 /// If storage fails.
 pub fn outgoing(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     skipped: &BTreeSet<QueueName>,
     last: Option<RowId>,
     now: Millis,
-) -> Result<Vec<SourceRow>, Fault> {
+) -> Result<Vec<SourceRow>, ReplicaFault> {
     let [start, end] = key::span(b'p', bucket).map(Vec::from);
     let middle = last.map_or(start.clone(), key::next_target);
 
@@ -74,7 +74,7 @@ pub fn outgoing(
 }
 
 /// Returns since when the oldest outgoing row of a queue has been waiting, and for which queue.
-pub(crate) fn oldest(store: &dyn Read, queue: u32) -> Result<Option<(Millis, QueueName)>, Fault> {
+pub(crate) fn oldest(store: &dyn RowReader, queue: u32) -> Result<Option<(Millis, QueueName)>, ReplicaFault> {
     let [mut from, to] = key::of_queue(b'p', queue);
     let mut firsts = Vec::new();
     while firsts.len() < SURVEYED_TARGETS_MAX
@@ -87,12 +87,16 @@ pub(crate) fn oldest(store: &dyn Read, queue: u32) -> Result<Option<(Millis, Que
 }
 
 /// Returns the queue that a dead task is on its way to.
-pub(crate) fn moving_to(store: &dyn Read, task: TaskId) -> Result<Option<QueueName>, Fault> {
+pub(crate) fn moving_to(store: &dyn RowReader, task: TaskId) -> Result<Option<QueueName>, ReplicaFault> {
     let Some(row) = RowId::load(store, &key::moving(task))? else { return Ok(None) };
     Ok(Outgoing::load(store, &key::outgoing(row))?.map(|row| row.to))
 }
 
-fn first_row(store: &dyn Read, from: &[u8], to: &[u8]) -> Result<Option<(RowId, Outgoing)>, Fault> {
+fn first_row(
+    store: &dyn RowReader,
+    from: &[u8],
+    to: &[u8],
+) -> Result<Option<(RowId, Outgoing)>, ReplicaFault> {
     let Some((key, row)) = Outgoing::scan(store, from, to, 1)?.pop() else { return Ok(None) };
     Ok(Some((key::read_outgoing(&key)?, row)))
 }
@@ -127,10 +131,10 @@ impl Bucket {
     /// Returns why the ack of a task cannot have these follow-ups.
     pub(crate) fn refuse_follow_ups(
         &self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         task: TaskId,
         follow_ups: &[FollowUp],
-    ) -> Result<Option<StoredText<'static>>, Fault> {
+    ) -> Result<Option<StoredText<'static>>, ReplicaFault> {
         if self.queue(task.queue())?.stats.outgoing_bytes >= OUTGOING_BYTES_MAX {
             return Ok(Some(StoredText::TooManyOutgoing));
         }
@@ -144,10 +148,10 @@ impl Bucket {
     /// Sends a new task from the queue `from`.
     pub(crate) fn send(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         from: u32,
         follow_up: FollowUp,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         self.add_outgoing(store, from, follow_up.queue, Content::New(Box::new(follow_up.task)))?;
         self.budget.end_step(store);
         Ok(())
@@ -155,11 +159,11 @@ impl Bucket {
 
     pub(crate) fn add_outgoing(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         from: u32,
         to: QueueName,
         content: Content,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let id = key::outgoing_id(from, &to, self.next_token().0);
         if let Some(task) = content.dead_task() {
             id.save(store, &key::moving(task));
@@ -179,7 +183,11 @@ impl Bucket {
     }
 
     /// Deletes rows whose tasks were created. Some may be gone already.
-    pub(crate) fn forget_outgoing(&mut self, store: &mut dyn Store, rows: &[RowId]) -> Result<(), Fault> {
+    pub(crate) fn forget_outgoing(
+        &mut self,
+        store: &mut dyn RowStore,
+        rows: &[RowId],
+    ) -> Result<(), ReplicaFault> {
         for &id in rows {
             if let Some(row) = self.remove_outgoing(store, id)?
                 && let Some(task) = row.content.dead_task()
@@ -193,7 +201,11 @@ impl Bucket {
     }
 
     /// Deletes a follow-up that is on its way, and returns whether it was there. Its batch counts it as cancelled.
-    pub(crate) fn cancel_follow_up(&mut self, store: &mut dyn Store, id: RowId) -> Result<bool, Fault> {
+    pub(crate) fn cancel_follow_up(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: RowId,
+    ) -> Result<bool, ReplicaFault> {
         let Some(Outgoing { content: Content::New(task), .. }) = Outgoing::load(store, &key::outgoing(id))?
         else {
             return Ok(false);
@@ -206,14 +218,18 @@ impl Bucket {
     }
 
     /// Calls off the move of a dead task that is ending.
-    pub(crate) fn stop_moving(&mut self, store: &mut dyn Store, task: TaskId) -> Result<(), Fault> {
+    pub(crate) fn stop_moving(&mut self, store: &mut dyn RowStore, task: TaskId) -> Result<(), ReplicaFault> {
         if let Some(id) = RowId::load(store, &key::moving(task))? {
             self.remove_outgoing(store, id)?;
         }
         Ok(())
     }
 
-    fn remove_outgoing(&mut self, store: &mut dyn Store, id: RowId) -> Result<Option<Outgoing>, Fault> {
+    fn remove_outgoing(
+        &mut self,
+        store: &mut dyn RowStore,
+        id: RowId,
+    ) -> Result<Option<Outgoing>, ReplicaFault> {
         let row_key = key::outgoing(id);
         if key::read_bucket(&row_key) != Ok(self.id) {
             return Ok(None);

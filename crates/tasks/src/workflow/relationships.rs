@@ -24,17 +24,17 @@ use crate::codec::Item;
 use crate::command::OnFailure;
 use crate::outcome::{KeyConflict, Refusal};
 use crate::rows::{State, key, read_unlabelled_body};
-use crate::{Fault, Store};
+use crate::{ReplicaFault, RowStore};
 
 impl Bucket {
     /// Returns why `push` cannot be merged into the task `id`, which has its key.
     pub(crate) fn refuse_merge(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         push: &Item<'_>,
         standings: &Standings,
-    ) -> Result<Option<Refusal>, Fault> {
+    ) -> Result<Option<Refusal>, ReplicaFault> {
         let key = || push.key.expect("only a push with a key is merged").name.into();
         let batch = self.batch_of(store, id)?;
         let leaves_batch =
@@ -61,13 +61,14 @@ impl Bucket {
     /// Returns whether a task waits for all that `push` would, and for nothing else that could cancel it.
     fn has_same_dependencies(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         push: &Item<'_>,
         standings: &Standings,
-    ) -> Result<bool, Fault> {
-        let body =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+    ) -> Result<bool, ReplicaFault> {
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
         let Some(stored) = read_unlabelled_body(&body)?.after else { return Ok(push.after.is_none()) };
         let policy = stored.on_failure;
         let wanted = BTreeSet::from_iter(push.after.iter().flat_map(|after| after.ids()));
@@ -92,10 +93,10 @@ impl Bucket {
     /// Returns what would break if the task `id` were cancelled in favour of `push`.
     pub(crate) fn replacement_conflict(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         push: &Item<'_>,
-    ) -> Result<Option<KeyConflict>, Fault> {
+    ) -> Result<Option<KeyConflict>, ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(None);
         }
@@ -108,10 +109,10 @@ impl Bucket {
     /// Returns whether a task can be cancelled instead of retried, because `next` waits for its key.
     pub(super) fn can_be_superseded(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         next: TaskId,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         if self.version < ClusterVersion::THIRD {
             return Ok(true);
         }
@@ -125,10 +126,10 @@ impl Bucket {
     /// these, but any task can be requeued, or be given the labels of a dead letter.
     pub(super) fn has_relationships(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         if state.has_key || state.phase() == TaskState::Blocked {
             return Ok(true);
         }
@@ -136,12 +137,17 @@ impl Bucket {
     }
 
     /// Returns whether a batch or a dependent waits until this task succeeds, also if that takes a redrive.
-    pub(crate) fn is_needed(&self, store: &dyn Store, id: TaskId) -> Result<bool, Fault> {
+    pub(crate) fn is_needed(&self, store: &dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
         let may_have_dependents = self.queue(id.queue())?.stats.awaited > 0;
         Ok(self.batch_of(store, id)?.is_some() || (may_have_dependents && is_awaited(store, final_end(id))?))
     }
 
-    fn has_dependents(&self, store: &dyn Store, id: TaskId, except: Option<TaskId>) -> Result<bool, Fault> {
+    fn has_dependents(
+        &self,
+        store: &dyn RowStore,
+        id: TaskId,
+        except: Option<TaskId>,
+    ) -> Result<bool, ReplicaFault> {
         if self.queue(id.queue())?.stats.awaited == 0 {
             return Ok(false);
         }
@@ -155,7 +161,7 @@ impl Bucket {
         Ok(found || is_awaited(store, final_end(id))?)
     }
 
-    fn is_unfinished(&self, store: &dyn Store, id: TaskId) -> Result<bool, Fault> {
+    fn is_unfinished(&self, store: &dyn RowStore, id: TaskId) -> Result<bool, ReplicaFault> {
         Ok(self.find(store, id)?.is_some_and(|found| !found.state.phase().is_finished()))
     }
 }

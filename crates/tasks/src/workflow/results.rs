@@ -20,7 +20,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use z4_machine::DamagedRows;
-use z4_types::{BucketId, ClusterVersion, Duration, TaskId};
+use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId};
 
 use super::dependencies::{final_end, is_awaited, task_of};
 use super::link::Notice;
@@ -29,11 +29,11 @@ use crate::codec::{Item, Stored as _};
 use crate::command::OnFailure;
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::rows::{State, key};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// The time until the next look for readers is the age of the result, within these bounds.
-pub(crate) const RECHECK_MIN: Duration = Duration::from_secs(60);
-const RECHECK_MAX: Duration = Duration::from_secs(24 * 3_600);
+pub(crate) const RECHECK_MIN: DurationMs = DurationMs::from_secs(60);
+const RECHECK_MAX: DurationMs = DurationMs::from_secs(24 * 3_600);
 
 /// The value of a pin: the readers' bucket, and the link number of the last query to it, or 0.
 type Pin = (BucketId, u64);
@@ -52,13 +52,17 @@ impl Notice {
 }
 
 /// Returns whether an unfinished task of `bucket` may read the result of `source`.
-pub(crate) fn has_reader(store: &dyn Read, bucket: BucketId, source: TaskId) -> Result<bool, Fault> {
+pub(crate) fn has_reader(
+    store: &dyn RowReader,
+    bucket: BucketId,
+    source: TaskId,
+) -> Result<bool, ReplicaFault> {
     let [from, to] = [0, u128::MAX].map(|reader| key::result_reader(bucket, source, TaskId(reader)));
     Ok(!<()>::scan(store, &from, &to, 1)?.is_empty())
 }
 
 /// Removes the pin that an answered query was about, unless a new reader has renewed it since.
-pub(crate) fn unpin(store: &mut dyn Store, answer: Notice) -> Result<(), Fault> {
+pub(crate) fn unpin(store: &mut dyn RowStore, answer: Notice) -> Result<(), ReplicaFault> {
     let row = key::result_pin(answer.task, answer.to.number());
     if answer.is_done && Pin::load(store, &row)? == Some((answer.to, answer.link)) {
         store.delete(&row);
@@ -67,7 +71,7 @@ pub(crate) fn unpin(store: &mut dyn Store, answer: Notice) -> Result<(), Fault> 
 }
 
 /// Deletes the index of readers, which a salvage rebuilds from the tasks.
-pub(crate) fn clear_readers(rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<(), Fault> {
+pub(crate) fn clear_readers(rows: &mut dyn DamagedRows, bucket: BucketId) -> Result<(), ReplicaFault> {
     let [prefix, _] = key::span(b'z', bucket);
     [0, 1].into_iter().try_for_each(|kind| rows.clear(&[&prefix[..], &[kind]].concat()))
 }
@@ -75,7 +79,7 @@ pub(crate) fn clear_readers(rows: &mut dyn DamagedRows, bucket: BucketId) -> Res
 impl Bucket {
     /// Adds a new task to the index of readers, if it is one.
     #[inline]
-    pub(crate) fn add_result_reader(&self, store: &mut dyn Store, id: TaskId, item: &Item<'_>) {
+    pub(crate) fn add_result_reader(&self, store: &mut dyn RowStore, id: TaskId, item: &Item<'_>) {
         let Some(after) = item.after.filter(|after| after.on_failure == OnFailure::Wait) else { return };
         if self.version < ClusterVersion::THIRD {
             return;
@@ -91,7 +95,11 @@ impl Bucket {
 
     /// Removes a task that is finishing from the index of readers.
     #[inline]
-    pub(crate) fn remove_result_reader(&self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    pub(crate) fn remove_result_reader(
+        &self,
+        store: &mut dyn RowStore,
+        id: TaskId,
+    ) -> Result<(), ReplicaFault> {
         if self.may_have_readers(store)? {
             for source in Vec::<TaskId>::take(store, &key::result_sources(id))?.unwrap_or_default() {
                 store.delete(&key::result_reader(self.id, source, id));
@@ -103,10 +111,10 @@ impl Bucket {
     /// Records that tasks of the bucket `to` were told about the success of `awaited`, if they may read its result.
     pub(crate) fn pin_result(
         &self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         awaited: TaskId,
         to: BucketId,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if self.version < ClusterVersion::THIRD || awaited != final_end(awaited) {
             return Ok(());
         }
@@ -121,7 +129,7 @@ impl Bucket {
     }
 
     /// Deletes the pins of a task that is being removed.
-    pub(crate) fn remove_pins(&self, store: &mut dyn Store, source: TaskId) -> Result<(), Fault> {
+    pub(crate) fn remove_pins(&self, store: &mut dyn RowStore, source: TaskId) -> Result<(), ReplicaFault> {
         for (row, _) in self.pins(store, source)? {
             store.delete(&row);
         }
@@ -131,10 +139,10 @@ impl Bucket {
     /// Postpones the deletion of a finished task if it may still have readers. Returns whether it has done so.
     pub(crate) fn keep_for_readers(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         found: &FoundTask,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         if self.version < ClusterVersion::THIRD || !found.state.can_be_pinned() {
             return Ok(false);
         }
@@ -165,7 +173,7 @@ impl Bucket {
         Ok(true)
     }
 
-    fn pins(&self, store: &dyn Read, source: TaskId) -> Result<Vec<(Vec<u8>, Pin)>, Fault> {
+    fn pins(&self, store: &dyn RowReader, source: TaskId) -> Result<Vec<(Vec<u8>, Pin)>, ReplicaFault> {
         if !self.may_have_readers(store)? {
             return Ok(Vec::new());
         }
@@ -174,7 +182,7 @@ impl Bucket {
 
     /// Replicas can differ in this, so it may only save reads that the work meter does not count.
     #[inline]
-    fn may_have_readers(&self, store: &dyn Read) -> Result<bool, Fault> {
+    fn may_have_readers(&self, store: &dyn RowReader) -> Result<bool, ReplicaFault> {
         if let Some(known) = self.result_readers.may_exist.get() {
             return Ok(known);
         }

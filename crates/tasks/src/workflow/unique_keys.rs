@@ -34,12 +34,12 @@ use std::cell::Cell;
 
 use z4_machine::ReadExt as _;
 use z4_types::limits::REASON_BYTES_MAX;
-use z4_types::{ClusterVersion, Duration, Millis, QueueName, TaskId, TaskState, cut, labels};
+use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, TaskId, TaskState, cut, labels};
 
 use crate::apply::Debounced;
 use crate::bucket::Bucket;
 use crate::clock::Elapsed;
-use crate::codec::{Item, Malformed, RawKey, Reader};
+use crate::codec::{ByteReader, Item, MalformedBytes, RawKey};
 use crate::command::{Due, Key, NewTask, OnConflict, Target, UpdateTask};
 use crate::lifecycle::index::{FoundTask, state_row};
 use crate::outcome::{KeyConflict, Refusal};
@@ -48,7 +48,7 @@ use crate::rows::prefetch::load;
 use crate::rows::stored_texts::StoredText;
 use crate::rows::{State, key, read_body, read_unlabelled_body};
 use crate::task::check::check_key;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// When a queue is deleted, so are the task keys that are still reserved after the end of their tasks. This is the
 /// largest number of such keys that can be deleted at once.
@@ -80,8 +80,8 @@ impl Holder {
         value
     }
 
-    pub(crate) fn read(value: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(value);
+    pub(crate) fn read(value: &[u8]) -> Result<Self, MalformedBytes> {
+        let mut reader = ByteReader::new(value);
         let (id, until) = (TaskId(reader.u128("key id")?), Elapsed(reader.u64("key until")?));
         let next =
             if reader.rest().is_empty() { None } else { Some(TaskId(reader.u128("next with the key")?)) };
@@ -115,20 +115,20 @@ pub(crate) enum Claim {
 }
 
 /// Returns which task has a key, or had it last. `None`: the key is free.
-pub(crate) fn holder(store: &dyn Read, queue: u32, name: &str) -> Result<Option<Holder>, Fault> {
+pub(crate) fn holder(store: &dyn RowReader, queue: u32, name: &str) -> Result<Option<Holder>, ReplicaFault> {
     let value = store.get(&key::task_key(queue, name))?;
     Ok(value.map(|value| Holder::read(&value)).transpose()?)
 }
 
 /// Gives a key that has no row to a new task.
-pub(crate) fn take_unused_key(store: &mut dyn Store, queue: u32, name: &str, id: TaskId) {
+pub(crate) fn take_unused_key(store: &mut dyn RowStore, queue: u32, name: &str, id: TaskId) {
     // Put, because keys can be used again.
     store.put(&key::task_key(queue, name), &Holder::open(id).write());
 }
 
 /// Reads a row of the index of reserved keys. The value of the row is the key.
-pub(crate) fn read_end(value: &[u8]) -> Result<&str, Malformed> {
-    std::str::from_utf8(value).map_err(|_| Malformed("key end"))
+pub(crate) fn read_end(value: &[u8]) -> Result<&str, MalformedBytes> {
+    std::str::from_utf8(value).map_err(|_| MalformedBytes("key end"))
 }
 
 /// A bucket's in-memory state for the keys that finished tasks still reserve.
@@ -146,7 +146,12 @@ impl KeyWindows {
 
 impl Bucket {
     /// Returns what would happen to a new task with this key. Does not change anything.
-    pub(crate) fn claim(&self, store: &dyn Store, queue: u32, asked: &RawKey<'_>) -> Result<Claim, Fault> {
+    pub(crate) fn claim(
+        &self,
+        store: &dyn RowStore,
+        queue: u32,
+        asked: &RawKey<'_>,
+    ) -> Result<Claim, ReplicaFault> {
         let Some(holder) = holder(store, queue, asked.name)? else { return Ok(Claim::Unused) };
         let Holder { id, until, .. } = holder;
         let key = || Box::from(asked.name);
@@ -192,7 +197,7 @@ impl Bucket {
     }
 
     /// Returns the next task in the row of a key, unless cluster version 2 has sent that task back.
-    fn waiting_behind(&self, store: &dyn Store, holder: Holder) -> Result<Option<TaskId>, Fault> {
+    fn waiting_behind(&self, store: &dyn RowStore, holder: Holder) -> Result<Option<TaskId>, ReplicaFault> {
         match holder.next {
             Some(next) if self.version >= ClusterVersion::THIRD => {
                 let is_dead =
@@ -206,11 +211,11 @@ impl Bucket {
     /// Gives a key that is free to a new task.
     pub(crate) fn take_key(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         name: &str,
         id: TaskId,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if let Some(before) = holder(store, queue, name)?
             && (!before.is_open() || self.version < ClusterVersion::THIRD)
         {
@@ -225,7 +230,7 @@ impl Bucket {
     /// Notes that the task `id` gets a key as soon as the leased task that has it now (`holder`) has ended.
     pub(crate) fn take_key_next(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         name: &str,
         holder: TaskId,
@@ -238,10 +243,10 @@ impl Bucket {
     /// Returns the task that waits for the key of this task, if there is one.
     pub(crate) fn next_with_key(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         id: TaskId,
         state: &State,
-    ) -> Result<Option<TaskId>, Fault> {
+    ) -> Result<Option<TaskId>, ReplicaFault> {
         if !state.has_key {
             return Ok(None);
         }
@@ -256,7 +261,7 @@ impl Bucket {
             Err(_) if !may_have_next => return Ok(None),
             value => value?,
         };
-        let value = value.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let value = value.ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
         let item = read_unlabelled_body(&value)?;
         let holder = item.key.map(|key| holder(store, id.queue(), key.name)).transpose()?.flatten();
         let Some(holder) = holder.filter(|holder| holder.id == id || self.version < ClusterVersion::THIRD)
@@ -270,10 +275,10 @@ impl Bucket {
     /// behind it in order to stay. Returns its new state, which the caller must write.
     pub(crate) fn pass_key_on_if_needed(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         leased: &State,
-    ) -> Result<State, Fault> {
+    ) -> Result<State, ReplicaFault> {
         if self.version >= ClusterVersion::THIRD
             || self.next_with_key(store, id, leased)?.is_none()
             || !self.is_needed(store, id)?
@@ -286,10 +291,10 @@ impl Bucket {
     /// Takes the key from a task that has run and is now waiting or dead.
     pub(crate) fn take_key_from(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         before: &State,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let texts = self.texts(store, id)?;
         let is_waiting = before.phase() == TaskState::Waiting;
         if is_waiting {
@@ -308,10 +313,10 @@ impl Bucket {
     /// Takes the key from a task, and returns its new state. A label remembers the key for a redrive.
     pub(crate) fn without_key(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut state: State,
-    ) -> Result<State, Fault> {
+    ) -> Result<State, ReplicaFault> {
         self.free_key(store, id, &state, false)?;
         let version = self.version;
         self.edit_body(store, id, &mut state, |task| drop(task.surrender_key(version)))?;
@@ -323,20 +328,20 @@ impl Bucket {
     /// Returns when it is due, or `None` if the leased task stays.
     pub(crate) fn yield_to_next(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         leased: &State,
         due: Millis,
         reason: &str,
-    ) -> Result<Option<Millis>, Fault> {
+    ) -> Result<Option<Millis>, ReplicaFault> {
         let Some(next) = self.next_with_key(store, id, leased)? else { return Ok(None) };
         if !self.can_be_superseded(store, id, next)? {
             return Ok(None);
         }
 
-        let found = self
-            .find(store, next)?
-            .ok_or_else(|| Fault::corrupt(format!("task {next} waits for a key, but does not exist")))?;
+        let found = self.find(store, next)?.ok_or_else(|| {
+            ReplicaFault::corrupt(format!("task {next} waits for a key, but does not exist"))
+        })?;
         let due = due.max(found.state.next_try).min(Millis::MAX_NAMEABLE);
         if due > found.state.next_try {
             self.wait_longer(store, next, &found, due)?;
@@ -353,14 +358,14 @@ impl Bucket {
     /// postponed to the due time of the new one, unless that is earlier, and as far as its `max_wait` allows.
     pub(crate) fn debounce(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         item: &Item<'_>,
         moves: bool,
-    ) -> Result<(), Fault> {
-        let found = self
-            .find(store, id)?
-            .ok_or_else(|| Fault::corrupt(format!("the row of a key has task {id}, which does not exist")))?;
+    ) -> Result<(), ReplicaFault> {
+        let found = self.find(store, id)?.ok_or_else(|| {
+            ReplicaFault::corrupt(format!("the row of a key has task {id}, which does not exist"))
+        })?;
         let now = self.time().wall;
         let max_wait = item.key.and_then(|key| key.max_wait);
         let wanted = item.deliver_at(now).min(max_wait.map_or(Millis::NEVER, |span| id.created_at() + span));
@@ -383,26 +388,27 @@ impl Bucket {
         let updated = self.change(store, &update, Some(Debounced { deliver_at, ttl_at, is_dated }))?;
         updated
             .map(|_| ())
-            .map_err(|refusal| Fault::corrupt(format!("a waiting task cannot be changed: {refusal}")))
+            .map_err(|refusal| ReplicaFault::corrupt(format!("a waiting task cannot be changed: {refusal}")))
     }
 
     /// Frees the key of an open task that is ending. If `kept` is set, no other task can get the key for as long as
     /// the task's creator has asked for.
     pub(crate) fn free_key(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         state: &State,
         kept: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if !state.has_key {
             return Ok(());
         }
-        let value =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let value = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
         let (queue, item) = (id.queue(), read_unlabelled_body(&value)?);
         let asked = item.key.ok_or_else(|| {
-            Fault::corrupt(format!("the state of task {id} has a key, but its body has none"))
+            ReplicaFault::corrupt(format!("the state of task {id} has a key, but its body has none"))
         })?;
         let row = key::task_key(queue, asked.name);
 
@@ -421,7 +427,7 @@ impl Bucket {
             store.put(&row, &Holder::open(other).write());
             return Ok(());
         }
-        if !kept || asked.window == Duration(0) {
+        if !kept || asked.window == DurationMs(0) {
             drop(value);
             store.delete(&row);
             return Ok(());
@@ -446,17 +452,22 @@ impl Bucket {
 
     /// Some keys stay reserved for a while after the end of their tasks. Deletes such a key from the index that
     /// says when keys become free.
-    fn forget_key_end(&mut self, store: &mut dyn Store, holder: Holder) {
+    fn forget_key_end(&mut self, store: &mut dyn RowStore, holder: Holder) {
         let Holder { id, until, .. } = holder;
         store.delete(&key::key_end(until, id));
         self.key_windows.head.get_mut().deleted((until.0, id.0));
     }
 
     /// Deletes the rows of a key that was still reserved after the end of its task.
-    pub(crate) fn forget_key(&mut self, store: &mut dyn Store, queue: u32, name: &str) -> Result<(), Fault> {
+    pub(crate) fn forget_key(
+        &mut self,
+        store: &mut dyn RowStore,
+        queue: u32,
+        name: &str,
+    ) -> Result<(), ReplicaFault> {
         let holder = holder(store, queue, name)?;
         let holder = holder.filter(|holder| !holder.is_open()).ok_or_else(|| {
-            Fault::corrupt(format!("key {name} of queue {queue} does not belong to an ended task"))
+            ReplicaFault::corrupt(format!("key {name} of queue {queue} does not belong to an ended task"))
         })?;
         store.delete(&key::task_key(queue, name));
         self.forget_key_end(store, holder);
@@ -466,10 +477,10 @@ impl Bucket {
     /// Deletes the rows of a key whose window is over. `ended` is what the index of windows says about it.
     pub(crate) fn end_key_window(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         name: &str,
         ended: Holder,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let queue = ended.id.queue();
         if self.version >= ClusterVersion::THIRD && holder(store, queue, name)? != Some(ended) {
             // Two tasks had this key at once, and the other one has replaced its row.
@@ -482,10 +493,10 @@ impl Bucket {
     /// Frees a key before its window is over.
     pub(crate) fn free_reserved_key(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: &str,
         name: &str,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let number = self.named(queue).map(|(number, _)| number);
         match (number, number.map(|number| holder(store, number, name)).transpose()?.flatten()) {
             (_, Some(holder)) if holder.is_open() => {
@@ -503,7 +514,7 @@ impl Bucket {
 
     /// Deletes the reserved keys of a queue that has no open task. If there are too many for one log entry, returns
     /// false and deletes nothing.
-    pub(crate) fn forget_keys(&mut self, store: &mut dyn Store, queue: u32) -> Result<bool, Fault> {
+    pub(crate) fn forget_keys(&mut self, store: &mut dyn RowStore, queue: u32) -> Result<bool, ReplicaFault> {
         let mut names = Vec::new();
         store.try_scan(&key::task_key(queue, ""), &key::task_key(queue + 1, ""), |key, _| {
             names.push(key::read_task_key(key)?.to_owned());
@@ -519,7 +530,7 @@ impl Bucket {
     }
 
     /// Returns when the next reserved key becomes free, in elapsed time.
-    pub(crate) fn first_key_end(&self, store: &dyn Read) -> Result<Option<Elapsed>, Fault> {
+    pub(crate) fn first_key_end(&self, store: &dyn RowReader) -> Result<Option<Elapsed>, ReplicaFault> {
         let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         locate(store, &self.key_windows.head, from, &key::span(b'Z', self.id)[1], |key| {
             key::read_key_end(key).map(|(until, id)| (until.0, id.0))
@@ -529,10 +540,10 @@ impl Bucket {
     /// Returns the open task that has this key.
     pub(crate) fn open_by_key(
         &self,
-        store: &dyn Store,
+        store: &dyn RowStore,
         queue: &QueueName,
         name: &str,
-    ) -> Result<Result<TaskId, Refusal>, Fault> {
+    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
         let holder = match self.named(queue.as_str()) {
             Some((number, _)) => holder(store, number, name)?,
             None => None,
@@ -543,7 +554,7 @@ impl Bucket {
 
     /// Deletes up to `limit` keys of ended tasks, which stayed reserved for some time after the end and are now
     /// free. Returns how many.
-    pub(crate) fn evict_keys(&mut self, store: &mut dyn Store, limit: u32) -> Result<u32, Fault> {
+    pub(crate) fn evict_keys(&mut self, store: &mut dyn RowStore, limit: u32) -> Result<u32, ReplicaFault> {
         let from = |(until, id): Point| key::key_end_in(self.id, Elapsed(until), TaskId(id));
         let now = self.time().elapsed;
         let ends = collect_due(
@@ -567,20 +578,22 @@ impl Bucket {
         Ok(ends.len() as u32)
     }
 
-    /// Gives a dead task the key back that it has surrendered, if any. Returns its new state, which the caller must write.
+    /// Gives a dead task the key back that it has surrendered, if any. Returns its new state, which the caller must
+    /// write.
     pub(crate) fn reclaim_key(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         mut dead: State,
-    ) -> Result<Result<State, Refusal>, Fault> {
+    ) -> Result<Result<State, Refusal>, ReplicaFault> {
         if dead.has_key || self.version < ClusterVersion::THIRD {
             return Ok(Ok(dead));
         }
 
         // The key in a dead letter's labels belongs to the queue that it came from.
-        let body =
-            store.get(&key::body(id))?.ok_or_else(|| Fault::corrupt(format!("task {id} has no body row")))?;
+        let body = store
+            .get(&key::body(id))?
+            .ok_or_else(|| ReplicaFault::corrupt(format!("task {id} has no body row")))?;
         let metadata = read_body(&body)?.metadata();
         drop(body);
         let is_own = |name: &&str| labels::origin(&metadata).is_none() && check_key("key", name).is_ok();
@@ -593,7 +606,7 @@ impl Bucket {
             }
             // The redrive must not cut short the window of a task that has finished meanwhile.
             Some(other) => other.until.since(self.time().elapsed),
-            None => Duration(0),
+            None => DurationMs(0),
         };
         self.take_key(store, id.queue(), name, id)?;
         self.edit_body(store, id, &mut dead, |task| {

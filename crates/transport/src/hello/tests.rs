@@ -4,24 +4,24 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn split(bytes: &[u8]) -> Result<(Envelope, &[u8]), BadHello> {
+fn split(bytes: &[u8]) -> Result<(Envelope, &[u8]), BadHandshake> {
     let envelope = Envelope::read(bytes[..ENVELOPE_BYTES].try_into().expect("a whole envelope"))?;
-    let body = bytes[ENVELOPE_BYTES..].get(..envelope.body_len).ok_or(BadHello::Body)?;
+    let body = bytes[ENVELOPE_BYTES..].get(..envelope.body_len).ok_or(BadHandshake::Body)?;
     Ok((envelope, body))
 }
 
-fn hello(bytes: &[u8]) -> Result<Hello, BadHello> {
+fn hello(bytes: &[u8]) -> Result<Hello, BadHandshake> {
     let (envelope, body) = split(bytes)?;
     Hello::decode(&envelope, body)
 }
 
-fn reply(bytes: &[u8]) -> Result<Reply, BadHello> {
+fn reply(bytes: &[u8]) -> Result<Reply, BadHandshake> {
     let (envelope, body) = split(bytes)?;
     Reply::decode(&envelope, body)
 }
 
-fn identity() -> Identity {
-    Identity {
+fn identity() -> HostIdentity {
+    HostIdentity {
         cluster: ClusterId(7),
         cluster_name: "z4".into(),
         host: HostId("peer1".into()),
@@ -36,7 +36,7 @@ fn the_bytes_are_those_of_the_format() {
         versions: 1..=3,
         identity: identity(),
         expects: Some(HostId("b".into())),
-        purpose: Purpose::Lane(Lane::Bulk),
+        purpose: ConnectionPurpose::Lane(TrafficLane::Bulk),
     }
     .encode();
     assert_eq!(&bytes[..12], b"z4peer\x01\x00\x03\x00\x33\x00");
@@ -49,28 +49,28 @@ fn the_bytes_are_those_of_the_format() {
 
 #[test]
 fn fields_of_later_versions_are_ignored_and_unknown_reasons_kept() {
-    let refusal = Refusal::new(Reason::Other(200), "of the future");
+    let refusal = HandshakeRefusal::new(RefusalReason::Other(200), "of the future");
     let told = Reply { versions: 4..=9, identity: identity(), verdict: Err(refusal.clone()) };
     let (_, body) = split(&told.encode()).map(|(head, body)| (head, body.to_vec())).expect("just encoded");
     let longer = seal(&(4..=9), &[&body[..], b"and more"].concat());
     assert_eq!(reply(&longer), Ok(told));
-    assert_eq!(Refusal::decode(&refusal.encode()), refusal);
-    assert_eq!(Refusal::decode(b"").reason, Reason::Closing);
+    assert_eq!(HandshakeRefusal::decode(&refusal.encode()), refusal);
+    assert_eq!(HandshakeRefusal::decode(b"").reason, RefusalReason::Closing);
 }
 
 #[test]
 fn long_texts_are_cut_between_characters() {
-    let refusal = Refusal::new(Reason::Removed, "é".repeat(TEXT_BYTES_MAX));
+    let refusal = HandshakeRefusal::new(RefusalReason::Removed, "é".repeat(TEXT_BYTES_MAX));
     assert_eq!(refusal.encode().len(), REFUSAL_BYTES_MAX);
-    let refusal = Refusal::new(Reason::Removed, format!("x{}", "é".repeat(TEXT_BYTES_MAX)));
-    let read = Refusal::decode(&refusal.encode());
-    assert_eq!((read.reason, read.text.len()), (Reason::Removed, TEXT_BYTES_MAX - 1));
+    let refusal = HandshakeRefusal::new(RefusalReason::Removed, format!("x{}", "é".repeat(TEXT_BYTES_MAX)));
+    let read = HandshakeRefusal::decode(&refusal.encode());
+    assert_eq!((read.reason, read.text.len()), (RefusalReason::Removed, TEXT_BYTES_MAX - 1));
 }
 
 #[test]
 fn every_reason_survives_the_wire_and_none_is_yes() {
-    for reason in Reason::ALL {
-        assert_eq!(Reason::from_code(reason.code()), reason);
+    for reason in RefusalReason::ALL {
+        assert_eq!(RefusalReason::from_code(reason.code()), reason);
         assert_ne!(reason.code(), 0);
     }
 }
@@ -89,17 +89,17 @@ fn the_highest_common_version_is_chosen() {
 #[test]
 fn another_protocol_is_named() {
     let told = |bytes: &[u8; ENVELOPE_BYTES]| Envelope::read(bytes).map(|_| ());
-    assert_eq!(told(b"PRI * HTTP/2.0\r\n"), Err(BadHello::Foreign(Foreign::Http2)));
-    assert_eq!(told(b"GET / HTTP/1.1\r\n"), Err(BadHello::Foreign(Foreign::Http1)));
+    assert_eq!(told(b"PRI * HTTP/2.0\r\n"), Err(BadHandshake::Foreign(ForeignProtocol::Http2)));
+    assert_eq!(told(b"GET / HTTP/1.1\r\n"), Err(BadHandshake::Foreign(ForeignProtocol::Http1)));
 }
 
 fn names() -> impl Strategy<Value = String> {
     proptest::collection::vec(any::<char>(), 0..100).prop_map(|chars| chars.into_iter().collect())
 }
 
-fn identities() -> impl Strategy<Value = Identity> {
+fn identities() -> impl Strategy<Value = HostIdentity> {
     (any::<u128>(), names(), "[a-z0-9]{1,30}", any::<u64>(), names()).prop_map(
-        |(cluster, cluster_name, host, instance, address)| Identity {
+        |(cluster, cluster_name, host, instance, address)| HostIdentity {
             cluster: ClusterId(cluster),
             cluster_name,
             host: HostId(host),
@@ -115,19 +115,19 @@ proptest! {
         identity in identities(), low in any::<u16>(), high in any::<u16>(), purpose in 1u8..4,
         expects in proptest::option::of("[a-z]{1,20}"), code in any::<u8>(), text in names(),
     ) {
-        let purpose = Purpose::from_code(purpose).expect("1 to 3 are purposes");
+        let purpose = ConnectionPurpose::from_code(purpose).expect("1 to 3 are purposes");
         let versions = low..=high;
         let said =
             Hello { versions: versions.clone(), identity: identity.clone(), expects: expects.map(HostId), purpose };
         prop_assert_eq!(hello(&said.encode()), Ok(said));
-        let verdict = if code == 0 { Ok(()) } else { Err(Refusal::new(Reason::from_code(code), text)) };
+        let verdict = if code == 0 { Ok(()) } else { Err(HandshakeRefusal::new(RefusalReason::from_code(code), text)) };
         let answered = Reply { versions, identity, verdict };
         prop_assert_eq!(reply(&answered.encode()), Ok(answered));
     }
 
     #[test]
     fn one_flipped_bit_anywhere_is_noticed(at in any::<proptest::sample::Index>(), bit in 0u8..8) {
-        let said = Hello { versions: 1..=1, identity: identity(), expects: None, purpose: Purpose::Ask };
+        let said = Hello { versions: 1..=1, identity: identity(), expects: None, purpose: ConnectionPurpose::Ask };
         let mut bytes = said.encode();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
@@ -136,15 +136,15 @@ proptest! {
 
     #[test]
     fn any_cut_of_a_body_is_an_error(keep in 0..49usize) {
-        let said = Hello { versions: 1..=1, identity: identity(), expects: None, purpose: Purpose::Ask };
+        let said = Hello { versions: 1..=1, identity: identity(), expects: None, purpose: ConnectionPurpose::Ask };
         let body = &said.encode()[ENVELOPE_BYTES..];
-        prop_assert_eq!(hello(&seal(&(1..=1), &body[..keep.min(body.len() - 1)])), Err(BadHello::Body));
+        prop_assert_eq!(hello(&seal(&(1..=1), &body[..keep.min(body.len() - 1)])), Err(BadHandshake::Body));
     }
 
     #[test]
     fn random_bodies_never_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
         let bytes = seal(&(1..=1), &body);
-        let _ = (hello(&bytes), reply(&bytes), Refusal::decode(&body));
-        let _ = (hello(&[&body[..], &[0; ENVELOPE_BYTES]].concat()), Foreign::of(&body));
+        let _ = (hello(&bytes), reply(&bytes), HandshakeRefusal::decode(&body));
+        let _ = (hello(&[&body[..], &[0; ENVELOPE_BYTES]].concat()), ForeignProtocol::of(&body));
     }
 }

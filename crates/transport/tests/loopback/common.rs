@@ -11,7 +11,8 @@ use tokio::time::timeout;
 use z4_env::Frame;
 use z4_testkit::{Port, TIMEOUT, until};
 use z4_transport::{
-    Arrival, Boxed, Config, Handler, Identity, PeerStatus, Purpose, Refusal, Sizes, Timing, Transport,
+    BoxedFuture, Config, ConnectionPurpose, HandshakeRefusal, HostIdentity, PeerHandler, PeerStatus,
+    ReceivedFrame, SizeLimits, TimingConfig, Transport,
 };
 use z4_types::{ClusterId, HostId};
 
@@ -19,26 +20,26 @@ use z4_types::{ClusterId, HostId};
 pub(crate) struct Recorder {
     /// Each call that is being answered has a clone.
     pub running: Arc<()>,
-    arrivals: mpsc::UnboundedSender<(HostId, Arrival)>,
+    arrivals: mpsc::UnboundedSender<(HostId, ReceivedFrame)>,
     /// The hosts to refuse, with the reason.
-    pub refuse: Mutex<BTreeMap<HostId, Refusal>>,
+    pub refuse: Mutex<BTreeMap<HostId, HandshakeRefusal>>,
     /// The hosts that have refused us, with the reason.
-    pub refused: Mutex<Vec<(HostId, Refusal)>>,
+    pub refused: Mutex<Vec<(HostId, HandshakeRefusal)>>,
 }
 
-impl Handler for Recorder {
-    fn admit(&self, peer: &Identity, _purpose: Purpose) -> Result<(), Refusal> {
+impl PeerHandler for Recorder {
+    fn admit(&self, peer: &HostIdentity, _purpose: ConnectionPurpose) -> Result<(), HandshakeRefusal> {
         self.refuse.lock().get(&peer.host).cloned().map_or(Ok(()), Err)
     }
 
-    fn frame(&self, _from: &HostId, arrival: Arrival) {
+    fn frame(&self, _from: &HostId, arrival: ReceivedFrame) {
         // At the end of a test, nobody receives this any more.
         let _ = self.arrivals.send((_from.clone(), arrival));
     }
 
     /// Answers with the name of the host that asked, followed by its request. There is no answer to the request
     /// "never", and a very long one to "long".
-    fn answer(&self, from: Identity, question: Bytes) -> Boxed<'static, Bytes> {
+    fn answer(&self, from: HostIdentity, question: Bytes) -> BoxedFuture<'static, Bytes> {
         let running = Arc::clone(&self.running);
         Box::pin(async move {
             let _running = running;
@@ -50,7 +51,7 @@ impl Handler for Recorder {
         })
     }
 
-    fn refused(&self, by: &HostId, refusal: &Refusal) {
+    fn refused(&self, by: &HostId, refusal: &HandshakeRefusal) {
         self.refused.lock().push((by.clone(), refusal.clone()));
     }
 }
@@ -60,7 +61,7 @@ pub(crate) struct Node {
     pub transport: Transport,
     pub address: String,
     pub recorder: Arc<Recorder>,
-    pub arrivals: mpsc::UnboundedReceiver<(HostId, Arrival)>,
+    pub arrivals: mpsc::UnboundedReceiver<(HostId, ReceivedFrame)>,
     /// Bound but not listening. It keeps other tests from getting the port after the transport has stopped.
     pub(crate) port: Arc<Port>,
 }
@@ -72,14 +73,14 @@ pub(crate) fn host(name: &str) -> HostId {
 /// The default settings, except for short pauses before connecting again and long time limits.
 pub(crate) fn config(name: &str) -> Config {
     z4_testkit::begin_test();
-    let identity = Identity {
+    let identity = HostIdentity {
         cluster: ClusterId(1),
         cluster_name: "test".into(),
         host: host(name),
         instance: 1,
         address: "127.0.0.1:0".into(),
     };
-    let timing = Timing {
+    let timing = TimingConfig {
         connect: Duration::from_secs(10),
         handshake: Duration::from_secs(10),
         beat: Duration::from_millis(100),
@@ -87,9 +88,9 @@ pub(crate) fn config(name: &str) -> Config {
         calls_silence: Duration::from_secs(20),
         backoff_min: Duration::from_millis(2),
         backoff_max: Duration::from_millis(20),
-        ..Timing::default()
+        ..TimingConfig::default()
     };
-    let sizes = Sizes { bulk_room_bytes: 64 << 20, ..Sizes::default() };
+    let sizes = SizeLimits { bulk_room_bytes: 64 << 20, ..SizeLimits::default() };
     Config { timing, sizes, ..Config::new(identity, 1) }
 }
 
@@ -129,7 +130,7 @@ impl Node {
     }
 
     /// Waits for the next frame that this host receives, and returns it with the name of the sender.
-    pub(crate) async fn next(&mut self) -> (HostId, Arrival) {
+    pub(crate) async fn next(&mut self) -> (HostId, ReceivedFrame) {
         timeout(TIMEOUT, self.arrivals.recv()).await.expect("a frame arrives").expect("the transport lives")
     }
 

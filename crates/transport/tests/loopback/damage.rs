@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use z4_env::{Rng, SeededRng};
 use z4_testkit::until;
-use z4_transport::{Config, Timing};
+use z4_transport::{Config, TimingConfig};
 
 use crate::common::{Node, config, start, start_with};
 
@@ -66,7 +66,8 @@ where
 /// Settings without pings, so that the connection carries only the frames of the test.
 fn quiet(name: &str) -> Config {
     let base = config(name);
-    let timing = Timing { beat: Duration::from_secs(600), silence: Duration::from_secs(601), ..base.timing };
+    let timing =
+        TimingConfig { beat: Duration::from_secs(600), silence: Duration::from_secs(601), ..base.timing };
     Config { timing, ..base }
 }
 
@@ -140,8 +141,11 @@ async fn half_a_frame_and_an_end_is_a_broken_lane() {
 async fn a_host_that_falls_silent_behind_an_open_connection_is_noticed_by_both() {
     let impatient = |name| {
         let base = config(name);
-        let timing =
-            Timing { beat: Duration::from_millis(20), silence: Duration::from_millis(500), ..base.timing };
+        let timing = TimingConfig {
+            beat: Duration::from_millis(20),
+            silence: Duration::from_millis(500),
+            ..base.timing
+        };
         Config { timing, ..base }
     };
     let (a, b) = (start_with(impatient("a")), start_with(impatient("b")));

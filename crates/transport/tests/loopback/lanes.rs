@@ -1,8 +1,8 @@
 //! Frames arrive in order, urgent ones overtake bulk ones, and lanes reconnect after any failure.
 
-use z4_env::{Frame, Net};
+use z4_env::{Frame, PeerNetwork};
 use z4_testkit::until;
-use z4_transport::{Arrival, Config, Lane, Sizes};
+use z4_transport::{Config, ReceivedFrame, SizeLimits, TrafficLane};
 
 use crate::common::{Node, config, host, start, start_on, start_with};
 
@@ -26,13 +26,13 @@ async fn frames_arrive_whole_and_in_order_on_each_lane() {
     }
     let mut next = [0, 1];
     for _ in 0..600 {
-        let (from, Arrival { lane, body, .. }) = b.next().await;
+        let (from, ReceivedFrame { lane, body, .. }) = b.next().await;
         assert_eq!(from, host("a"));
-        let next = &mut next[usize::from(lane == Lane::Bulk)];
+        let next = &mut next[usize::from(lane == TrafficLane::Bulk)];
         assert_eq!(body, numbered(*next), "{lane} frame {next}");
-        *next += if lane == Lane::Bulk && *next % 3 == 1 {
+        *next += if lane == TrafficLane::Bulk && *next % 3 == 1 {
             1
-        } else if lane == Lane::Bulk {
+        } else if lane == TrafficLane::Bulk {
             2
         } else {
             3
@@ -73,7 +73,7 @@ async fn an_urgent_frame_passes_a_hundred_megabytes_of_bulk() {
     a.send("b", true, b"urgent").await;
     loop {
         let (from, arrival) = b.next().await;
-        if arrival.lane == Lane::Urgent {
+        if arrival.lane == TrafficLane::Urgent {
             assert_eq!(&arrival.body[..], b"urgent");
             break;
         }
@@ -92,11 +92,11 @@ async fn an_urgent_frame_passes_a_hundred_megabytes_of_bulk() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_handler_that_keeps_everything_makes_the_senders_lane_full() {
-    let sizes = Sizes {
+    let sizes = SizeLimits {
         bulk_room_bytes: 1 << 20,
         bulk_queue_bytes: 1 << 20,
         bulk_frame_bytes: 64 << 10,
-        ..Sizes::default()
+        ..SizeLimits::default()
     };
     let small = |name| Config { sizes, ..config(name) };
     let (a, mut b) = (start_with(small("a")), start_with(small("b")));
@@ -210,7 +210,7 @@ async fn a_host_that_leaves_the_set_loses_its_lanes_but_is_not_told_that_it_was_
     assert!(!a.transport.send(&host("b"), Frame { urgent: true, body: Vec::new() }));
     until("what b dialled was closed, too", async || b.status_of("a").urgent.failures > 0).await;
     until("b was told", async || !b.recorder.refused.lock().is_empty()).await;
-    assert_eq!(b.recorder.refused.lock()[0].1.reason, z4_transport::Reason::UnknownHost);
+    assert_eq!(b.recorder.refused.lock()[0].1.reason, z4_transport::RefusalReason::UnknownHost);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -218,7 +218,8 @@ async fn a_lane_ends_when_we_learn_that_it_leads_to_another_disk() {
     let (a, _b) = pair().await;
     a.connected("b").await;
 
-    let refusal = z4_transport::Refusal::new(z4_transport::Reason::WrongInstance, "b had another disk");
+    let refusal =
+        z4_transport::HandshakeRefusal::new(z4_transport::RefusalReason::WrongInstance, "b had another disk");
     a.recorder.refuse.lock().insert(host("b"), refusal);
     until("the urgent lane has ended", async || !a.status_of("b").urgent.connected).await;
     until("the bulk lane has ended", async || !a.status_of("b").bulk.connected).await;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use z4_testkit::{TIMEOUT, until};
-use z4_transport::{Error, Reason, Refusal, ask};
-use z4_types::{ClusterId, Kind};
+use z4_transport::{Error, HandshakeRefusal, RefusalReason, ask};
+use z4_types::{ClusterId, ErrorKind};
 
 use crate::common::{config, host, start, start_on};
 
@@ -32,20 +32,20 @@ async fn a_question_that_cannot_be_answered_says_why_and_whether_it_was_sent() {
     assert!(matches!(error, Error::Unanswered(_) | Error::Deadline(50)), "{error}");
     let error = a.transport.ask(&b.address, Some(&host("c")), "who".into(), TIMEOUT).await;
     let error = error.expect_err("b is not c");
-    assert_eq!(error.refusal().map(|refusal| refusal.reason), Some(Reason::NotForYou));
+    assert_eq!(error.refusal().map(|refusal| refusal.reason), Some(RefusalReason::NotForYou));
     let large = Bytes::from(vec![0; (4 << 20) + 1]);
     let error = a.transport.ask(&b.address, None, large, TIMEOUT).await.expect_err("too large");
-    assert_eq!(error.kind(), Kind::Invalid);
+    assert_eq!(error.kind(), ErrorKind::Invalid);
     let error = a.transport.ask("no-such-host.invalid:1", None, "who".into(), TIMEOUT).await;
     assert!(error.expect_err("no such name").to_string().contains("no-such-host.invalid:1"));
-    let refusal = Refusal::new(Reason::UnknownHost, "host a was never added");
+    let refusal = HandshakeRefusal::new(RefusalReason::UnknownHost, "host a was never added");
     b.recorder.refuse.lock().insert(host("a"), refusal.clone());
     let error = a.transport.ask(&b.address, None, "who".into(), TIMEOUT).await.expect_err("refused");
     assert_eq!(error.refusal(), Some(&refusal));
     let address = b.address.clone();
     b.transport.shutdown().await;
     let error = a.transport.ask(&address, None, "who".into(), TIMEOUT).await.expect_err("nobody there");
-    assert_eq!(error.kind(), Kind::Unavailable);
+    assert_eq!(error.kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,8 +60,8 @@ async fn calls_overtake_a_slow_one_and_learn_whether_they_were_sent() {
         b.transport.shutdown().await;
     };
     let (slow, ()) = tokio::join!(call("never"), others);
-    assert_eq!(slow.expect_err("b has stopped").kind(), Kind::OutcomeUnknown);
-    assert_eq!(call("one").await.expect_err("nobody there").kind(), Kind::Unavailable);
+    assert_eq!(slow.expect_err("b has stopped").kind(), ErrorKind::OutcomeUnknown);
+    assert_eq!(call("one").await.expect_err("nobody there").kind(), ErrorKind::Unavailable);
     let _b = start_on(config("b"), b.port.clone());
     assert_eq!(call("back").await.expect("connects again"), "a: back");
 }

@@ -6,12 +6,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use z4_testkit::{TIMEOUT, until};
-use z4_transport::{Config, Reason, Refusal, Timing};
+use z4_transport::{Config, HandshakeRefusal, RefusalReason, TimingConfig};
 use z4_types::ClusterId;
 
 use crate::common::{Node, config, host, start, start_with};
 
-async fn told(node: &Node, by: &str, reason: Reason) {
+async fn told(node: &Node, by: &str, reason: RefusalReason) {
     until("the host was told that it is refused", async || {
         let refused = node.recorder.refused.lock();
         refused.iter().any(|(who, refusal)| *who == host(by) && refusal.reason == reason)
@@ -26,7 +26,7 @@ async fn a_host_of_another_cluster_is_refused_with_the_reason_on_both_sides() {
     let (a, b) = (start("a"), start_with(other));
     a.dial(&[("b", &b.address)]);
     a.fails("b", "refused by the other host: wrong cluster: host b belongs to cluster other").await;
-    told(&a, "b", Reason::WrongCluster).await;
+    told(&a, "b", RefusalReason::WrongCluster).await;
     until("b has counted it", async || b.transport.status().listening.refused > 0).await;
     assert!(!b.status_of("a").from_urgent.connected && b.transport.status().listening.lanes == 0);
 }
@@ -36,7 +36,7 @@ async fn an_address_that_has_changed_hands_is_named() {
     let (a, c) = (start("a"), start("c"));
     a.dial(&[("b", &c.address)]);
     a.fails("b", "expected host b, found host c").await;
-    told(&a, "b", Reason::NotForYou).await;
+    told(&a, "b", RefusalReason::NotForYou).await;
     // The other host has the same name, as if an operator had given it twice.
     a.dial(&[("x", &a.address)]);
     a.fails("x", "expected host x, found host a").await;
@@ -48,7 +48,10 @@ async fn an_address_that_has_changed_hands_is_named() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind() {
     let (a, mut b) = (start("a"), start("b"));
-    let refusal = Refusal::new(Reason::WrongInstance, "host a has another disk; admit it as a replacement");
+    let refusal = HandshakeRefusal::new(
+        RefusalReason::WrongInstance,
+        "host a has another disk; admit it as a replacement",
+    );
     b.recorder.refuse.lock().insert(host("a"), refusal);
     a.dial(&[("b", &b.address)]);
     a.fails("b", "wrong instance: host a has another disk").await;
@@ -57,17 +60,17 @@ async fn whom_the_handler_refuses_is_told_and_admitted_once_it_changes_its_mind(
     a.send("b", true, b"in").await;
     assert_eq!(b.body().await, b"in");
     // The other direction: a host with open lanes is refused from now on.
-    let refusal = Refusal::new(Reason::Removed, "host a was removed");
+    let refusal = HandshakeRefusal::new(RefusalReason::Removed, "host a was removed");
     b.recorder.refuse.lock().insert(host("a"), refusal);
     b.dial(&[]);
     until("its lanes are closed", async || !b.status_of("a").from_urgent.connected).await;
-    told(&a, "b", Reason::Removed).await;
+    told(&a, "b", RefusalReason::Removed).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dialer_refuses_who_answers_and_says_so() {
     let (a, b) = (start("a"), start("b"));
-    let refusal = Refusal::new(Reason::WrongInstance, "host b has another disk");
+    let refusal = HandshakeRefusal::new(RefusalReason::WrongInstance, "host b has another disk");
     a.recorder.refuse.lock().insert(host("b"), refusal);
     a.dial(&[("b", &b.address)]);
     a.fails("b", "refused by this host: wrong instance: host b has another disk").await;
@@ -104,7 +107,7 @@ async fn a_grpc_or_http_port_is_recognised_and_the_remedy_named() {
     a.fails("c", "use the peer port (6356 by default)").await;
     let error = a.transport.ask(&http, None, "who".into(), TIMEOUT).await.expect_err("HTTP answers");
     assert!(error.to_string().contains("use the peer port"), "{error}");
-    assert_eq!(error.kind(), z4_types::Kind::Invalid);
+    assert_eq!(error.kind(), z4_types::ErrorKind::Invalid);
     let ssh = answering(b"SSH-2.0-OpenSSH_9.6\r\n").await;
     a.dial(&[("d", &ssh)]);
     a.fails("d", "is not z4").await;
@@ -129,7 +132,7 @@ async fn a_grpc_or_http_client_is_closed_and_counted() {
 async fn silence_has_an_end_on_both_sides() {
     let hasty = |name| {
         let base = config(name);
-        Config { timing: Timing { handshake: Duration::from_millis(50), ..base.timing }, ..base }
+        Config { timing: TimingConfig { handshake: Duration::from_millis(50), ..base.timing }, ..base }
     };
     let (a, b) = (start_with(hasty("a")), start_with(hasty("b")));
     let mute = answering(b"").await;

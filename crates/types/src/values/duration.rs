@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::number::{Decimal, count};
-use crate::Duration;
+use crate::DurationMs;
 
 /// A unit of time, and its names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub enum InvalidDuration {
     TooLong,
 }
 
-impl std::str::FromStr for Duration {
+impl std::str::FromStr for DurationMs {
     type Err = InvalidDuration;
 
     /// Reads numbers with units, such as `1h30m`, `4 min` or `1.5 days`.
@@ -76,14 +76,14 @@ impl std::str::FromStr for Duration {
     }
 }
 
-impl From<std::time::Duration> for Duration {
+impl From<std::time::Duration> for DurationMs {
     /// Drops a fraction of a millisecond. A duration that is too long becomes the longest one.
     fn from(duration: std::time::Duration) -> Self {
         Self(duration.as_millis().try_into().unwrap_or(u64::MAX))
     }
 }
 
-impl Duration {
+impl DurationMs {
     /// Returns the exact duration, in as many units as it needs: `1h30m`. Every release reads this spelling.
     #[must_use]
     pub fn text(self) -> String {
@@ -91,7 +91,7 @@ impl Duration {
         let mut rest = self.0;
         for unit in WRITTEN {
             if rest >= unit.ms {
-                text += &InOneUnit { number: rest / unit.ms, unit }.to_string();
+                text += &SingleUnitDuration { number: rest / unit.ms, unit }.to_string();
                 rest %= unit.ms;
             }
         }
@@ -100,22 +100,22 @@ impl Duration {
 
     /// Returns the exact duration, in the largest unit that divides it: `90m`.
     #[must_use]
-    pub fn in_one_unit(self) -> InOneUnit {
+    pub fn in_one_unit(self) -> SingleUnitDuration {
         let divides = |unit: &Unit| self.0 > 0 && self.0.is_multiple_of(unit.ms);
         let unit = WRITTEN.into_iter().find(divides).unwrap_or(SECOND);
-        InOneUnit { number: self.0 / unit.ms, unit }
+        SingleUnitDuration { number: self.0 / unit.ms, unit }
     }
 
     /// Returns the duration roughly, rounded down as ages are: `90s`, `4m`, `36h`.
     #[must_use]
-    pub fn rounded_down(self) -> InOneUnit {
+    pub fn rounded_down(self) -> SingleUnitDuration {
         let unit = self.rough_unit();
-        InOneUnit { number: self.0 / unit.ms, unit }
+        SingleUnitDuration { number: self.0 / unit.ms, unit }
     }
 
     /// Returns the duration roughly, rounded to the nearest. So a delay of `5m` is still `5m` a moment later.
     #[must_use]
-    pub fn rounded(self) -> InOneUnit {
+    pub fn rounded(self) -> SingleUnitDuration {
         Self(self.0.saturating_add(self.rough_unit().ms / 2)).rounded_down()
     }
 
@@ -127,12 +127,12 @@ impl Duration {
 
 /// A duration as a whole number of one unit. It is displayed as one word, which suits a terminal: `4m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct InOneUnit {
+pub struct SingleUnitDuration {
     number: u64,
     unit: Unit,
 }
 
-impl InOneUnit {
+impl SingleUnitDuration {
     /// Returns the spelling for web pages: `4 min`, `1,500 ms`.
     #[must_use]
     pub fn spaced(self) -> String {
@@ -140,7 +140,7 @@ impl InOneUnit {
     }
 }
 
-impl fmt::Display for InOneUnit {
+impl fmt::Display for SingleUnitDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.number, self.unit.short)
     }

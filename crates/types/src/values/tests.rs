@@ -1,7 +1,7 @@
 //! What is written, what is read, and that all that is written can be read.
 
 use super::*;
-use crate::{Duration, Millis};
+use crate::{DurationMs, Millis};
 
 /// Numbers of every magnitude: the round ones of each unit, and their neighbours.
 fn numbers() -> impl Iterator<Item = u64> {
@@ -13,13 +13,13 @@ fn numbers() -> impl Iterator<Item = u64> {
 
 #[test]
 fn every_duration_that_is_shown_can_be_typed() {
-    for duration in numbers().map(Duration) {
+    for duration in numbers().map(DurationMs) {
         let exact = duration.in_one_unit();
         for text in [duration.to_string(), duration.text(), exact.to_string(), exact.spaced()] {
             assert_eq!(text.parse(), Ok(duration), "{text}");
         }
         for rough in [duration.rounded(), duration.rounded_down()] {
-            let typed: Duration = rough.spaced().parse().expect("a duration");
+            let typed: DurationMs = rough.spaced().parse().expect("a duration");
             assert_eq!(rough.to_string().parse(), Ok(typed));
             assert_eq!(typed.rounded(), rough);
         }
@@ -44,8 +44,8 @@ fn every_count_size_and_rate_that_is_shown_can_be_typed() {
 
 #[test]
 fn values_are_written_in_the_unit_that_fits() {
-    let durations = [0, 1_500, 299_000, 5_400_000].map(Duration);
-    assert_eq!(durations.map(Duration::text), ["0s", "1s500ms", "4m59s", "1h30m"]);
+    let durations = [0, 1_500, 299_000, 5_400_000].map(DurationMs);
+    assert_eq!(durations.map(DurationMs::text), ["0s", "1s500ms", "4m59s", "1h30m"]);
     assert_eq!(durations.map(|it| it.in_one_unit().spaced()), ["0 s", "1,500 ms", "299 s", "90 min"]);
     assert_eq!(durations.map(|it| it.rounded().to_string()), ["0s", "2s", "5m", "90m"]);
     assert_eq!(durations.map(|it| it.rounded_down().to_string()), ["0s", "1s", "4m", "90m"]);
@@ -61,7 +61,7 @@ fn values_are_written_in_the_unit_that_fits() {
 fn other_spellings_are_read() {
     for (text, ms) in [("1w", 604_800_000), ("1 hour 2 minutes", 3_720_000), ("1.100s", 1_100), ("0.1ms", 1)]
     {
-        assert_eq!(text.parse(), Ok(Duration(ms)), "{text}");
+        assert_eq!(text.parse(), Ok(DurationMs(ms)), "{text}");
     }
     for (text, bytes) in [("0", 0), (" 2 kb ", 2_000), ("+2KB", 2_000), ("1.5TiB", 3 << 39)] {
         assert_eq!(parse_size(text), Ok(bytes), "{text}");
@@ -74,12 +74,12 @@ fn what_is_unclear_or_too_large_is_refused() {
     for text in
         ["", "s", "-5s", "5x", "5sm", "1h30", "1M", "1,5h", "0,500s", "1.s", ".5s", "1.2.3s", "1 0s", "é"]
     {
-        assert_eq!(text.parse::<Duration>(), Err(InvalidDuration::Malformed), "{text}");
+        assert_eq!(text.parse::<DurationMs>(), Err(InvalidDuration::Malformed), "{text}");
     }
     for text in ["99999999999999999999s", "18446744073709551615ms1ms", &format!("{}w", "9".repeat(50))] {
-        assert_eq!(text.parse::<Duration>(), Err(InvalidDuration::TooLong), "{text}");
+        assert_eq!(text.parse::<DurationMs>(), Err(InvalidDuration::TooLong), "{text}");
     }
-    assert_eq!("90".parse::<Duration>(), Err(InvalidDuration::NoUnit(90)));
+    assert_eq!("90".parse::<DurationMs>(), Err(InvalidDuration::NoUnit(90)));
 
     for text in ["", "GB", "1.5", "1,5GB", "-1", "2X", "99999999999TiB"] {
         assert_eq!(parse_size(text), Err(InvalidSize), "{text}");
@@ -92,7 +92,7 @@ fn what_is_unclear_or_too_large_is_refused() {
 const NOW: Millis = Millis(1_700_000_000_000);
 
 fn at(text: &str) -> Result<Millis, InvalidTime> {
-    Moment::parse(text, SubMillis::RoundUp).map(|moment| moment.resolve(NOW))
+    TimeSpec::parse(text, SubMillisPolicy::RoundUp).map(|moment| moment.resolve(NOW))
 }
 
 #[test]
@@ -102,8 +102,8 @@ fn every_time_that_is_shown_can_be_typed() {
     }
     assert_eq!(at(&NOW.rfc3339_with_millis()), Ok(NOW));
     assert_eq!(at("now"), Ok(NOW));
-    assert_eq!(["in 5m", "in 5 min", "now+5m", "+5m"].map(at), [Ok(NOW + Duration(300_000)); 4]);
-    assert_eq!(["5m ago", "5 min ago", "now-5m", "-5m"].map(at), [Ok(NOW - Duration(300_000)); 4]);
+    assert_eq!(["in 5m", "in 5 min", "now+5m", "+5m"].map(at), [Ok(NOW + DurationMs(300_000)); 4]);
+    assert_eq!(["5m ago", "5 min ago", "now-5m", "-5m"].map(at), [Ok(NOW - DurationMs(300_000)); 4]);
 }
 
 #[test]
@@ -134,5 +134,8 @@ fn what_is_no_time_is_refused() {
         assert!(at(&format!("2024-01-01T00:00:00{offset}")).is_err(), "{offset}");
     }
     assert_eq!(at("9999-12-31T23:59:59-01:00"), Err(InvalidTime::TooLate));
-    assert_eq!(Moment::parse("2024-01-01T00:00:00.0005Z", SubMillis::Refuse), Err(InvalidTime::TooPrecise));
+    assert_eq!(
+        TimeSpec::parse("2024-01-01T00:00:00.0005Z", SubMillisPolicy::Refuse),
+        Err(InvalidTime::TooPrecise)
+    );
 }

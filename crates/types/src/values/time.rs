@@ -7,7 +7,7 @@ use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime};
 
 use super::InvalidDuration;
-use crate::time::{Duration, Millis};
+use crate::time::{DurationMs, Millis};
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
@@ -20,7 +20,7 @@ pub enum InvalidTime {
     /// The text ends after the date.
     #[error("is only a date; add the time and its offset, such as T00:00:00Z")]
     OnlyDate,
-    /// The time has a fraction of a millisecond. See [`SubMillis::Refuse`].
+    /// The time has a fraction of a millisecond. See [`SubMillisPolicy::Refuse`].
     #[error("is more precise than milliseconds; write at most three digits after the point")]
     TooPrecise,
     /// The text ends with neither `Z` nor an offset.
@@ -42,7 +42,7 @@ pub enum InvalidTime {
 
 /// What to do with a time that has a fraction of a millisecond.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SubMillis {
+pub enum SubMillisPolicy {
     /// Return [`InvalidTime::TooPrecise`].
     Refuse,
     /// Return the next whole millisecond.
@@ -51,23 +51,23 @@ pub enum SubMillis {
 
 /// A time as somebody has typed it. The caller decides whose clock says what now is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
+pub enum TimeSpec {
     /// A fixed time.
     At(Millis),
     /// This long after now.
-    In(Duration),
+    In(DurationMs),
     /// This long before now.
-    Ago(Duration),
+    Ago(DurationMs),
 }
 
-impl Moment {
+impl TimeSpec {
     /// Reads RFC 3339, `now`, a time to come (`now+5m`, `+5m`, `in 5m`) or a past one (`now-5m`, `-5m`, `5m ago`).
     ///
     /// # Errors
     /// The first thing that is wrong with the text.
-    pub fn parse(text: &str, sub_millis: SubMillis) -> Result<Self, InvalidTime> {
+    pub fn parse(text: &str, sub_millis: SubMillisPolicy) -> Result<Self, InvalidTime> {
         if text == "now" {
-            return Ok(Self::In(Duration(0)));
+            return Ok(Self::In(DurationMs(0)));
         }
 
         let signed = text.strip_prefix("now").unwrap_or(text);
@@ -115,7 +115,7 @@ impl Millis {
     ///
     /// # Errors
     /// The first thing that is wrong with the form of the text, or else with its numbers.
-    pub fn from_rfc3339(text: &str, sub_millis: SubMillis) -> Result<Self, InvalidTime> {
+    pub fn from_rfc3339(text: &str, sub_millis: SubMillisPolicy) -> Result<Self, InvalidTime> {
         let ([year, month, day], rest) = numbers(text, "0000-00-00")?;
         let rest = match rest.strip_prefix(['T', 't', ' ']) {
             Some(rest) => rest,
@@ -151,14 +151,14 @@ fn numbers<'t, const N: usize>(text: &'t str, pattern: &str) -> Result<([i64; N]
 }
 
 /// Reads the digits after the point as milliseconds. Returns the rest of the text too.
-fn fraction(text: &str, sub_millis: SubMillis) -> Result<(i64, &str), InvalidTime> {
+fn fraction(text: &str, sub_millis: SubMillisPolicy) -> Result<(i64, &str), InvalidTime> {
     let (digits, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
     let ms = digits.bytes().zip([100, 10, 1]).map(|(digit, worth)| i64::from(digit - b'0') * worth).sum();
     match (digits.bytes().skip(3).any(|digit| digit != b'0'), sub_millis) {
         _ if digits.is_empty() => Err(InvalidTime::Malformed),
         (false, _) => Ok((ms, rest)),
-        (true, SubMillis::RoundUp) => Ok((ms + 1, rest)),
-        (true, SubMillis::Refuse) => Err(InvalidTime::TooPrecise),
+        (true, SubMillisPolicy::RoundUp) => Ok((ms + 1, rest)),
+        (true, SubMillisPolicy::Refuse) => Err(InvalidTime::TooPrecise),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use z4_env::Disk;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn refusal(disk: &MemoryDisk, segment_bytes: u64) -> Option<(PathBuf, u64)> {
     match open(disk, segment_bytes) {
         Ok(_) => None,
         Err(error) => {
-            assert_eq!(error.kind(), Kind::Corrupt, "{error}");
+            assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
             let Error::Corrupt { file, offset, .. } = error else { panic!("{error}") };
             Some((file, offset))
         }
@@ -64,12 +64,12 @@ fn a_sealed_log_notices_damage_to_its_last_batch() {
     // A power cut can take the mark.
     unsealed.remove(&Path::new(DIR).join(crate::mark::NAME)).expect("in memory");
     let (_, recovered) = open(&unsealed, 8192).expect("it looks like a torn write");
-    assert_eq!(recovered, Recovered::default());
+    assert_eq!(recovered, RecoveredLog::default());
 
     wal.seal().expect("the disk is healthy");
-    let syncs = disk.counters().op(Op::Sync);
+    let syncs = disk.counters().op(DiskOp::Sync);
     wal.seal().expect("a sealed log stays as it is");
-    assert_eq!(disk.counters().op(Op::Sync), syncs, "a second seal would prove nothing new");
+    assert_eq!(disk.counters().op(DiskOp::Sync), syncs, "a second seal would prove nothing new");
     disk.rot(&segment(1), 4096 + 60).expect("in memory");
     assert_eq!(refusal(&disk, 8192), Some((segment(1), 4096)));
 }
@@ -115,7 +115,7 @@ fn an_older_or_newer_format_is_refused_as_such() {
         bytes[4092..4096].copy_from_slice(&crc.to_le_bytes());
         disk.write(&segment(1), &bytes).expect("in memory");
         let error = open(&disk, 8192).map(|_| ()).expect_err("only version 2 is read");
-        assert_eq!(error.kind(), Kind::Unsupported, "{error}");
+        assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
     }
 }
 
@@ -151,7 +151,7 @@ fn what_is_left_of_a_torn_batch_never_counts_later() {
     maker.make().expect("the disk is healthy");
     commit(&mut wal, &entries(1, 1, 2, 10));
     let torn_at = wal.active.end;
-    let mut batch = Batch::default();
+    let mut batch = WriteBatch::default();
     for shard in 2..12 {
         batch.records.extend(entries(shard, 1, 2, 100).records);
     }

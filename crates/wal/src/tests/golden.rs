@@ -41,14 +41,14 @@ fn a_segment_header_and_a_record_have_the_bytes_formats_md_draws() {
     let (mut wal, _) = open(&disk, 1 << 16).expect("a new log");
     let mut membership = entry(8, 3, b"cc");
     membership.kind = EntryKind::Membership;
-    let record = Record {
+    let record = ShardRecord {
         shard: ShardId(5),
         hard_state: Some(state(3, 2, 6)),
         truncate: Some(Index(7)),
         entries: vec![entry(7, 3, b"hello"), membership],
     };
     wal.release(ShardId(5), Index(6));
-    commit(&mut wal, &Batch { records: vec![record] });
+    commit(&mut wal, &WriteBatch { records: vec![record] });
     wal.forget(ShardId(5));
     wal.seal().expect("the disk is healthy");
     let bytes = disk.read(Path::new("/data/wal/0000000000000001.wal")).expect("in memory");

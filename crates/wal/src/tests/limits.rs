@@ -1,6 +1,6 @@
 //! Tests a full disk, failed syncs and sizes at their limits.
 
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn a_full_disk_refuses_the_batch_and_nothing_else() {
             }
             next += 1;
         };
-        assert_eq!(error.kind(), Kind::Overloaded, "{error}");
+        assert_eq!(error.kind(), ErrorKind::Overloaded, "{error}");
         assert!(wal.room() < 700, "what has room is never refused");
         assert!(wal.append(&entries(1, next, next + 1, 9000)).is_err(), "still full");
         assert!(maker.make().is_err() || wal.stats().spares == 2, "no space for spares either");
@@ -62,8 +62,8 @@ fn a_failed_sync_ends_the_log() {
     let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, 8192).expect("a new log");
     wal.append(&entries(1, 1, 2, 100)).expect("written");
-    disk.fail_nth(Op::Sync, 1);
-    assert_eq!(wal.sync().expect_err("injected").kind(), Kind::Internal);
+    disk.fail_nth(DiskOp::Sync, 1);
+    assert_eq!(wal.sync().expect_err("injected").kind(), ErrorKind::Internal);
     assert!(matches!(wal.sync(), Err(Error::Poisoned)), "a sync is never tried again");
     assert!(matches!(wal.append(&entries(1, 2, 3, 100)), Err(Error::Poisoned)));
     assert!(matches!(wal.recycle(), Err(Error::Poisoned)));
@@ -99,7 +99,7 @@ fn the_largest_entry_and_the_smallest_segment_work() {
     let (_, recovered) = open(&disk, 4096).expect("whole");
     assert_eq!(indexes(&recovered, 1), [1, 2, 3, 4]);
     let error = open(&disk, 4095).map(|_| ()).expect_err("no room for a header");
-    assert_eq!(error.kind(), Kind::Invalid, "{error}");
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
 }
 
 #[test]
@@ -122,14 +122,14 @@ fn a_gap_without_a_release_is_a_bug() {
 #[should_panic(expected = "the commit index went from 3 to 2")]
 fn a_commit_index_never_decreases() {
     let (mut wal, _) = open(&MemoryDisk::default(), 8192).expect("a new log");
-    let record = |commit| Record {
+    let record = |commit| ShardRecord {
         shard: ShardId(1),
         hard_state: Some(state(1, 1, commit)),
         truncate: None,
         entries: Vec::new(),
     };
-    commit(&mut wal, &Batch { records: vec![record(3)] });
-    drop(wal.append(&Batch { records: vec![record(2)] }));
+    commit(&mut wal, &WriteBatch { records: vec![record(3)] });
+    drop(wal.append(&WriteBatch { records: vec![record(2)] }));
 }
 
 #[test]
@@ -139,17 +139,17 @@ fn a_batch_costs_one_sync_and_an_empty_one_none() {
     let maker = wal.spare_maker();
     maker.make().expect("the disk is healthy");
     commit(&mut wal, &entries(1, 1, 2, 100));
-    let syncs = disk.counters().op(Op::Sync);
+    let syncs = disk.counters().op(DiskOp::Sync);
     for at in 2..12 {
         let mut batch = entries(1, at, at + 1, 100);
         batch.records.extend(entries(2, at - 1, at, 100).records);
         commit(&mut wal, &batch);
     }
-    assert_eq!(disk.counters().op(Op::Sync), syncs + 10);
+    assert_eq!(disk.counters().op(DiskOp::Sync), syncs + 10);
     assert_eq!(wal.stats().syncs, 11);
 
-    commit(&mut wal, &Batch::default());
-    assert_eq!(disk.counters().op(Op::Sync), syncs + 11, "an empty batch tests the disk");
+    commit(&mut wal, &WriteBatch::default());
+    assert_eq!(disk.counters().op(DiskOp::Sync), syncs + 11, "an empty batch tests the disk");
 }
 
 #[test]

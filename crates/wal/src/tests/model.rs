@@ -15,7 +15,7 @@ const SHARDS: u64 = 5;
 struct Naive {
     hard_state: HardState,
     /// All entries since the last snapshot, including those that the log no longer has to keep.
-    entries: Vec<Entry>,
+    entries: Vec<LogEntry>,
 }
 
 type Model = BTreeMap<ShardId, Naive>;
@@ -25,7 +25,7 @@ impl Naive {
         self.entries.last().map_or(floor, |e| e.index.max(floor))
     }
 
-    fn apply(&mut self, record: &Record) {
+    fn apply(&mut self, record: &ShardRecord) {
         if let Some(state) = record.hard_state {
             self.hard_state = state;
         }
@@ -61,7 +61,7 @@ impl Run {
         let disk = MemoryDisk::default();
         let segment_bytes = [4096, 8192, 16384, 65536][rng.below(4) as usize];
         let (wal, recovered) = open(&disk, segment_bytes).expect("a new log");
-        assert_eq!(recovered, Recovered::default());
+        assert_eq!(recovered, RecoveredLog::default());
         let (model, floor) = (Model::new(), BTreeMap::new());
         Self { disk, rng, wal, segment_bytes, model, floor, reached: [0; 5] }
     }
@@ -70,7 +70,7 @@ impl Run {
         self.floor.get(&shard).copied().unwrap_or_default()
     }
 
-    fn record(&mut self, shard: ShardId, log: &Naive) -> Record {
+    fn record(&mut self, shard: ShardId, log: &Naive) -> ShardRecord {
         let rng = &mut self.rng;
         let floor = self.floor.get(&shard).copied().unwrap_or_default();
         let last = log.last(floor);
@@ -89,18 +89,18 @@ impl Run {
             .map(|index| {
                 let size = rng.below(most) as usize;
                 let byte = rng.next_u64() as u8;
-                Entry { kind: EntryKind::Normal, ..entry(index, term, &vec![byte; size]) }
+                LogEntry { kind: EntryKind::Normal, ..entry(index, term, &vec![byte; size]) }
             })
             .collect();
         let last = entries.last().map_or(end, |e| e.index);
         let commit = old.commit.0 + if last > old.commit { rng.below(last.0 - old.commit.0 + 1) } else { 0 };
         let hard_state = rng.chance(2, 3).then(|| state(term, rng.below(3), commit));
-        Record { shard, hard_state, truncate, entries }
+        ShardRecord { shard, hard_state, truncate, entries }
     }
 
-    fn batch(&mut self) -> (Batch, Model) {
+    fn batch(&mut self) -> (WriteBatch, Model) {
         let mut after = self.model.clone();
-        let mut batch = Batch::default();
+        let mut batch = WriteBatch::default();
         // Shard 0 stops writing early, so its data must be copied forward.
         let shards = if self.rng.chance(1, 30) { SHARDS } else { SHARDS - 1 };
         for _ in 0..=self.rng.below(3) {
@@ -198,8 +198,8 @@ impl Run {
         self.wal.release(shard, index);
         let hard_state = Some(HardState { commit: index, ..log.hard_state });
         let entries = vec![entry(index.0 + 1, log.hard_state.term.0, b"behind the snapshot")];
-        let record = Record { shard, hard_state, truncate: None, entries };
-        commit(&mut self.wal, &Batch { records: vec![record.clone()] });
+        let record = ShardRecord { shard, hard_state, truncate: None, entries };
+        commit(&mut self.wal, &WriteBatch { records: vec![record.clone()] });
         self.model.get_mut(&shard).expect("seen above").apply(&record);
     }
 
@@ -242,8 +242,8 @@ impl Run {
         self.read_back();
     }
 
-    fn expected(&self, model: &Model) -> Recovered {
-        let mut recovered = Recovered::default();
+    fn expected(&self, model: &Model) -> RecoveredLog {
+        let mut recovered = RecoveredLog::default();
         for (shard, log) in model {
             let floor = self.floor(*shard);
             let entries = log.entries.iter().filter(|e| e.index > floor).cloned().collect();
@@ -275,7 +275,7 @@ impl Run {
 }
 
 /// Describes shards by their hard states, indexes and sizes, so that a person can see a difference.
-fn sketch(recovered: &Recovered) -> String {
+fn sketch(recovered: &RecoveredLog) -> String {
     let mut text = String::new();
     for (shard, log) in &recovered.shards {
         let entries: Vec<_> = log.entries.iter().map(|e| (e.index.0, e.data.len())).collect();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::*;
 
@@ -37,7 +37,7 @@ fn a_reader_returns_what_was_appended_within_its_limits() {
     wal.release(ShardId(1), Index(50));
     wal.recycle().expect("the disk is healthy");
     let gone = reader.entries(ShardId(1), Index(1), Index(2), 1).expect_err("recycled");
-    assert_eq!(gone.kind(), Kind::NotFound, "{gone}");
+    assert_eq!(gone.kind(), ErrorKind::NotFound, "{gone}");
     let first = reader.first_index(ShardId(1)).expect("the newest segment stays");
     assert!(first > Index(1) && reader.entries(ShardId(1), first, first.next(), 1).is_ok());
 }
@@ -62,7 +62,7 @@ fn damage_met_while_reading_is_reported_not_returned() {
     let reader = wal.reader();
     assert!(reader.entries(ShardId(1), Index(1), Index(2), 1).is_ok());
     let error = reader.entries(ShardId(1), Index(1), Index(4), usize::MAX).expect_err("entry 2 is damaged");
-    assert_eq!(error.kind(), Kind::Corrupt, "{error}");
+    assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
     assert!(error.to_string().contains("entry 2 of shard 1"), "{error}");
 }
 

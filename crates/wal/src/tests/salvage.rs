@@ -6,7 +6,7 @@ use z4_env::Disk;
 
 use super::corruption::segment;
 use super::*;
-use crate::{Fragment, Remains, Salvaged};
+use crate::{LogFragment, SalvagedLog, SalvagedShardLog};
 
 /// Writes a batch for each (shard, index, term), and flips a bit in the batches at the positions `rotten`.
 fn log(batches: &[(u32, u64, u64)], rotten: &[usize]) -> (MemoryDisk, Wal) {
@@ -17,8 +17,8 @@ fn log(batches: &[(u32, u64, u64)], rotten: &[usize]) -> (MemoryDisk, Wal) {
         offsets.push(wal.active.end);
         let hard_state = Some(state(term, 1, index - 1));
         let entries = vec![entry(index, term, b"data")];
-        let record = Record { shard: ShardId(shard), hard_state, truncate: None, entries };
-        commit(&mut wal, &Batch { records: vec![record] });
+        let record = ShardRecord { shard: ShardId(shard), hard_state, truncate: None, entries };
+        commit(&mut wal, &WriteBatch { records: vec![record] });
     }
     for at in rotten {
         disk.rot(&segment(1), offsets[*at] + 30).expect("in memory");
@@ -27,7 +27,7 @@ fn log(batches: &[(u32, u64, u64)], rotten: &[usize]) -> (MemoryDisk, Wal) {
 }
 
 /// Returns what is left of the shards 1 and 2, whose bases have the entries up to `floor`, of term 1.
-fn salvage(disk: &MemoryDisk, floor: u64) -> Result<Salvaged, Error> {
+fn salvage(disk: &MemoryDisk, floor: u64) -> Result<SalvagedLog, Error> {
     Wal::set_aside(
         disk,
         Path::new(DIR),
@@ -35,13 +35,13 @@ fn salvage(disk: &MemoryDisk, floor: u64) -> Result<Salvaged, Error> {
     )
 }
 
-fn remains(disk: &MemoryDisk, floor: u64) -> Remains {
+fn remains(disk: &MemoryDisk, floor: u64) -> SalvagedShardLog {
     salvage(disk, floor).expect("in memory")[&ShardId(1)].clone()
 }
 
-fn fragment(term_before: u64, entries: &[(u64, u64)]) -> Fragment {
+fn fragment(term_before: u64, entries: &[(u64, u64)]) -> LogFragment {
     let entries = entries.iter().map(|(index, term)| entry(*index, *term, b"data")).collect();
-    Fragment { term_before: Term(term_before), entries }
+    LogFragment { term_before: Term(term_before), entries }
 }
 
 fn is_set_aside(disk: &MemoryDisk) -> bool {
@@ -83,7 +83,7 @@ fn fragments_stay_over_restarts_until_they_are_dropped() {
     let (disk, _) = log(&[(1, 1, 1), (1, 2, 1)], &[0]);
     assert!(remains(&disk, 0).has_end);
     let (mut wal, recovered) = open(&disk, 8192).expect("a new log");
-    assert_eq!(recovered, Recovered::default());
+    assert_eq!(recovered, RecoveredLog::default());
     let mut batch = entries(1, 1, 2, 0);
     batch.records[0].entries = vec![entry(1, 1, b"data")];
     commit(&mut wal, &batch);
@@ -104,7 +104,7 @@ fn a_power_cut_while_the_log_is_set_aside_neither_hides_the_damage_nor_loses_a_f
     let (damaged, _) = log(&[(1, 1, 1), (1, 2, 1)], &[0]);
     for seed in 0..200 {
         let disk = damaged.copy(seed);
-        disk.set_faults(Faults { names_in_any_order: true, ..Faults::default() });
+        disk.set_faults(DiskFaults { names_in_any_order: true, ..DiskFaults::default() });
         disk.crash_after(1 + seed % 20);
         drop(salvage(&disk, 0));
         disk.disarm();
@@ -147,8 +147,8 @@ fn an_unreadable_sector_is_damage_unless_it_is_behind_the_end_of_the_log() {
         let disk = MemoryDisk::default();
         let (mut wal, _) = open(&disk, 65_536).expect("a new log");
         let entries = vec![entry(1, 1, &[7; 10_000])];
-        let record = Record { shard: ShardId(1), hard_state: None, truncate: None, entries };
-        commit(&mut wal, &Batch { records: vec![record] });
+        let record = ShardRecord { shard: ShardId(1), hard_state: None, truncate: None, entries };
+        commit(&mut wal, &WriteBatch { records: vec![record] });
         wal.active.file.set_len(65_536).expect("in memory");
         drop(wal);
 

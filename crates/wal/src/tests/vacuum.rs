@@ -23,12 +23,16 @@ fn a_vacuum_clears_spares_and_the_active_segment_and_keeps_what_is_needed() {
     let disk = MemoryDisk::default();
     let (mut wal, _) = open(&disk, SEGMENT).expect("opens");
     while wal.spare_maker().make().expect("has room") {}
-    let idle =
-        Record { shard: ShardId(2), hard_state: Some(state(3, 1, 0)), truncate: None, entries: Vec::new() };
+    let idle = ShardRecord {
+        shard: ShardId(2),
+        hard_state: Some(state(3, 1, 0)),
+        truncate: None,
+        entries: Vec::new(),
+    };
     for index in 1..=7 {
         commit(&mut wal, &entries(1, index, index + 1, 2_500));
     }
-    commit(&mut wal, &Batch { records: vec![idle] });
+    commit(&mut wal, &WriteBatch { records: vec![idle] });
 
     // Entry 7 is small enough to be copied forward, so the vacuum must wait for its release.
     wal.release(ShardId(1), Index(6));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Millis, QueueName, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use super::lane::{Lane, Pending, Running};
 use super::types::{
@@ -209,7 +209,7 @@ impl<T, O: Clone> Handler<T, O> {
 
 /// What the leaders say.
 impl<T, O: Clone> Handler<T, O> {
-    pub(super) fn opened(&mut self, id: LaneId, lease_duration: Duration) {
+    pub(super) fn opened(&mut self, id: LaneId, lease_duration: DurationMs) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
         lane.opened(lease_duration);
         if lane.takes_credit() {
@@ -243,7 +243,7 @@ impl<T, O: Clone> Handler<T, O> {
         }
     }
 
-    pub(super) fn revoked(&mut self, id: LaneId, token: Token, stop: Stop, now: Millis) {
+    pub(super) fn revoked(&mut self, id: LaneId, token: LeaseToken, stop: Stop, now: Millis) {
         // If we no longer hold it, its last verdict gets an answer of its own.
         if let Some(lease) = self.lanes.get_mut(&id).and_then(|lane| lane.forget(token)) {
             self.pool.revoked(lease, stop, now);

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use z4_types::limits::{LEASE_MS_DEFAULT, SETTLE_BATCH_MAX};
-use z4_types::{Duration, Millis, QueueName, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, QueueName};
 
 use super::types::{Arrived, Ending, LaneKey, Request, RunId, Setback, Ticket, Verdict};
 use crate::{BEGUN_AFTER, Care, Lease};
@@ -19,15 +19,15 @@ use crate::{BEGUN_AFTER, Care, Lease};
 const BATCH_MAX: usize = SETTLE_BATCH_MAX / 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The shortest pause before a request is repeated. It can be short, because a request waits for a leader by itself.
-const RETRY_PAUSE: Duration = Duration(50);
+const RETRY_PAUSE: DurationMs = DurationMs(50);
 /// Leases are looked through at most so often, however many there are.
-const SWEEP_PAUSE: Duration = Duration(20);
+const SWEEP_PAUSE: DurationMs = DurationMs(20);
 /// A lane that matters may be without a leader for this long. An election takes less.
-pub(super) const OUTAGE_MAX: Duration = Duration(3_000);
+pub(super) const OUTAGE_MAX: DurationMs = DurationMs(3_000);
 /// The same for an idle lane beside others that work. If its shard is down for all hosts, moving on only disturbs them.
-const IDLE_OUTAGE_MAX: Duration = Duration(30_000);
+const IDLE_OUTAGE_MAX: DurationMs = DurationMs(30_000);
 /// The same for an answer to verdicts, which may also wait for a slow disk.
-const ANSWER_OUTAGE_MAX: Duration = Duration(8_000);
+const ANSWER_OUTAGE_MAX: DurationMs = DurationMs(8_000);
 
 /// The state of a lane's consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +48,7 @@ struct Held {
     /// The size of its task, while that waits here.
     bytes: usize,
     has_time_limit: bool,
-    time_limit: Option<Duration>,
+    time_limit: Option<DurationMs>,
     was_alone: bool,
     /// `Millis::NEVER` while it must not be extended.
     extend_at: Millis,
@@ -95,8 +95,8 @@ pub(super) struct Lane<O> {
     /// Since when we have tried in vain to reach a leader for the consumer.
     down_since: Option<Millis>,
 
-    lease_duration: Duration,
-    held: BTreeMap<Token, Held>,
+    lease_duration: DurationMs,
+    held: BTreeMap<LeaseToken, Held>,
     /// When to look for leases that need an extension.
     sweep_at: Millis,
 
@@ -132,7 +132,7 @@ impl<O: Clone> Lane<O> {
             link: Link::ClosedUntil(now),
             was_open: false,
             down_since: Some(now),
-            lease_duration: Duration(LEASE_MS_DEFAULT),
+            lease_duration: DurationMs(LEASE_MS_DEFAULT),
             held: BTreeMap::new(),
             sweep_at: Millis::NEVER,
             outbox: VecDeque::new(),
@@ -143,7 +143,7 @@ impl<O: Clone> Lane<O> {
         }
     }
 
-    pub(super) fn opened(&mut self, lease_duration: Duration) {
+    pub(super) fn opened(&mut self, lease_duration: DurationMs) {
         self.link = Link::Open;
         self.was_open = true;
         self.down_since = None;
@@ -235,7 +235,7 @@ impl<O: Clone> Lane<O> {
 
         // The time limit of a suspect has not started, and the leader does not renew its lease for us.
         if !delivery.has_time_limit || delivery.care == Care::Isolate {
-            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+            held.extend_at = now + DurationMs(self.lease_duration.0 / 2);
         }
         self.insert(held);
     }
@@ -243,7 +243,7 @@ impl<O: Clone> Lane<O> {
     pub(super) fn adopt(&mut self, lease: Lease, ticket: &Ticket, now: Millis) {
         let mut held = Held::new(lease, ticket.payload_hash, ticket.has_time_limit, now);
         if !ticket.has_time_limit {
-            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+            held.extend_at = now + DurationMs(self.lease_duration.0 / 2);
         }
         self.insert(held);
 
@@ -272,14 +272,14 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Notes that the handler was called. The leader hears of it only if the task is not over in a moment.
-    pub(super) fn begun(&mut self, token: Token) {
+    pub(super) fn begun(&mut self, token: LeaseToken) {
         if let Some(held) = self.held.get_mut(&token).filter(|held| held.extend_at == Millis::NEVER) {
             held.extend_at = held.since + BEGUN_AFTER;
             self.sweep_at = self.sweep_at.min(held.extend_at);
         }
     }
 
-    pub(super) fn progress(&mut self, token: Token, text: String) {
+    pub(super) fn progress(&mut self, token: LeaseToken, text: String) {
         if let Some(held) = self.held.get_mut(&token) {
             held.progress = Some(text);
             self.outbox.extend(held.extension());
@@ -287,7 +287,7 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Notes that an extension was answered or need not be waited for, and sends the progress that has come since.
-    pub(super) fn extended(&mut self, token: Token) {
+    pub(super) fn extended(&mut self, token: LeaseToken) {
         let Some(held) = self.held.get_mut(&token) else { return };
         held.is_extending = false;
         if held.progress.is_some() {
@@ -306,7 +306,7 @@ impl<O: Clone> Lane<O> {
             return;
         }
         for held in self.held.values_mut().filter(|held| held.extend_at <= now) {
-            held.extend_at = now + Duration(self.lease_duration.0 / 2);
+            held.extend_at = now + DurationMs(self.lease_duration.0 / 2);
             self.outbox.extend(held.extension());
         }
         let next = self.held.values().map(|held| held.extend_at).min();
@@ -322,7 +322,7 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Forgets a lease, and returns it if it was held.
-    pub(super) fn forget(&mut self, token: Token) -> Option<Lease> {
+    pub(super) fn forget(&mut self, token: LeaseToken) -> Option<Lease> {
         let held = self.held.remove(&token)?;
         self.waiting_bytes -= held.bytes;
         Some(held.lease)
@@ -370,7 +370,7 @@ impl<O: Clone> Lane<O> {
     }
 
     /// Notes that the batch was answered. Returns it, and how long that has taken.
-    pub(super) fn answered(&mut self, now: Millis) -> (Vec<Pending<O>>, Duration) {
+    pub(super) fn answered(&mut self, now: Millis) -> (Vec<Pending<O>>, DurationMs) {
         self.unanswered_since = None;
         let count = std::mem::take(&mut self.in_flight);
         (self.outbox.drain(..count).collect(), now.since(self.sent_at))
@@ -417,7 +417,7 @@ impl Held {
     }
 }
 
-fn pause_after(setback: Setback) -> Duration {
+fn pause_after(setback: Setback) -> DurationMs {
     match setback {
         Setback::Outage => RETRY_PAUSE,
         Setback::Refused(pause) => pause.max(RETRY_PAUSE),

@@ -22,7 +22,7 @@ fn queue() -> QueueName {
 
 /// The tens of a token are the id of its task.
 fn lease(token: u64) -> Lease {
-    Lease { id: TaskId((token / 10).into()), lane: KEY.lane, token: Token(token) }
+    Lease { id: TaskId((token / 10).into()), lane: KEY.lane, token: LeaseToken(token) }
 }
 
 fn ticket(token: u64) -> Ticket {
@@ -94,7 +94,7 @@ impl Host {
     }
 
     fn opened(&mut self) -> &mut Self {
-        self.dispatcher.opened(KEY, Duration(1_000));
+        self.dispatcher.opened(KEY, DurationMs(1_000));
         self.step()
     }
 
@@ -140,7 +140,9 @@ fn p13_nothing_begins_beside_an_adopted_run_that_was_alone() {
     let mut host = Host::new(2, RULES);
     host.dispatcher.adopt(RunId(1), &Ticket { was_alone: true, ..ticket(10) }, None, host.now);
     assert_eq!(host.step().asked[0], settle(10, Verdict::Alone(false)));
-    assert!(matches!(&host.asked[1], Request::Open { held: Some(held), .. } if held.contains(&Token(10))));
+    assert!(
+        matches!(&host.asked[1], Request::Open { held: Some(held), .. } if held.contains(&LeaseToken(10)))
+    );
     assert_eq!(host.opened().asked, []);
     assert_eq!(
         host.answer(Ok(Answer::Accepted)).asked,
@@ -164,7 +166,7 @@ fn an_adopted_run_settles_its_twin_unless_it_is_past_its_time_limit() {
 fn the_next_host_enforces_the_time_limit_of_a_run_without_a_lease() {
     let mut first = Host::open(RULES);
     let mut limited = task(10);
-    limited.delivery.time_limit = Some(Duration(1_000));
+    limited.delivery.time_limit = Some(DurationMs(1_000));
     let [Begin(run, ticket, ())] = &first.deliver([limited]).told[..] else { panic!("it has not begun") };
 
     let mut next = Host::new(2, RULES);
@@ -254,7 +256,8 @@ fn a_closed_dispatcher_gives_back_what_waits_and_leaves_the_rest_alone() {
 
 #[test]
 fn a_worker_is_sent_on_after_an_outage_but_not_after_a_refusal() {
-    for (setback, expected) in [(Setback::Outage, Some(&queue())), (Setback::Refused(Duration(100)), None)] {
+    for (setback, expected) in [(Setback::Outage, Some(&queue())), (Setback::Refused(DurationMs(100)), None)]
+    {
         let mut host = Host::open(RULES);
         host.dispatcher.disconnected(KEY, setback, host.now);
         assert_eq!(host.dispatcher.unreachable(Millis(2_999), || false), None);
@@ -313,9 +316,9 @@ proptest! {
                 2 => _ = host.finish(run, Ending::Done),
                 3 => _ = host.finish(run, Ending::Unstarted),
                 4 => _ = host.answer([Ok(Answer::Accepted), Ok(Answer::LeaseLost), Err(Setback::Outage)][choice]),
-                5 => host.now = now + Duration(run * 700),
+                5 => host.now = now + DurationMs(run * 700),
                 6 => host.dispatcher.progress(RunId(run), String::new()),
-                7 => host.dispatcher.revoked(KEY, Token(run * 3), stops[choice].unwrap_or(Stop::Cancelled), now),
+                7 => host.dispatcher.revoked(KEY, LeaseToken(run * 3), stops[choice].unwrap_or(Stop::Cancelled), now),
                 8 => {
                     let queues = (choice > 0).then(|| (queue(), Share::default()));
                     host.dispatcher.set_queues(HANDLER, &queues.into_iter().collect(), now);

@@ -1,6 +1,6 @@
 //! The values that a dispatcher and its driver exchange.
 
-use z4_types::{Duration, QueueName, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, QueueName, TaskId};
 
 use crate::{Delivery, LaneId, Lease, Rules, Stop};
 
@@ -54,13 +54,13 @@ pub struct Ticket {
     /// The task.
     pub id: TaskId,
     /// The token of its lease.
-    pub token: Token,
+    pub token: LeaseToken,
     /// A hash of its payload, to compare it with a twin.
     pub payload_hash: u64,
     /// Whether the time limit started at delivery. A suspect's limit starts later.
     pub has_time_limit: bool,
     /// How much longer the attempt may take. `None` if there is no limit, or if the server runs 0.1.0.
-    pub time_limit: Option<Duration>,
+    pub time_limit: Option<DurationMs>,
     /// Whether its leader was told that it runs alone.
     pub was_alone: bool,
 }
@@ -128,7 +128,7 @@ pub enum Setback {
     /// No leader has answered. Another host might reach one.
     Outage,
     /// It was refused, and should not be repeated for this long.
-    Refused(Duration),
+    Refused(DurationMs),
 }
 
 /// What the driver has to ask of the leader of a lane's queue.
@@ -139,7 +139,7 @@ pub enum Request<O> {
         /// The queue.
         queue: QueueName,
         /// The leases that we know, if the leader may have others for this consumer.
-        held: Option<Vec<Token>>,
+        held: Option<Vec<LeaseToken>>,
     },
     /// Ask for so many more tasks.
     Credit(u32),

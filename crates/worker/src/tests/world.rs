@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
-use z4_types::{Duration, Millis, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use crate::*;
 
@@ -39,10 +39,10 @@ struct World {
     /// By time and sequence number, with the pool that they are about.
     events: BTreeMap<(u64, u64), (usize, Event)>,
     numbers: u64,
-    leased: BTreeMap<Token, Job>,
+    leased: BTreeMap<LeaseToken, Job>,
     /// The leases that the server would blame for a crash.
-    alone: BTreeSet<Token>,
-    running: BTreeSet<Token>,
+    alone: BTreeSet<LeaseToken>,
+    running: BTreeSet<LeaseToken>,
 }
 
 impl World {
@@ -108,7 +108,7 @@ impl World {
             Event::Deliver(lane, tasks) => pool.delivered(lane, tasks, now),
             Event::AloneAnswered(lease) => pool.alone_answered(lease),
             Event::Settled(lease) => {
-                pool.round_trip(lease.lane, Duration(self.queues[&(at, lease.lane)].latency * 2));
+                pool.round_trip(lease.lane, DurationMs(self.queues[&(at, lease.lane)].latency * 2));
                 pool.settled(lease);
             }
             Event::Finish(lease) => {
@@ -173,7 +173,7 @@ impl World {
         {
             self.queue(pool, lane).credit -= 1;
             self.numbers += 1;
-            let token = Token(self.numbers);
+            let token = LeaseToken(self.numbers);
             self.leased.insert(token, task);
             tasks.push(Delivery {
                 id: TaskId(token.0.into()),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
-use z4_client::{NewTask, NewUser, Quota, Secret, UserRole};
+use z4_client::{ClusterSecret, NewTask, NewUser, Quota, UserRole};
 
 use crate::cluster::{Cluster, Setup};
 use crate::program::TIMEOUT_VARIABLE;
@@ -42,7 +42,7 @@ pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &Trial<'_>) -> Result<
     let (head, tail) = token.split_at(token.len() - 12);
     let wrong_token = format!("{head}{}", String::from_iter(tail.chars().rev()));
 
-    for (token, secret) in [(&token, &Secret::generate()), (&wrong_token, own_secret(trial)?)] {
+    for (token, secret) in [(&token, &ClusterSecret::generate()), (&wrong_token, own_secret(trial)?)] {
         let mut program = log_in(trial, &trial.cluster.addresses[0], token, secret).await?;
         let began = Instant::now();
         check_error(trial, &program.refusal(push_order(&trial.queue, empty())).await?, token)?;
@@ -58,7 +58,7 @@ pub(super) async fn a_wrong_ca_or_token_is_refused(trial: &Trial<'_>) -> Result<
 
 pub(super) async fn a_ca_file_is_checked_with_the_address(trial: &Trial<'_>) -> Result<()> {
     std::fs::write(trial.file("token"), create_user(trial, None).await? + "\n")?;
-    let can_push = async |address: &str, secret: &Secret| {
+    let can_push = async |address: &str, secret: &ClusterSecret| {
         std::fs::write(trial.file("pem"), secret.ca_pem())?;
         let mut command = trial.command(address);
         command.env("Z4_CA_FILE", trial.file("pem")).env("Z4_TOKEN_FILE", trial.file("token"));
@@ -69,7 +69,7 @@ pub(super) async fn a_ca_file_is_checked_with_the_address(trial: &Trial<'_>) -> 
     let address = &trial.cluster.addresses[0];
     let stranger = Proxy::at("127.0.0.2:0", address).await?;
     ensure!(can_push(address, own_secret(trial)?).await?, "the right files do not work");
-    ensure!(!can_push(address, &Secret::generate()).await?, "it trusts another CA");
+    ensure!(!can_push(address, &ClusterSecret::generate()).await?, "it trusts another CA");
     ensure!(!can_push(&stranger.address, own_secret(trial)?).await?, "it trusts another address");
     Ok(())
 }
@@ -114,12 +114,12 @@ async fn create_user(trial: &Trial<'_>, quota: Option<Quota>) -> Result<String> 
     Ok(trial.admin.create_user(user).await?.token)
 }
 
-fn own_secret<'a>(trial: &Trial<'a>) -> Result<&'a Secret> {
+fn own_secret<'a>(trial: &Trial<'a>) -> Result<&'a ClusterSecret> {
     trial.cluster.secret.as_ref().context("the cluster is not secured")
 }
 
 /// Starts a program that trusts the CA of `secret`.
-async fn log_in(trial: &Trial<'_>, address: &str, token: &str, secret: &Secret) -> Result<Remote> {
+async fn log_in(trial: &Trial<'_>, address: &str, token: &str, secret: &ClusterSecret) -> Result<Remote> {
     let mut command = trial.command(&format!("{token}@{address}?ca={}", secret.ca_hash()));
     // With this timeout, a client that retries after a refusal never answers, which fails the case.
     command.env(TIMEOUT_VARIABLE, "600000");

@@ -13,7 +13,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
-use z4_client::{Client, ClientTls, Source};
+use z4_client::{Client, ClientTls, SecretSource};
 use z4_testkit::{Servers, TIMEOUT};
 
 use crate::store::{HOSTS, WAIT};
@@ -86,7 +86,7 @@ impl Hosts {
         }
 
         // Whoever has the certificate of a host is an admin. That of the last host is never spoiled.
-        let file = |name: &str| Source::File(folder.join(name));
+        let file = |name: &str| SecretSource::File(folder.join(name));
         let certificate = Some((file("peer3.pem"), file("host.key")));
         let tls = ClientTls { ca: Some(file("ca.pem")), certificate, ..ClientTls::default() };
         let admin = Client::builder(servers.addresses()).tls(tls.clone()).timeout(TIMEOUT).build()?;

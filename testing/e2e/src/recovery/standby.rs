@@ -141,7 +141,7 @@ async fn lose_main_region(cluster: &mut Cluster, link: &Link) -> Result<()> {
     let done: Value = serde_json::from_str(&cluster.z4t(&format!("{TAKEOVER} -o json")).await?)?;
     let until =
         done["complete_until"].as_str().context("the takeover does not say up to when it has everything")?;
-    let until = Millis::from_rfc3339(until, z4_types::values::SubMillis::Refuse)?;
+    let until = Millis::from_rfc3339(until, z4_types::values::SubMillisPolicy::Refuse)?;
     ensure!((began..=cut_at).contains(&until), "{until:?} is not between {began:?} and {cut_at:?}");
 
     let before =

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_env::disk::Faults as DiskFaults;
+use z4_env::disk::DiskFaults;
 use z4_env::{Clock as _, Rng as _};
 use z4_types::ShardId;
 use z4_types::limits::OUTAGE_GRACE_MS;

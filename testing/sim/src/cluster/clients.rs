@@ -21,7 +21,7 @@ use z4_host::{HostRead, read_view};
 use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
 use z4_tasks::encode_create;
-use z4_types::{BucketId, Duration, Index, QueueName, RequestId, ShardId, TaskId};
+use z4_types::{BucketId, DurationMs, Index, QueueName, RequestId, ShardId, TaskId};
 
 use super::history::{History, Unanswered};
 use super::messages::{CallId, Message, Sink};
@@ -89,7 +89,7 @@ pub struct Consumer {
     /// The number of the consumer's queue.
     pub queue: usize,
     /// The duration of the consumer's leases.
-    pub lease: Duration,
+    pub lease: DurationMs,
     alive: Arc<AtomicBool>,
 }
 

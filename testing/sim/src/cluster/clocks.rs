@@ -19,7 +19,7 @@ use z4_env::{Clock, Rng};
 use z4_task_shard::{ConsumerId, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, Due, NewTask, Settlement, Verdict};
 use z4_tasks::encode_create;
-use z4_types::{Duration, Millis, QueueName, ShardId, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
 use super::World;
 use super::messages::{Message, Messages, Sink};
@@ -222,7 +222,7 @@ impl Watch {
             queue: self.queue.clone(),
             name: "watch".into(),
             // A delivery can be lost when the leader changes. Then it is repeated soon.
-            lease: Duration::from_secs(1),
+            lease: DurationMs::from_secs(1),
             terms: Terms::default(),
             sink: Box::new(Sink { id: consumer, messages: self.messages.clone(), alive }),
         };

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use z4_consensus::Membership;
 use z4_multiraft::ReplicaStatus;
 use z4_types::{Index, ShardId, Term};
-use z4_wal::Record;
+use z4_wal::ShardRecord;
 
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
@@ -89,7 +89,11 @@ impl Consensus {
     ///
     /// # Errors
     /// A violation of C5.
-    pub fn synced(&mut self, records: &[Record], replica_of: impl Fn(ShardId) -> Option<u64>) -> Checked {
+    pub fn synced(
+        &mut self,
+        records: &[ShardRecord],
+        replica_of: impl Fn(ShardId) -> Option<u64>,
+    ) -> Checked {
         for record in records {
             let Some(id) = replica_of(record.shard) else { continue };
             let replica = self.replicas.entry((record.shard, id)).or_default();

@@ -1,7 +1,7 @@
 //! A shard with a state machine of its own, in the simulation of a cluster: a counter to which clients add numbers.
 //!
-//! It tests what `z4_multiraft::Replicated` promises to every state machine, while hosts crash and leaders change.
-//! The clients repeat their requests again and again, whether or not they were answered.
+//! It tests what `z4_multiraft::ReplicatedMachine` promises to every state machine, while hosts crash and leaders
+//! change. The clients repeat their requests again and again, whether or not they were answered.
 //!
 //! # What is checked
 //! - `P6`: a repeated request gets the same answer, and its number is added once. Shards remember a request for ten
@@ -18,10 +18,13 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use z4_env::{Clock as _, Rng, SeededRng};
-use z4_host::{Answer, Fault, HostMachine, HostWrite, News};
-use z4_multiraft::{Applied, Commands, FeedCursor, Input, Mode, Proposal, Refused, Replicated, Unanswered};
+use z4_host::{FeedUpdate, HostMachine, HostWrite, MachineResponse, ReplicaFault};
+use z4_multiraft::{
+    AppliedState, EntryCommands, FeedCursor, Proposal, ProposalError, ProposalMode, RefusalReason,
+    ReplicatedMachine, ShardRequest,
+};
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, Entry, Index, Millis, RequestId, ShardId};
+use z4_types::{DurationMs, Index, LogEntry, Millis, RequestId, ShardId};
 
 use super::World;
 use super::node::Node;
@@ -47,11 +50,11 @@ const ROUND_MS: u64 = 50;
 /// A request of a client to add a number to the counter.
 struct Addition {
     amount: u64,
-    delay: Duration,
+    delay: DurationMs,
     /// The largest sum that any client knew when this request was first sent.
     floor: u64,
     /// The first answer to the request.
-    answer: Option<Answer>,
+    answer: Option<MachineResponse>,
     /// The shard's elapsed time at the last log entry that added the number.
     logged: Option<Millis>,
     /// How often the shard may have forgotten the request before it was repeated. Each time, the number may have been
@@ -70,7 +73,7 @@ enum Asked {
 }
 
 /// Answers on their way to clients, each with the number of the host that sent it.
-type Messages = Arc<Mutex<Vec<(usize, Asked, Result<Answer, Unanswered>)>>>;
+type Messages = Arc<Mutex<Vec<(usize, Asked, Result<MachineResponse, ProposalError>)>>>;
 
 /// A client that watches the counter on a host.
 #[derive(Default)]
@@ -126,7 +129,7 @@ impl CounterClients {
             0..3 if count < ADDITIONS_MAX => {
                 let delay = if self.rng.chance(1, 4) { 1 + self.rng.below(DELAY_MS_MAX) } else { 0 };
                 let amount = 1 + self.rng.below(9);
-                let (delay, floor) = (Duration(delay), self.known);
+                let (delay, floor) = (DurationMs(delay), self.known);
                 let addition = Addition { amount, delay, floor, answer: None, logged: None, forgotten: 0 };
                 self.additions.push(addition);
                 self.ask(nodes, now, Asked::Add(count));
@@ -163,21 +166,21 @@ impl CounterClients {
                     command,
                     grows: true,
                     request,
-                    mode: Mode::default(),
+                    mode: ProposalMode::default(),
                     user: 0,
                     reply: Box::new(reply),
                 };
-                Input::Write(shard, HostWrite::Other(proposal))
+                ShardRequest::Write(shard, HostWrite::Other(proposal))
             }
             Asked::Read(_) => {
-                let read = move |shown: Result<Applied<'_, HostMachine>, Refused>| {
+                let read = move |shown: Result<AppliedState<'_, HostMachine>, RefusalReason>| {
                     reply(match shown {
                         Ok(shown) => Ok(read_sum(&shown)?),
-                        Err(why) => Err(Unanswered::Refused(why)),
+                        Err(why) => Err(ProposalError::Refused(why)),
                     });
                     Ok(())
                 };
-                Input::Read(shard, Box::new(read))
+                ShardRequest::Read(shard, Box::new(read))
             }
         };
         // While clients cannot reach the host, the request is lost.
@@ -187,15 +190,15 @@ impl CounterClients {
     }
 
     /// Reads new entries of the log, to find out which requests the shard may have forgotten.
-    fn read_log(&mut self, entries: Vec<Entry>) -> Result<(), Fault> {
+    fn read_log(&mut self, entries: Vec<LogEntry>) -> Result<(), ReplicaFault> {
         for entry in entries {
-            let commands = Commands::read(&entry.data)?;
+            let commands = EntryCommands::read(&entry.data)?;
             self.elapsed = self.elapsed.max(commands.time.elapsed);
             for command in commands {
                 let Some(request) = command?.request else { continue };
                 let addition = &mut self.additions[request.0 as usize];
                 let first = *addition.logged.get_or_insert(self.elapsed);
-                if self.elapsed.since(first) >= Duration(REQUEST_WINDOW_MS) {
+                if self.elapsed.since(first) >= DurationMs(REQUEST_WINDOW_MS) {
                     (addition.logged, addition.forgotten) = (Some(self.elapsed), addition.forgotten + 1);
                 }
             }
@@ -209,12 +212,14 @@ impl CounterClients {
         for (_, asked, answer) in messages.into_iter().filter(|(host, ..)| is_reached(*host)) {
             let answer = match answer {
                 Ok(answer) => answer,
-                Err(Unanswered::Unknown) => {
+                Err(ProposalError::Unknown) => {
                     reached.reach("addition with an unknown outcome");
                     continue;
                 }
-                Err(Unanswered::Refused(_)) => continue,
-                Err(why @ (Unanswered::AnswerNotKept | Unanswered::IdReused | Unanswered::Rejected)) => {
+                Err(ProposalError::Refused(_)) => continue,
+                Err(
+                    why @ (ProposalError::AnswerNotKept | ProposalError::IdReused | ProposalError::Rejected),
+                ) => {
                     let what =
                         format!("{asked:?} got {why:?}, although it has a short answer and an id of its own");
                     return Err(Violation::new("P6", what));
@@ -233,7 +238,13 @@ impl CounterClients {
         Ok(())
     }
 
-    fn check_addition(&mut self, number: usize, sum: u64, answer: Answer, reached: &mut Reached) -> Checked {
+    fn check_addition(
+        &mut self,
+        number: usize,
+        sum: u64,
+        answer: MachineResponse,
+        reached: &mut Reached,
+    ) -> Checked {
         let Addition { amount, delay, floor, answer: first, forgotten, .. } = &mut self.additions[number];
         if let Some(first) = first {
             let is_same = *first == answer || *forgotten > 0;
@@ -242,7 +253,7 @@ impl CounterClients {
             return Ok(());
         }
         // A delayed addition is answered when it is planned. The sum has not changed then.
-        let added = if *delay == Duration(0) { *amount } else { 0 };
+        let added = if *delay == DurationMs(0) { *amount } else { 0 };
         ensure!(
             sum >= *floor + added,
             "LIN",
@@ -263,7 +274,7 @@ impl CounterClients {
     }
 
     /// Lets the watchers on all hosts receive the counter's new events, and checks them.
-    fn watch(&mut self, nodes: &mut [Node], reached: &mut Reached) -> Result<Checked, Fault> {
+    fn watch(&mut self, nodes: &mut [Node], reached: &mut Reached) -> Result<Checked, ReplicaFault> {
         for node in nodes {
             let watcher = self.watchers.entry(node.at).or_default();
             let shown = node.shell.as_mut().and_then(|shell| shell.driver.applied(self.shard));
@@ -288,14 +299,18 @@ impl CounterClients {
 }
 
 impl Watcher {
-    fn follow(&mut self, shown: &Applied<'_, HostMachine>, reached: &mut Reached) -> Result<Checked, Fault> {
+    fn follow(
+        &mut self,
+        shown: &AppliedState<'_, HostMachine>,
+        reached: &mut Reached,
+    ) -> Result<Checked, ReplicaFault> {
         let feed = counter(shown).feed();
         let mut place = self.place.take().unwrap_or_else(|| feed.watch(self.heard));
         while let Poll::Ready(news) = place.poll_next(&mut Context::from_waker(Waker::noop())) {
             match news {
                 // This replica was removed. If there is a new one, it is watched next time.
                 None => return Ok(Ok(())),
-                Some(News::Missed(index)) => {
+                Some(FeedUpdate::Missed(index)) => {
                     let state = read_sum(shown)?;
                     if state.index < index {
                         let what = format!(
@@ -307,7 +322,7 @@ impl Watcher {
                     place.skip_to(state.index);
                     (self.heard, self.sum) = (Some(state.index), (&state.bytes[..]).get_u64_le());
                 }
-                Some(News::Events { index, events }) => {
+                Some(FeedUpdate::Events { index, events }) => {
                     for mut event in events.iter().map(|event| &event[..]) {
                         let (before, after) = (event.get_u64_le(), event.get_u64_le());
                         if before != self.sum {
@@ -329,16 +344,16 @@ impl Watcher {
     }
 }
 
-fn counter<'a>(shown: &'a Applied<'_, HostMachine>) -> &'a Replicated {
+fn counter<'a>(shown: &'a AppliedState<'_, HostMachine>) -> &'a ReplicatedMachine {
     match &*shown.machine {
         HostMachine::Other(machine) => machine,
         HostMachine::Native(_) => unreachable!("the shard is a counter"),
     }
 }
 
-fn read_sum(shown: &Applied<'_, HostMachine>) -> Result<Answer, Fault> {
+fn read_sum(shown: &AppliedState<'_, HostMachine>) -> Result<MachineResponse, ReplicaFault> {
     let bytes = counter(shown).query(shown.store, shown.now, &Bytes::new())?;
-    Ok(Answer { index: shown.store.meta().applied, bytes })
+    Ok(MachineResponse { index: shown.store.meta().applied, bytes })
 }
 
 impl World {

@@ -18,12 +18,12 @@ use std::collections::BTreeSet;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use z4_env::Rng as _;
-use z4_host::{Fate, HostMachine, Survivor, Takeover, failpoint};
-use z4_multiraft::{Condition, Driver, IncidentKind};
+use z4_host::{Fate, ForcedMembership, HostMachine, Survivor, failpoint};
+use z4_multiraft::{Driver, IncidentKind, ReplicaCondition};
 use z4_registry::RecoveryCommand;
 use z4_task_shard::{RowsRef, TaskProposal, Write};
 use z4_tasks::command::NewTask;
-use z4_types::{QueueName, Renewal, ShardId, TaskId, Term};
+use z4_types::{CounterFloor, QueueName, ShardId, TaskId, Term};
 
 use super::scenario::{self, Scenario};
 use super::{Swarm, World};
@@ -242,7 +242,7 @@ impl Run {
     /// Rescues the registry, and then takes so many more steps.
     fn attempt(&mut self, steps: usize) -> Checked {
         let registries: Vec<_> = self.world.nodes.iter().filter_map(|node| node.registry()).collect();
-        let floor = Renewal::floor_at(
+        let floor = CounterFloor::floor_at(
             self.world.latest,
             registries.iter().map(|registry| registry.policies.floor).max().unwrap_or(0) + self.world.now(),
         );
@@ -288,10 +288,10 @@ impl Run {
             Fate::Intact => {}
             Fate::Continues(chosen) => {
                 followers = chosen[1..].to_vec();
-                let takeover = Takeover {
+                let takeover = ForcedMembership {
                     voter: chosen[0].replica,
                     learners: followers.iter().map(|copy| copy.replica).collect(),
-                    renewal: Renewal { floor, is_restore: false },
+                    renewal: CounterFloor { floor, is_restore: false },
                 };
                 let at = self.world.node_of(&chosen[0].host);
                 self.until("a replica takes over", |run| {
@@ -440,7 +440,7 @@ impl Run {
             .pass()
             .map_err(|fault| ended(at, fault))?;
         let is_in_doubt =
-            self.driver(at).status().iter().any(|replica| replica.condition == Condition::InDoubt);
+            self.driver(at).status().iter().any(|replica| replica.condition == ReplicaCondition::InDoubt);
         ensure!(
             !is_in_doubt || self.driver(at).incidents(IncidentKind::Repaired) == 0,
             "P14",

@@ -21,7 +21,7 @@ use z4_task_shard::Delivery;
 use z4_tasks::command::{NewTask, Settlement};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo};
-use z4_types::{Duration, Index, Millis, ShardId, TaskId};
+use z4_types::{DurationMs, Index, Millis, ShardId, TaskId};
 
 use crate::checks::{Checked, Violation, ensure};
 use crate::full_api::Tap;
@@ -37,7 +37,7 @@ pub enum Told {
     /// The answer to cancels.
     Cancelled(Vec<TaskId>, Vec<Result<(), Refusal>>),
     /// Tasks that were delivered to a consumer of the queue with this number, and the duration of their leases.
-    Delivered(usize, Duration, Vec<Delivery>),
+    Delivered(usize, DurationMs, Vec<Delivery>),
     /// The answer to a get request.
     Got(TaskId, Millis, Option<Box<TaskInfo>>),
     /// All tasks of the queue with this number, and the time at which they were listed.

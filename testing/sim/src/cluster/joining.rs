@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use z4_consensus::Membership;
-use z4_env::disk::Faults as DiskFaults;
+use z4_env::disk::DiskFaults;
 use z4_env::{Disk, Rng};
 use z4_host::{Config, Error};
 use z4_registry::{Command, Refusal, Registry};

@@ -13,7 +13,7 @@
 //! # Not here
 //! - Losing the disk: see `hosts.rs`. What happens then: see `joining.rs`.
 
-use z4_multiraft::Members;
+use z4_multiraft::MembershipStatus;
 use z4_registry::{Registry, Role, Shard};
 use z4_types::ShardId;
 
@@ -27,7 +27,7 @@ const REGISTRY: ShardId = ShardId(0);
 impl World {
     /// Returns the host that leads a shard in its newest term, with the members that it knows. None if that host no
     /// longer leads the shard.
-    pub(super) fn newest_leader(&self, shard: ShardId) -> Option<(usize, Members)> {
+    pub(super) fn newest_leader(&self, shard: ShardId) -> Option<(usize, MembershipStatus)> {
         let (term, replica) = self.consensus.newest_leader(shard)?;
         self.nodes.iter().find_map(|node| {
             let members = node.shell.as_ref()?.driver.members(shard)?;

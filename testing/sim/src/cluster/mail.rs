@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use z4_host::{Error, Repeat, Retries};
-use z4_store::View;
+use z4_store::ReadView;
 use z4_task_shard::ViewRows;
 use z4_tasks::outcome::Settled;
 use z4_tasks::{ListFilter, QueueStats, TaskInfo};
-use z4_types::{Index, Kind, QueueName, ShardId};
+use z4_types::{ErrorKind, Index, QueueName, ShardId};
 
 use super::World;
 use super::clients::{Asked, Waiting};
@@ -251,7 +251,7 @@ impl World {
     fn failed(&mut self, at: usize, waiting: &Waiting, error: &Error) -> bool {
         let mut retries = Retries::new(Repeat::Safe);
         let goes_on = retries.failed(error, std::time::Duration::ZERO);
-        let is_in_doubt = retries.give_up(error.clone()).kind() == Kind::OutcomeUnknown;
+        let is_in_doubt = retries.give_up(error.clone()).kind() == ErrorKind::OutcomeUnknown;
         // Clients of a moved bucket look at the registry instead.
         if goes_on && !matches!(error, Error::BucketMoved(_)) {
             self.reached.reach(if is_in_doubt {
@@ -269,7 +269,7 @@ impl World {
         &self,
         at: usize,
         name: &QueueName,
-        view: &View,
+        view: &ReadView,
     ) -> Result<Option<Vec<TaskInfo>>, Violation> {
         let rows = ViewRows(view);
         let mut after = None;
@@ -301,9 +301,9 @@ impl World {
 
     /// Decides whether a failed read is a bug. Returns `None` if there was a good reason: an injected disk error, or
     /// a full disk, after which the database had to be opened again. Otherwise returns an error.
-    fn unless_excused<T>(&self, at: usize, fault: &z4_tasks::Fault) -> Result<Option<T>, Violation> {
+    fn unless_excused<T>(&self, at: usize, fault: &z4_tasks::ReplicaFault) -> Result<Option<T>, Violation> {
         let node = &self.nodes[at];
-        let lost = fault.kind == Kind::Unavailable && node.has_errors();
+        let lost = fault.kind == ErrorKind::Unavailable && node.has_errors();
         if !node.disk.is_up() || node.has_eio() || lost {
             return Ok(None);
         }

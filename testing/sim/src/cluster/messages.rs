@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use z4_host::{Error, Reply};
-use z4_store::View;
+use z4_store::ReadView;
 use z4_task_shard::{ConsumerId, Deliver, Delivery};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_tasks::{QueueStats, TaskInfo};
@@ -34,7 +34,7 @@ pub enum Message {
     /// The answer to a get request.
     Got(CallId, Result<(Millis, Option<Box<TaskInfo>>), Error>),
     /// The answer to a list request: a view of the data, from which the tasks are then read.
-    Viewed(CallId, Result<(Millis, View), Error>),
+    Viewed(CallId, Result<(Millis, ReadView), Error>),
     /// The answer to a request for the counters of a shard.
     Counted(CallId, Result<Vec<(QueueName, QueueStats)>, Error>),
     /// Tasks for a consumer.

@@ -29,7 +29,7 @@ use z4_registry::{BucketCommand, Command as Change, Placement, Registry};
 use z4_task_shard::{TaskProposal, Write};
 use z4_tasks::command::{Command, FollowUp, NewTask, SetMode, SetQueue, Settlement, Verdict};
 use z4_tasks::{Owner, Patch, Settings};
-use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, ShardKind};
+use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, ShardKind};
 
 use super::World;
 use super::scenario;
@@ -47,7 +47,7 @@ pub use states::REACHED;
 const QUEUES: usize = 6;
 const SHARDS_MAX: usize = 4;
 /// No lease runs out during a simulation, so a task is only delivered again after it was given back.
-const LEASE: Duration = Duration::from_secs(12 * 3_600);
+const LEASE: DurationMs = DurationMs::from_secs(12 * 3_600);
 /// How many steps it can take after the faults until all moves are over and all tasks are done.
 const CALM_STEPS: u32 = 60_000;
 const CALM_STEP_NS: u64 = 10_000_000;
@@ -282,7 +282,7 @@ impl Scenario {
             Command::Settle(leases.map(|(id, token)| Settlement::new(id, token, verdict.clone())).collect())
         };
         let command = match self.world.rng.below(8) {
-            0 => settle(Verdict::Release { delay: Duration(0) }),
+            0 => settle(Verdict::Release { delay: DurationMs(0) }),
             1..=3 => settle(Verdict::Ack),
             _ => Command::Lease {
                 queue,

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use z4_env::disk::{Counters, MemoryDisk};
+use z4_env::disk::{DiskCounters, MemoryDisk};
 use z4_env::{Clock, Disk, Rng, SeededRng};
 use z4_host::{Announcement, BootError, Config, Controller, Errand, Identity, Reply, boot, change_registry};
-use z4_multiraft::{Fault, Input, ReplicaStatus};
+use z4_multiraft::{ReplicaFault, ReplicaStatus, ShardRequest};
 use z4_registry::{Command, Registry};
-use z4_types::{HostId, Index, Kind, Millis, ShardId, Term};
+use z4_types::{ErrorKind, HostId, Index, Millis, ShardId, Term};
 
 use super::consensus::DiskId;
 use super::messages::{Message, Messages};
@@ -62,7 +62,7 @@ pub struct Node {
     /// How many disks of this host were lost before this one.
     pub disks: u64,
     /// The sum of the counters of all disks that this host has lost.
-    pub lost: Counters,
+    pub lost: DiskCounters,
     /// Where the directories of the host come from.
     pub directories: Directories,
     /// The instance id of the host's directories, or 0 if it has none yet.
@@ -122,7 +122,7 @@ impl Node {
             name: Swarm::host(at),
             disk: MemoryDisk::new(rng.fork(1).next_u64()),
             disks: 0,
-            lost: Counters::default(),
+            lost: DiskCounters::default(),
             directories: if at < swarm.hosts { Directories::Formed } else { Directories::Absent },
             instance: 0,
             joins_as: "host joined",
@@ -254,7 +254,7 @@ impl Node {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn run(&mut self, runs: (u64, u64), slow: bool, reached: &mut Reached) -> Result<bool, Fault> {
+    pub fn run(&mut self, runs: (u64, u64), slow: bool, reached: &mut Reached) -> Result<bool, ReplicaFault> {
         let Some(shell) = self.shell.as_mut() else { return Ok(false) };
         let mut ran = false;
         if !slow {
@@ -296,7 +296,7 @@ impl Node {
                 if self.disk.is_up() && faults::errors(&self.disk.counters()) > self.errors_before.0 {
                     self.disk.kill();
                 }
-                return Err(Fault { kind: Kind::Internal, what });
+                return Err(ReplicaFault { kind: ErrorKind::Internal, what });
             }
         }
         if shell.driver.idle_ns() == 0 && self.rng.chance(runs.0, 100) {
@@ -312,7 +312,7 @@ impl Node {
         Ok(ran)
     }
 
-    fn control(&mut self, reached: &mut Reached) -> Result<(), Fault> {
+    fn control(&mut self, reached: &mut Reached) -> Result<(), ReplicaFault> {
         let (Some(shell), Some(controller)) = (self.shell.as_mut(), self.controller.as_mut()) else {
             return Ok(());
         };
@@ -329,8 +329,8 @@ impl Node {
         ));
         self.versions.share_recent_bytes(&shell.registry(), &mut shell.driver);
 
-        let unless_full = |done: Result<(), Fault>| match done {
-            Err(fault) if fault.kind == Kind::Overloaded => Ok(()),
+        let unless_full = |done: Result<(), ReplicaFault>| match done {
+            Err(fault) if fault.kind == ErrorKind::Overloaded => Ok(()),
             other => other,
         };
         let mut create = Vec::new();
@@ -389,7 +389,7 @@ impl Node {
     /// Sends a command to the host's replica of the registry.
     pub fn ask(&mut self, command: Command, reply: Reply<()>) {
         if let Some(shell) = self.shell.as_mut() {
-            shell.driver.input(Input::Write(ShardId(0), change_registry(&command, reply)));
+            shell.driver.input(ShardRequest::Write(ShardId(0), change_registry(&command, reply)));
         }
     }
 }

@@ -23,7 +23,7 @@ use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 use z4_env::{Rng, SeededRng};
 use z4_host::{HostMachine, HostRead, HostWrite};
-use z4_multiraft::{Driver, Input, Mode, Proposal, Unanswered};
+use z4_multiraft::{Driver, Proposal, ProposalError, ProposalMode, ShardRequest};
 use z4_registry::Registry;
 use z4_types::ShardId;
 
@@ -104,16 +104,16 @@ impl RegisterClients {
         let seen = self.seen.clone();
         let Some(command) = machine::command(call) else {
             return driver
-                .input(Input::Read(shard, read(move |found| seen.0.lock().end(shard, began, found))));
+                .input(ShardRequest::Read(shard, read(move |found| seen.0.lock().end(shard, began, found))));
         };
-        let reply = Box::new(move |answer: Result<z4_host::Answer, Unanswered>| match answer {
+        let reply = Box::new(move |answer: Result<z4_host::MachineResponse, ProposalError>| match answer {
             Ok(answer) => seen.0.lock().end(shard, began, &answer.bytes),
-            Err(Unanswered::Refused(_)) => drop(seen.0.lock().history(shard).remove(&began)),
+            Err(ProposalError::Refused(_)) => drop(seen.0.lock().history(shard).remove(&began)),
             Err(_) => {}
         });
         let proposal =
-            Proposal { command, grows: false, request: None, mode: Mode::default(), user: 0, reply };
-        driver.input(Input::Write(shard, HostWrite::Other(proposal)));
+            Proposal { command, grows: false, request: None, mode: ProposalMode::default(), user: 0, reply };
+        driver.input(ShardRequest::Write(shard, HostWrite::Other(proposal)));
     }
 
     /// Checks that the history of every register is linearizable.

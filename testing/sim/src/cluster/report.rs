@@ -7,7 +7,7 @@
 
 use std::fmt::Write as _;
 
-use z4_env::disk::Counters;
+use z4_env::disk::DiskCounters;
 
 use crate::checks::Violation;
 use crate::full_api::draw::Features;
@@ -150,7 +150,7 @@ pub struct Outcome {
     /// Which states were reached, and how often.
     pub reached: Reached,
     /// Calls and faults of all disks.
-    pub disk: Counters,
+    pub disk: DiskCounters,
     /// What happened to the messages between hosts.
     pub net: NetCounters,
     /// How much time has passed in the simulation, milliseconds.

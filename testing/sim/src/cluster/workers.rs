@@ -24,7 +24,7 @@ use z4_host::Error;
 use z4_task_shard::Write;
 use z4_tasks::command::{NewTask, Retry};
 use z4_tasks::{TaskInfo, encode_create};
-use z4_types::{Duration, Millis, QueueName, ShardId, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
 use super::World;
 use super::scenario::{self, Scenario};
@@ -155,11 +155,11 @@ impl Run {
             let queue = self.queues[rng.below(2) as usize].clone();
             let count = choose(rng, &[(1, 2), (4, 2), (20, 1)]);
             let jobs: Vec<Job> = (0..count).map(|_| draw(rng)).collect();
-            let retry = Some(Retry { cap: Duration(1_000), ..Retry::default() });
+            let retry = Some(Retry { cap: DurationMs(1_000), ..Retry::default() });
             let new = |job: &Job| NewTask {
                 max_attempts: Some(job.attempts),
                 time_limit: job.limit,
-                keep: Some(Duration(10 * CALM_MS)),
+                keep: Some(DurationMs(10 * CALM_MS)),
                 retry,
                 ..NewTask::default()
             };
@@ -282,12 +282,12 @@ impl Run {
 fn draw(rng: &mut z4_env::SeededRng) -> Job {
     let nature =
         choose(rng, &[(Nature::Healthy, 30), (Nature::Fails, 2), (Nature::Hangs, 1), (Nature::Poison, 1)]);
-    let takes = Duration(choose(rng, &[(0, 10), (300, 3), (4_000, 2), (14_000, 1)]));
+    let takes = DurationMs(choose(rng, &[(0, 10), (300, 3), (4_000, 2), (14_000, 1)]));
     let has_limit = nature == Nature::Hangs || rng.chance(1, 4);
     Job {
         nature,
         takes,
         attempts: choose(rng, &[(1, 3), (2, 1), (4, 1)]),
-        limit: has_limit.then_some(Duration(takes.0 + 2_000)),
+        limit: has_limit.then_some(DurationMs(takes.0 + 2_000)),
     }
 }

@@ -11,7 +11,7 @@ use z4_tasks::command::{
     Command, Pause, PauseSchedule, SetGroup, SetMode, SetQueue, Settlement, Target, Verdict,
 };
 use z4_tasks::{Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Settings};
-use z4_types::{Duration, Millis, QueueName, ShardId, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, ShardId, TaskId};
 
 use super::clients::Context;
 use super::judge::Judge;
@@ -186,7 +186,7 @@ fn undo_commands(judge: &Judge, name: &QueueName, pending: &PendingSlots) -> Vec
     }
     let is_dead = |id: &&TaskId| judge.tasks[*id].state == State::Dead;
     let dead = queue.open.iter().filter(is_dead).take(REDRIVEN_MAX);
-    let dead: Vec<_> = dead.map(|id| (Target::id(*id, None), Duration(0))).collect();
+    let dead: Vec<_> = dead.map(|id| (Target::id(*id, None), DurationMs(0))).collect();
     if !dead.is_empty() {
         commands.push(Command::Redrive(dead));
     }

@@ -16,7 +16,7 @@ use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, PurgeCursor, RunSchedule, Settlement, Verdict};
 use z4_tasks::outcome::{Outcome, Purged, Settled};
 use z4_tasks::{Owner, encode};
-use z4_types::{BucketId, Duration, QueueName, RequestId, ShardId, TaskId, TaskStates};
+use z4_types::{BucketId, DurationMs, QueueName, RequestId, ShardId, TaskId, TaskStates};
 
 use super::Hosts;
 use super::draw::{Action, Features, Generator};
@@ -281,7 +281,7 @@ impl Clients {
         let sink = Sink { host, id, messages: Arc::clone(&self.messages), alive: Arc::clone(&alive) };
         let of_queue = self.rng.chance(1, 2);
         let (low, high) = self.work.lease_ms;
-        let lease = if of_queue { Duration(0) } else { Duration(low + self.rng.below(high - low + 1)) };
+        let lease = if of_queue { DurationMs(0) } else { DurationMs(low + self.rng.below(high - low + 1)) };
         let (name, queue) = (format!("l{}", id.0 - CONSUMERS_FROM), queue.clone());
         // Only a few consumer ids, so that some consumers reconnect, and some replace others.
         let owner = match id.0 % 4 {
@@ -505,7 +505,9 @@ fn is_own(command: &Command) -> bool {
     match command {
         Command::Fire(_) => false,
         // Hosts release the tasks of consumers that have left.
-        Command::Settle(all) => !all.iter().all(|one| one.verdict == Verdict::Release { delay: Duration(0) }),
+        Command::Settle(all) => {
+            !all.iter().all(|one| one.verdict == Verdict::Release { delay: DurationMs(0) })
+        }
         _ => true,
     }
 }

@@ -14,7 +14,7 @@ use z4_tasks::command::{
 use z4_tasks::{
     Breaker, Fields, GroupFields, GroupPatch, GroupSettings, Patch, Policies, Rate, Retention, Settings,
 };
-use z4_types::{Duration, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
+use z4_types::{DurationMs, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
 
 use super::judge::Judge;
 use super::judge::state::State;
@@ -170,7 +170,7 @@ impl Generator<'_> {
             Box::new(Key {
                 name: format!("k{}", self.rng.below(self.features.keys)),
                 on_conflict: all[self.rng.below(4) as usize],
-                window: Duration(window),
+                window: DurationMs(window),
                 max_wait: None,
             })
         })
@@ -232,8 +232,8 @@ impl Generator<'_> {
         (0..=self.rng.below(3)).filter_map(|_| self.target(queue, wanted)).collect()
     }
 
-    fn delay(&mut self) -> Duration {
-        Duration(self.rng.below(self.work.delay_max_ms))
+    fn delay(&mut self) -> DurationMs {
+        DurationMs(self.rng.below(self.work.delay_max_ms))
     }
 
     fn rate(&mut self) -> Rate {
@@ -249,10 +249,10 @@ impl Generator<'_> {
         let mut set = Settings::default();
         let below = |rng: &mut SeededRng, bound| 1 + rng.below(bound);
         if self.is_set() {
-            set.lease_duration = Some(Duration(100 + self.rng.below(60_000)));
+            set.lease_duration = Some(DurationMs(100 + self.rng.below(60_000)));
         }
         if self.is_set() {
-            let initial = Duration(below(self.rng, 10_000));
+            let initial = DurationMs(below(self.rng, 10_000));
             set.retry = Some(Retry { initial, ..Retry::default() });
         }
         if self.is_set() {
@@ -263,10 +263,10 @@ impl Generator<'_> {
         }
         if self.is_set() {
             let count = self.rng.chance(1, 2).then(|| below(self.rng, 20));
-            set.retention = Some(Retention { age: Duration(self.rng.below(3_600_000)), count });
+            set.retention = Some(Retention { age: DurationMs(self.rng.below(3_600_000)), count });
         }
         if self.is_set() {
-            set.ttl = Some(Duration(below(self.rng, 3_600_000)));
+            set.ttl = Some(DurationMs(below(self.rng, 3_600_000)));
         }
         if self.is_set() {
             set.priority = Some(Priority(self.rng.below(256) as u8));
@@ -293,7 +293,7 @@ impl Generator<'_> {
             set.group_serial = Some(self.rng.chance(2, 3));
         }
         if self.is_set() {
-            set.ageing = Some(Duration(1_000 + self.rng.below(600_000)));
+            set.ageing = Some(DurationMs(1_000 + self.rng.below(600_000)));
         }
         if self.is_set() {
             set.events = Some(self.rng.below(40));
@@ -302,8 +302,8 @@ impl Generator<'_> {
             set.breaker = Some(Breaker {
                 deliveries: below(self.rng, 6) as u32,
                 failure_percent: 20 + self.rng.below(81) as u8,
-                window: Duration(1_000 + self.rng.below(600_000)),
-                cool_down: Duration(1_000 << self.rng.below(5)),
+                window: DurationMs(1_000 + self.rng.below(600_000)),
+                cool_down: DurationMs(1_000 << self.rng.below(5)),
             });
         }
         set
@@ -452,7 +452,7 @@ impl Generator<'_> {
     /// Returns at random what a consumer reports about a lease. None if it reports nothing.
     pub fn verdict(&mut self) -> Option<Verdict> {
         let reason = if self.rng.chance(1, 3) { "no" } else { "not now" };
-        let span = Duration(self.rng.below(20_000));
+        let span = DurationMs(self.rng.below(20_000));
         Some(match self.rng.below(14) {
             0..4 => Verdict::Ack,
             4 => Verdict::AckWith { result: Bytes::from_static(b"done") },
@@ -462,10 +462,10 @@ impl Generator<'_> {
                 reason: reason.into(),
             },
             7 => Verdict::NackDead { reason: reason.into() },
-            8 => Verdict::Release { delay: Duration(0) },
+            8 => Verdict::Release { delay: DurationMs(0) },
             9 => Verdict::Release { delay: span },
-            10 => Verdict::Extend { ttl: Duration(100 + span.0) },
-            11 => Verdict::ExtendWith { ttl: Duration(100 + span.0), progress: "half-way".into() },
+            10 => Verdict::Extend { ttl: DurationMs(100 + span.0) },
+            11 => Verdict::ExtendWith { ttl: DurationMs(100 + span.0), progress: "half-way".into() },
             _ => return None,
         })
     }

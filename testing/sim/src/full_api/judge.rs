@@ -43,8 +43,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_tasks::command::{Command, Fire, Target, Which};
 use z4_tasks::outcome::Outcome;
-use z4_tasks::{EventKind, Machine, Owner, Policies, Read};
-use z4_types::{BucketId, Duration, Millis, QueueName, RequestId, TaskId, TaskState, Time, Token};
+use z4_tasks::{EventKind, Machine, Owner, Policies, RowReader};
+use z4_types::{
+    BucketId, DurationMs, LeaseToken, Millis, QueueName, RequestId, ShardTime, TaskId, TaskState,
+};
 
 use crate::checks::{Checked, Violation, ensure};
 use crate::model::Tag;
@@ -80,7 +82,7 @@ pub struct Judge {
     /// When each task was created, in elapsed time.
     created_at: BTreeMap<TaskId, Millis>,
     /// The token of the newest lease of each bucket.
-    tokens: BTreeMap<BucketId, Token>,
+    tokens: BTreeMap<BucketId, LeaseToken>,
     /// The newest policies.
     pub policies: Policies,
     /// The queues that exist.
@@ -98,9 +100,9 @@ pub struct Judge {
     /// Tasks that were created by running a schedule by hand, by request id.
     runs: BTreeMap<RequestId, TaskId>,
     /// All leases so far: the task, and the end of the lease when it was granted.
-    pub leases: BTreeMap<(BucketId, Token), (TaskId, Millis)>,
+    pub leases: BTreeMap<(BucketId, LeaseToken), (TaskId, Millis)>,
     /// The consumers that the leases were granted to, if they have an id.
-    owners: BTreeMap<(BucketId, Token), Owner>,
+    owners: BTreeMap<(BucketId, LeaseToken), Owner>,
     /// When each consumer last got a lease, in elapsed time. It was certainly connected then.
     last_leased: BTreeMap<Owner, Millis>,
     /// Tasks that the current log entry has changed or used.
@@ -124,8 +126,8 @@ impl Judge {
     pub fn entry(
         &mut self,
         machine: &Machine,
-        rows: &dyn Read,
-        (stamp, commands): (Time, &[Command]),
+        rows: &dyn RowReader,
+        (stamp, commands): (ShardTime, &[Command]),
         outcomes: &[Outcome],
         reached: &mut Reached,
     ) -> Checked {
@@ -181,9 +183,9 @@ impl Judge {
 
     /// Moves the time forward. If the wall clock was set meanwhile, everything that lasts for some duration (leases,
     /// pauses, rates) now ends at a different wall time.
-    fn set_time(&mut self, time: Time) {
+    fn set_time(&mut self, time: ShardTime) {
         // What the wall clock would show now if nobody had set it.
-        let unset = Time::new(time.elapsed, self.now.0.wrapping_sub(self.elapsed.0).cast_signed());
+        let unset = ShardTime::new(time.elapsed, self.now.0.wrapping_sub(self.elapsed.0).cast_signed());
         let begins = self.elapsed == Millis(0);
         (self.now, self.elapsed) = (time.wall, time.elapsed);
         self.latest = self.latest.max(time.wall).max(unset.wall);
@@ -238,7 +240,7 @@ impl Judge {
 
     fn command(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         command: &Command,
         outcome: &Outcome,
         reached: &mut Reached,
@@ -355,7 +357,7 @@ impl Judge {
         let key = task.key.clone().filter(|key| key.1.0 > 0);
         let keeps = task.state != State::Ended(PURGE) && task.key_status != KeyStatus::Surrendered;
         let knows_window = task.key_status == KeyStatus::Original;
-        let until = (self.now + key.as_ref().map_or(Duration(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
+        let until = (self.now + key.as_ref().map_or(DurationMs(0), |key| key.1)).min(Millis::MAX_NAMEABLE);
         // Of two tasks with a key, the one that ends last reserves it.
         let until = Some(until).filter(|_| knows_window && (is_open || self.other_holder(id).is_none()));
         // There is no queue if it was deleted after the task had ended.
@@ -373,7 +375,7 @@ impl Judge {
     }
 
     /// Reads the state of some tasks from the rows: those whose state the judge could not predict for certain.
-    fn adopt(&mut self, machine: &Machine, rows: &dyn Read) {
+    fn adopt(&mut self, machine: &Machine, rows: &dyn RowReader) {
         // They are read in the order of their ids, because a task has a higher id than the tasks that it waits for.
         while let Some(id) = self.doubted.pop_first() {
             self.doubt_behind(id);
@@ -403,7 +405,7 @@ impl Judge {
     }
 
     /// Compares everything that the current log entry has changed or used with the rows.
-    fn compare(&mut self, machine: &Machine, rows: &dyn Read, reached: &mut Reached) -> Checked {
+    fn compare(&mut self, machine: &Machine, rows: &dyn RowReader, reached: &mut Reached) -> Checked {
         self.compare_schedules(machine, rows)?;
         for id in std::mem::take(&mut self.touched) {
             self.compare_task(rows, id)?;
@@ -416,7 +418,7 @@ impl Judge {
         Ok(())
     }
 
-    fn compare_task(&mut self, rows: &dyn Read, id: TaskId) -> Checked {
+    fn compare_task(&mut self, rows: &dyn RowReader, id: TaskId) -> Checked {
         let Some(task) = self.tasks.get_mut(&id) else { return Ok(()) };
         let info = row(rows, id);
         if let Some(info) = info.as_ref().filter(|info| info.state == TaskState::Blocked) {
@@ -545,7 +547,7 @@ impl Judge {
     ///
     /// # Errors
     /// The first difference.
-    pub fn check_all(&mut self, machine: &Machine, rows: &dyn Read) -> Checked {
+    pub fn check_all(&mut self, machine: &Machine, rows: &dyn RowReader) -> Checked {
         self.touched = self.tasks.keys().copied().collect();
         self.touched_queues = self.queues.keys().cloned().collect();
         let schedules = self.queues.iter().flat_map(|(name, queue)| {

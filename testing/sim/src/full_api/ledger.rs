@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use z4_tasks::outcome::Outcome;
-use z4_types::{BucketId, Millis, ShardId, TaskId, Token};
+use z4_types::{BucketId, LeaseToken, Millis, ShardId, TaskId};
 
 use super::twin::Twin;
 use crate::checks::{Checked, ensure};
@@ -27,7 +27,7 @@ struct Calls {
 #[derive(Debug, Default)]
 pub struct Ledger {
     calls: BTreeMap<(ShardId, Bytes), Calls>,
-    delivered: BTreeMap<(BucketId, Token), (TaskId, Millis)>,
+    delivered: BTreeMap<(BucketId, LeaseToken), (TaskId, Millis)>,
     /// How many answers clients got, all of which are compared with the log.
     pub told: u64,
 }
@@ -60,7 +60,7 @@ impl Ledger {
     ///
     /// # Errors
     /// A violation of P3 if the same lease was delivered before.
-    pub fn delivered(&mut self, token: Token, id: TaskId, until: Millis) -> Checked {
+    pub fn delivered(&mut self, token: LeaseToken, id: TaskId, until: Millis) -> Checked {
         let before = self.delivered.insert((id.bucket(), token), (id, until));
         ensure!(before.is_none(), "P3", "lease {token} of task {id} was delivered twice");
         Ok(())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use z4_tasks::entry_time;
-use z4_types::{Entry, EntryKind, Index, ShardId};
+use z4_types::{EntryKind, Index, LogEntry, ShardId};
 
 use crate::checks::Violation;
 
@@ -20,7 +20,7 @@ pub struct Tap(Arc<Mutex<Tapped>>);
 struct Tapped {
     /// The index of the last entry of each shard that was collected.
     seen: BTreeMap<ShardId, Index>,
-    entries: Vec<(ShardId, Entry)>,
+    entries: Vec<(ShardId, LogEntry)>,
     gap: Option<Violation>,
     /// Shards whose wall clock was ever set, according to their logs.
     stepped: BTreeSet<ShardId>,
@@ -32,7 +32,7 @@ impl Tap {
     }
 
     /// Notes that a replica has applied `entry`.
-    pub fn see(&self, shard: ShardId, entry: &Entry) {
+    pub fn see(&self, shard: ShardId, entry: &LogEntry) {
         let tapped = &mut *self.tapped();
         let seen = tapped.seen.entry(shard).or_default();
         if entry.index <= *seen {
@@ -61,7 +61,7 @@ impl Tap {
     ///
     /// # Errors
     /// A violation of C5 if an entry was left out.
-    pub fn take(&self) -> Result<Vec<(ShardId, Entry)>, Violation> {
+    pub fn take(&self) -> Result<Vec<(ShardId, LogEntry)>, Violation> {
         let tapped = &mut *self.tapped();
         tapped.gap.take().map_or_else(|| Ok(std::mem::take(&mut tapped.entries)), Err)
     }

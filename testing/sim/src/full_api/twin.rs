@@ -8,8 +8,8 @@
 //! - Whether the outcomes are right: see `judge.rs`, which does not trust this machine either.
 
 use z4_tasks::outcome::Outcome;
-use z4_tasks::{Machine, MemoryStore, Read, decode_entry};
-use z4_types::{Entry, Index, ShardId};
+use z4_tasks::{Machine, MemoryStore, RowReader, decode_entry};
+use z4_types::{Index, LogEntry, ShardId};
 
 use super::judge::Judge;
 use crate::checks::{Checked, Violation, ensure};
@@ -42,8 +42,8 @@ impl Twin {
     ///
     /// # Errors
     /// The first violation.
-    pub fn apply(&mut self, entry: &Entry, reached: &mut Reached) -> Result<Vec<Outcome>, Violation> {
-        let fault = |fault: z4_tasks::Fault| Violation::new("STATE", fault.what);
+    pub fn apply(&mut self, entry: &LogEntry, reached: &mut Reached) -> Result<Vec<Outcome>, Violation> {
+        let fault = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let (stamp, commands) = decode_entry(&entry.data).map_err(fault)?;
         let outcomes = self.machine.apply(&mut self.store, &entry.data).map_err(fault)?;
         self.machine.take_touched().for_each(drop);
@@ -60,7 +60,7 @@ impl Twin {
     /// # Errors
     /// The inner error is a violation of P11 with the first row that differs. The outer one is an error of the
     /// replica's storage, which the caller must judge.
-    pub fn compare(&self, rows: &dyn Read, applied: Index) -> Result<Checked, z4_tasks::Fault> {
+    pub fn compare(&self, rows: &dyn RowReader, applied: Index) -> Result<Checked, z4_tasks::ReplicaFault> {
         if applied != self.applied {
             return Ok(Ok(()));
         }

@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 
 use z4_kv::{Body, Command, Error, KvAnswer, LEADER_GRACE, Machine, Question, Revision, decode_answer};
-use z4_machine::{Apply, At, MemoryStore};
-use z4_multiraft::{Commands, Logged, Unanswered};
-use z4_types::{Entry, Index, Millis, Term, Time};
+use z4_machine::{LogPosition, MemoryStore, RowMachine};
+use z4_multiraft::{EntryCommands, LoggedCommand, ProposalError};
+use z4_types::{Index, LogEntry, Millis, ShardTime, Term};
 
 use super::host::decode;
 use super::model::Model;
@@ -37,7 +37,7 @@ struct Call {
     /// For a write that is in the log: its entry, and the answer of the model.
     logged: Option<(Index, Result<KvAnswer, Error>)>,
     /// What the host has said instead of an answer.
-    failure: Option<Unanswered>,
+    failure: Option<ProposalError>,
 }
 
 /// Everything that clients have sent and were told.
@@ -51,7 +51,7 @@ pub(super) struct History {
     /// The newest entry that any client knows of from an answer.
     known: Index,
     /// Answers that were not compared with the model yet, each with the number of its request.
-    unjudged: Vec<(usize, z4_host::Answer)>,
+    unjudged: Vec<(usize, z4_host::MachineResponse)>,
     /// The term and the elapsed time of the last entry.
     last: (Term, Millis),
     /// The elapsed time of the last entry of an earlier term. The leader cannot have taken over before it.
@@ -87,8 +87,8 @@ impl History {
     }
 
     /// Lets the model run the next entry of the log.
-    pub(super) fn logged(&mut self, entry: &Entry, reached: &mut Reached) -> Checked {
-        let commands = Commands::read(&entry.data).expect("a replica has read the entry");
+    pub(super) fn logged(&mut self, entry: &LogEntry, reached: &mut Reached) -> Checked {
+        let commands = EntryCommands::read(&entry.data).expect("a replica has read the entry");
         let (mut model, index) = (self.model().clone(), entry.index);
         if entry.term > self.last.0 {
             self.led_since = self.last.1;
@@ -98,10 +98,15 @@ impl History {
         }
         let now = commands.time.elapsed.max(self.last.1);
         self.last = (entry.term, now);
-        let at =
-            At { index, term: entry.term, time: Time::new(now, commands.time.ahead_ms()), ..At::default() };
+        let at = LogPosition {
+            index,
+            term: entry.term,
+            time: ShardTime::new(now, commands.time.ahead_ms()),
+            ..LogPosition::default()
+        };
         for command in commands {
-            let Logged { request: id, command: bytes, .. } = command.expect("a replica has read the entry");
+            let LoggedCommand { request: id, command: bytes, .. } =
+                command.expect("a replica has read the entry");
             let command = Command::decode(&bytes).expect("a replica has read the command");
             let answer = model.run(&command, now, reached);
             self.twin.0.apply(&mut self.twin.1, &at, &bytes).expect("rows in memory do not fail");
@@ -135,7 +140,7 @@ impl History {
     }
 
     /// Returns the oldest revision that the twin still has.
-    fn compacted(&self, now: Time) -> Revision {
+    fn compacted(&self, now: ShardTime) -> Revision {
         let status = self.twin.0.query(&self.twin.1, now, &Question::Status.encode());
         match decode_answer(&status.expect("rows in memory do not fail")) {
             Ok(Ok(KvAnswer { body: Body::Status(status), .. })) => status.compacted,
@@ -144,7 +149,11 @@ impl History {
     }
 
     /// Notes that an answer arrives now, and checks that it is new enough.
-    pub(super) fn answered(&mut self, number: usize, answer: Result<z4_host::Answer, Unanswered>) -> Checked {
+    pub(super) fn answered(
+        &mut self,
+        number: usize,
+        answer: Result<z4_host::MachineResponse, ProposalError>,
+    ) -> Checked {
         let call = &mut self.calls[number];
         let answer = match answer {
             Ok(answer) => answer,
@@ -197,7 +206,7 @@ impl History {
 
 impl Call {
     fn check_refusal(&self) -> Checked {
-        let is_refused = matches!(self.failure, Some(Unanswered::Refused(_)));
+        let is_refused = matches!(self.failure, Some(ProposalError::Refused(_)));
         ensure!(!is_refused || self.logged.is_none(), "KV-LIN", "{:?} was refused, but ran", self.request);
         Ok(())
     }

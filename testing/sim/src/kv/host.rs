@@ -6,10 +6,10 @@
 //! - A view is read at once. On a real host, the replica goes on while another thread reads it.
 
 use z4_env::MemoryDisk;
-use z4_host::{Answer, Fault, HostMachine};
+use z4_host::{HostMachine, MachineResponse, ReplicaFault};
 use z4_kv::{Error, Question, decode_answer};
-use z4_multiraft::{Applied, Driver, FeedCursor, MachineRows, Replicated};
-use z4_types::{Kind, ShardId};
+use z4_multiraft::{AppliedState, Driver, FeedCursor, MachineRows, ReplicatedMachine};
+use z4_types::{ErrorKind, ShardId};
 
 use crate::checks::Violation;
 use crate::faults;
@@ -40,7 +40,7 @@ impl Host<'_> {
     }
 
     /// Asks the host's own replica. Returns None if there is none, or if an injected fault prevents the answer.
-    pub(super) fn ask(&mut self, question: &Question) -> Result<Option<Answer>, Violation> {
+    pub(super) fn ask(&mut self, question: &Question) -> Result<Option<MachineResponse>, Violation> {
         let Some(shown) = self.driver.applied(self.shard) else { return Ok(None) };
         match query(shown, question) {
             Ok(answer) => Ok(answer),
@@ -53,25 +53,28 @@ impl Host<'_> {
 }
 
 /// Answers a question. Returns None if its view was lost, which happens when the disk was full.
-pub(super) fn query(shown: Applied<'_, HostMachine>, question: &Question) -> Result<Option<Answer>, Fault> {
-    let Applied { machine, store, now } = shown;
+pub(super) fn query(
+    shown: AppliedState<'_, HostMachine>,
+    question: &Question,
+) -> Result<Option<MachineResponse>, ReplicaFault> {
+    let AppliedState { machine, store, now } = shown;
     let (machine, question) = (replicated(machine), question.encode());
     let bytes = match machine.long_query(now, &question) {
         None => machine.query(store, now, &question)?,
         Some(read) => match read(&MachineRows(&store.view()?)) {
-            Err(fault) if fault.kind == Kind::Unavailable => return Ok(None),
+            Err(fault) if fault.kind == ErrorKind::Unavailable => return Ok(None),
             bytes => bytes?,
         },
     };
-    Ok(Some(Answer { index: store.meta().applied, bytes }))
+    Ok(Some(MachineResponse { index: store.meta().applied, bytes }))
 }
 
 /// Returns what an answer of the store says.
-pub(super) fn decode(answer: &Answer) -> Result<z4_kv::KvAnswer, Error> {
+pub(super) fn decode(answer: &MachineResponse) -> Result<z4_kv::KvAnswer, Error> {
     decode_answer(&answer.bytes).expect("the store can read its own answers")
 }
 
-fn replicated(machine: &HostMachine) -> &Replicated {
+fn replicated(machine: &HostMachine) -> &ReplicatedMachine {
     match machine {
         HostMachine::Other(machine) => machine,
         HostMachine::Native(_) => unreachable!("the shard is a key-value store"),

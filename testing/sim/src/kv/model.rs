@@ -17,7 +17,7 @@ use z4_kv::{
     Body, Command, Compare, Comparison, Delete, Error, Event, Expected, KvAnswer, Operation, Pair, Put,
     Question, Range, Retention, Revision, Txn,
 };
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
@@ -41,7 +41,7 @@ pub(super) struct Model {
     /// The duration of each lease in seconds, and when it ends.
     leases: BTreeMap<i64, (i64, Millis)>,
     /// How long revisions are kept.
-    age: Duration,
+    age: DurationMs,
 }
 
 impl Model {
@@ -50,7 +50,7 @@ impl Model {
             states: vec![Rc::default(), Rc::default()],
             compacted: Revision(0),
             leases: BTreeMap::new(),
-            age: Duration(Retention::default().age_ms),
+            age: DurationMs(Retention::default().age_ms),
         }
     }
 
@@ -115,7 +115,7 @@ impl Model {
             }
             Command::Sweep => Body::Done,
             Command::Retain(retention) => {
-                self.age = Duration(retention.age_ms);
+                self.age = DurationMs(retention.age_ms);
                 Body::Done
             }
         };
@@ -166,7 +166,7 @@ impl Model {
     }
 
     fn start_lease(&mut self, id: i64, seconds: i64, now: Millis) -> Body {
-        self.leases.insert(id, (seconds, now + Duration::from_secs(seconds.cast_unsigned())));
+        self.leases.insert(id, (seconds, now + DurationMs::from_secs(seconds.cast_unsigned())));
         Body::Lease { id: id.into(), seconds }
     }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 
 use z4_env::{Rng, SeededRng};
 use z4_kv::{Body, Event, Events, Notice, NoticeKind, Question, Revision, Watch, Watchers};
-use z4_multiraft::{FeedCursor, News};
+use z4_multiraft::{FeedCursor, FeedUpdate};
 
 use super::draw::Draw;
 use super::host::{Host, decode};
@@ -171,11 +171,11 @@ impl Connection {
         {
             match news {
                 None => return Ok(None),
-                Some(News::Missed(_)) => {
+                Some(FeedUpdate::Missed(_)) => {
                     reached.reach("kv watcher's replica got a snapshot");
                     has_missed = true;
                 }
-                Some(News::Events { events, .. }) => {
+                Some(FeedUpdate::Events { events, .. }) => {
                     for bytes in events.iter() {
                         let events = Events::decode(bytes).expect("the store can read its own events");
                         notices.extend(self.watchers.notify(&events));

@@ -7,7 +7,7 @@
 use z4_task_shard::Delivery;
 use z4_tasks::command::{Due, Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::{End, Lease, Model, first_due, read_tag};
 use crate::checks::{Checked, Violation, ensure};
@@ -18,7 +18,7 @@ impl Model {
     pub fn delivered(
         &mut self,
         queue: usize,
-        ttl: Duration,
+        ttl: DurationMs,
         delivery: &Delivery,
         reached: &mut Reached,
     ) -> Checked {

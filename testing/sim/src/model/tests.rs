@@ -5,13 +5,13 @@ use z4_task_shard::Delivery;
 use z4_tasks::Body;
 use z4_tasks::command::{Due, NewTask, Settlement, Verdict};
 use z4_tasks::outcome::{Pick, Refusal, Settled};
-use z4_types::{Duration, Millis, TaskId, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, TaskId};
 
 use super::Model;
 use crate::checks::Checked;
 use crate::report::Reached;
 
-const LEASE: Duration = Duration(1_000);
+const LEASE: DurationMs = DurationMs(1_000);
 
 fn id(at: u64, counter: u64) -> TaskId {
     TaskId::new(Millis(at), 1, counter)
@@ -40,7 +40,7 @@ fn deliver(model: &mut Model, reached: &mut Reached, now: u64, token: u64, deliv
     let task = new_task(Due::Now);
     let pick = Pick {
         id: id(100, 1),
-        token: Token(token),
+        token: LeaseToken(token),
         deliver_at: Millis(100),
         due: Millis(100),
         deliveries,
@@ -72,7 +72,7 @@ fn settle(
     token: u64,
     answer: &Result<Settled, Refusal>,
 ) -> Checked {
-    let ack = Settlement::new(id(100, 1), Token(token), Verdict::Ack);
+    let ack = Settlement::new(id(100, 1), LeaseToken(token), Verdict::Ack);
     model.settled(&ack, answer, reached)
 }
 
@@ -103,7 +103,7 @@ fn a_settlement_that_is_refused_during_its_lease_breaks_p3() {
     model.creating(0, &tasks, false);
     model.created_ok(&tasks, &[Ok(id(100, 1))]).expect("a first create");
     deliver(&mut model, &mut reached, 200, 1, 1).expect("the first lease");
-    let lost = Err(Refusal::LeaseLost { id: id(100, 1), token: Token(1) });
+    let lost = Err(Refusal::LeaseLost { id: id(100, 1), token: LeaseToken(1) });
     breaks("P3", settle(&mut model, &mut reached, 1, &lost));
 }
 
@@ -135,7 +135,7 @@ fn a_missing_task_breaks_p8_unless_it_may_have_been_acked() {
     let (mut model, mut reached) = model(Due::Now);
     breaks("P8", model.absent(id(100, 1), Millis(300), &mut reached));
     deliver(&mut model, &mut reached, 200, 1, 1).expect("the first lease");
-    let ack = Settlement::new(id(100, 1), Token(1), Verdict::Ack);
+    let ack = Settlement::new(id(100, 1), LeaseToken(1), Verdict::Ack);
     model.settle_unknown(&ack);
     model.absent(id(100, 1), Millis(300), &mut reached).expect("the ack may have happened");
 }

@@ -2,15 +2,15 @@
 //! overtake each other, and anything can happen in between: checkpoints, snapshots, the removal of the replica.
 
 use z4_host::HostMachine;
-use z4_multiraft::{Fault, MachineDone, MachineJob, Turn};
+use z4_multiraft::{MachineJob, MachineJobResult, ReplicaFault, ShardWork};
 
 use super::Shell;
 
 /// A job, or its result on the way to the driver.
 pub(super) enum Work {
     Job(MachineJob),
-    Done(MachineDone),
-    Turn(Box<Turn<HostMachine>>),
+    Done(MachineJobResult),
+    Turn(Box<ShardWork<HostMachine>>),
 }
 
 impl Shell {
@@ -18,7 +18,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn machine_steps(&mut self, mut runs: impl FnMut() -> bool) -> Result<bool, Fault> {
+    pub fn machine_steps(&mut self, mut runs: impl FnMut() -> bool) -> Result<bool, ReplicaFault> {
         let mut has_results = false;
         for work in std::mem::take(&mut self.machine_work) {
             let work = match work {

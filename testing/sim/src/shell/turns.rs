@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use z4_env::{Rng as _, SeededRng};
 use z4_host::HostMachine;
-use z4_multiraft::{Fault, Turn};
+use z4_multiraft::{ReplicaFault, ShardWork};
 use z4_types::{ShardId, Term};
 
 use super::Shell;
@@ -43,7 +43,7 @@ impl Shell {
     ///
     /// # Errors
     /// A fault that ends the host.
-    pub fn finish_turns(&mut self) -> Result<(), Fault> {
+    pub fn finish_turns(&mut self) -> Result<(), ReplicaFault> {
         while self.driver.awaits_turns() {
             self.machine_steps(|| true)?;
             self.pass()?;
@@ -51,7 +51,7 @@ impl Shell {
         Ok(())
     }
 
-    pub(super) fn take_turns(&mut self) -> Result<(), Fault> {
+    pub(super) fn take_turns(&mut self) -> Result<(), ReplicaFault> {
         while let Some(Turns { rng, terms }) = &mut self.turns {
             self.driver.for_each(|shard, _, store| _ = terms.insert(shard, store.meta().term));
             let Some(mut turn) = self.driver.next_turn(false) else { break };
@@ -66,7 +66,7 @@ impl Shell {
         Ok(())
     }
 
-    pub(super) fn end_turn(&mut self, mut turn: Turn<HostMachine>) -> Result<(), Fault> {
+    pub(super) fn end_turn(&mut self, mut turn: ShardWork<HostMachine>) -> Result<(), ReplicaFault> {
         // The checkers must hear of each entry before the answers of the next one.
         turn.run(&|| true);
         self.driver.turn_done(turn)

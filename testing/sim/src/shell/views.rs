@@ -37,7 +37,7 @@ impl Shell {
     /// Returns whether creates are refused because the disk is nearly full.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
-        self.room.fullness() >= Fullness::Full
+        self.room.fullness() >= DiskFullness::Full
     }
 
     /// Returns how many segments of the log were reused since the start.

@@ -4,7 +4,7 @@
 //! # Invariants
 //! - If consumers always have credit, a task is delivered in the first pass of the driver after it became due.
 
-use super::{Checked, Event, Fault, Faults, QueueStats, World, ensure};
+use super::{Checked, DiskFaults, Event, QueueStats, ReplicaFault, World, ensure};
 use z4_env::Rng;
 use z4_types::limits::OUTAGE_GRACE_MS;
 
@@ -34,7 +34,7 @@ impl World {
     pub(super) fn drain(&mut self) -> Checked {
         self.note(format_args!("heal"));
         self.healed = true;
-        self.disk.set_faults(Faults::default());
+        self.disk.set_faults(DiskFaults::default());
         self.disk.set_capacity(None);
         self.disk.disarm();
         self.close_full_api();
@@ -61,7 +61,7 @@ impl World {
 
     /// Runs one part of the end phase, and repeats it if the host dies in it. This can happen because of a fault
     /// that was injected before.
-    pub(super) fn through(&mut self, mut part: impl FnMut(&mut Self) -> Result<(), Fault>) -> Checked {
+    pub(super) fn through(&mut self, mut part: impl FnMut(&mut Self) -> Result<(), ReplicaFault>) -> Checked {
         for _ in 0..TRIES_MAX {
             let life = self.life;
             let mut result = part(self);

@@ -3,10 +3,10 @@
 //! # Caveats
 //! - A view is read at once, so it shows exactly what the earlier answers have told.
 
-use z4_store::View;
+use z4_store::ReadView;
 use z4_task_shard::{Delivery, ViewRows};
 use z4_tasks::ListFilter;
-use z4_types::{Duration, Millis, ShardId};
+use z4_types::{DurationMs, Millis, ShardId};
 
 use super::{Checked, Error, Settled, Violation, World, ensure};
 use crate::client::{Held, Message, Waiting};
@@ -138,7 +138,7 @@ impl World {
         Ok(())
     }
 
-    fn read_deliveries(&mut self, queue: usize, lease: Duration, tasks: &[Delivery]) -> Checked {
+    fn read_deliveries(&mut self, queue: usize, lease: DurationMs, tasks: &[Delivery]) -> Checked {
         let order = |task: &Delivery| (task.body.priority, task.pick.due, task.pick.id);
         for two in tasks.windows(2) {
             ensure!(
@@ -167,7 +167,7 @@ impl World {
     }
 
     /// Reads all tasks of a queue from a view, page by page, and compares them with the model.
-    fn read_list(&mut self, queue: usize, now: Millis, view: &View) -> Checked {
+    fn read_list(&mut self, queue: usize, now: Millis, view: &ReadView) -> Checked {
         let name = self.clients.queues[queue].clone();
         let rows = ViewRows(view);
         let mut after = None;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use z4_env::disk::{MemoryDisk, Op};
+use z4_env::disk::{DiskOp, MemoryDisk};
 use z4_sim::SimClock;
 use z4_sim::checks::Digests;
 use z4_sim::shell::Shell;
@@ -18,7 +18,7 @@ const CALLS_MAX: u64 = 80;
 #[test]
 fn a_start_after_a_failed_one_syncs_the_files_that_it_finds() {
     let swarm = Swarm::draw(1);
-    for op in [Op::SyncDir, Op::Sync, Op::Rename, Op::Write, Op::SetLen, Op::Open] {
+    for op in [DiskOp::SyncDir, DiskOp::Sync, DiskOp::Rename, DiskOp::Write, DiskOp::SetLen, DiskOp::Open] {
         for nth in 1..=CALLS_MAX {
             let (disk, clock, digests) = (MemoryDisk::new(nth), SimClock::new(), Digests::default());
             let config = swarm.config(Path::new("host"));

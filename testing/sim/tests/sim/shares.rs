@@ -15,7 +15,7 @@ use z4_sim::swarm::Swarm;
 use z4_task_shard::{ConsumerId, Deliver, Delivery, TaskProposal, Terms, Write};
 use z4_tasks::command::{Command, NewTask, SetGroup, Settlement, Verdict};
 use z4_tasks::{GroupFields, GroupPatch, GroupSettings, encode_create};
-use z4_types::{Duration, Millis, QueueName, ShardId};
+use z4_types::{DurationMs, Millis, QueueName, ShardId};
 
 /// Weights of the groups. Their shares are 5 %, 10 %, 15 %, 20 % and 50 %.
 const WEIGHTS: [u32; 5] = [1, 2, 3, 4, 10];
@@ -114,7 +114,7 @@ impl Rig {
             self.consumers += 1;
             let consumer = ConsumerId(self.consumers);
             let sink = Box::new(Sink(consumer, self.inbox.clone()));
-            let (queue, name, lease) = (self.queue.clone(), "c".to_owned(), Duration(3_600_000));
+            let (queue, name, lease) = (self.queue.clone(), "c".to_owned(), DurationMs(3_600_000));
             self.shell.write(
                 self.shard,
                 Write::Open { consumer, queue, name, lease, terms: Terms::default(), sink },

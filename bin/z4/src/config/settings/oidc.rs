@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use z4_oidc::{Config, Mapping};
+use z4_oidc::{ClaimMapping, Config};
 
 use super::{Error, Reader};
 
@@ -11,7 +11,7 @@ pub(super) fn config(read: &Reader<'_>) -> Result<Option<Config>, Error> {
     let path = |name| read.optional(name).map(PathBuf::from);
     let config = Config {
         issuer: read.optional("oidc_issuer"),
-        mapping: Mapping {
+        mapping: ClaimMapping {
             name_claim: read.text("oidc_name_claim")?,
             roles_claim: read.optional("oidc_roles_claim"),
             role_map: read

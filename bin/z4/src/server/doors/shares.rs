@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use z4_client::{Client, ListTasks, NewTask, NewUser, QueuePatch, UserRole, WatchEvents};
 use z4_host::{Config, Held, Host, Pauses, PoolKind, Purpose};
-use z4_net::{ClientTls, Listener, Proof, Remote, Secret, Source};
+use z4_net::{ClientTls, ClusterSecret, Listener, RemotePeer, SecretSource, TlsIdentity};
 use z4_proto::etcd::watch_client::WatchClient;
 use z4_proto::etcd::watch_request::RequestUnion;
 use z4_proto::etcd::{WatchCreateRequest, WatchRequest};
@@ -224,7 +224,7 @@ impl Cluster {
     async fn start(count: usize) -> Self {
         z4_testkit::begin_test();
         let folder = tempfile::tempdir().expect("a folder");
-        let secret = Secret::generate();
+        let secret = ClusterSecret::generate();
         let file = folder.path().join("secret");
         std::fs::write(&file, secret.reveal()).expect("is written");
 
@@ -241,10 +241,10 @@ impl Cluster {
         });
         let hosts = futures_util::future::join_all(starts).await;
 
-        let as_admin = ClientTls { secrets: Some(Source::File(file)), ..ClientTls::default() };
+        let as_admin = ClientTls { secrets: Some(SecretSource::File(file)), ..ClientTls::default() };
         let admin =
             Client::builder([&hosts[0].address]).tls(as_admin).timeout(TIMEOUT).build().expect("is valid");
-        let tls = ClientTls { ca: Some(Source::Text(secret.ca_pem())), ..ClientTls::default() };
+        let tls = ClientTls { ca: Some(SecretSource::Text(secret.ca_pem())), ..ClientTls::default() };
         Self { hosts, tls, admin, _stop: stop, _folder: folder }
     }
 
@@ -252,7 +252,7 @@ impl Cluster {
         let roles = ROLES.map(|role| UserRole { role: role.into(), scope: Vec::new() });
         let user = NewUser { name: name.into(), roles: roles.into(), ..Default::default() };
         let token = self.admin.create_user(user).await.expect("is created").token;
-        let remote = Remote { address: ([127, 0, 0, 1], 1).into(), proof: Proof::Nothing };
+        let remote = RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof: TlsIdentity::Nothing };
         let session = self.hosts[0].service.login(&remote, Some(token.as_bytes())).await.expect("logs in");
         User { cluster: self, token, session }
     }

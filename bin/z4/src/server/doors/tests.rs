@@ -20,9 +20,9 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-use z4_access::{Command, User};
+use z4_access::{AccessCommand, User};
 use z4_host::{Config, Host};
-use z4_net::{ClientTls, Listener, Secret};
+use z4_net::{ClientTls, ClusterSecret, Listener};
 use z4_service::{Caller, Service, with_keys, with_tasks};
 use z4_testkit::{https, until};
 use z4_types::TaskId;
@@ -186,7 +186,7 @@ impl Doors {
     async fn open() -> Self {
         z4_testkit::begin_test();
         let dir = tempfile::tempdir().expect("a directory");
-        let (secret, file) = (Secret::generate(), dir.path().join("secret"));
+        let (secret, file) = (ClusterSecret::generate(), dir.path().join("secret"));
         std::fs::write(&file, secret.reveal()).expect("writes");
         let mut config = Config::new("a", &dir, "127.0.0.1:0").with_secret(file).expect("is valid");
         config.disk = std::sync::Arc::new(z4_env::MemoryDisk::default());
@@ -215,7 +215,8 @@ impl Doors {
     async fn add_user(&self, name: &str, user: User) -> String {
         let admin = self.service.session(Caller::SecretHolder);
         let (token, stored) = admin.call().users().new_token();
-        let create = Command::CreateUser { name: name.into(), user: User { tokens: vec![stored], ..user } };
+        let create =
+            AccessCommand::CreateUser { name: name.into(), user: User { tokens: vec![stored], ..user } };
         until("the user is created", async || admin.call().users().change(create.clone()).await.map(Some))
             .await;
         token

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use z4_client::{Client, Kind};
+use z4_client::{Client, ErrorKind};
 use z4_proto::v1::ListPendingTasksRequest;
 use z4_types::reason;
 
@@ -30,7 +30,9 @@ impl PendingRemoval {
         let mut removal = Self { queue: queue.to_owned(), ids: BTreeSet::new() };
         let tasks = match queue_pending::list(client, queue).await {
             Ok(tasks) => tasks,
-            Err(error) if error.kind() == Kind::Unsupported || error.reason() == reason::UPGRADE_NEEDED => {
+            Err(error)
+                if error.kind() == ErrorKind::Unsupported || error.reason() == reason::UPGRADE_NEEDED =>
+            {
                 return removal;
             }
             // The list needs all shards, but a purge must work while another shard is down.
@@ -91,7 +93,7 @@ impl PendingRemoval {
                 let ids = tasks.iter().map(|task| task.id.clone()).collect();
                 match task_erase::erase_ids(client, source, ids).await {
                     Ok(erased) => *removed += erased,
-                    Err(error) if error.kind() == Kind::Denied => {
+                    Err(error) if error.kind() == ErrorKind::Denied => {
                         output::talk(format_args!("the follow-ups from {source} stay: {error}"));
                         if let Some((file, places)) = file.as_mut().zip(places) {
                             places.into_iter().try_for_each(|place| file.strike_out(place))?;

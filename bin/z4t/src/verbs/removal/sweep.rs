@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use z4_client::{Client, Kind};
+use z4_client::{Client, ErrorKind};
 use z4_proto::v1::{ExportTasksByIdRequest, PlanRemovalRequest, PlannedTask, RemoveTasksRequest};
 
 use super::{Plan, Removal, Tally, followers};
@@ -145,7 +145,7 @@ impl<'a> Sweep<'a> {
             let PlanRemovalRequest { queue, states, filter, .. } = self.plan.request.clone();
             let request = RemoveTasksRequest { queue, states, filter, tasks: tasks.to_vec() };
             let answers = self.client.remove_tasks(request).await.inspect_err(|error| {
-                if error.kind() == Kind::OutcomeUnknown {
+                if error.kind() == ErrorKind::OutcomeUnknown {
                     let tasks = things(tasks.len() as u64, "more task");
                     output::talk_of(
                         "warning",

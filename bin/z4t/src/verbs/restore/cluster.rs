@@ -7,7 +7,7 @@
 //! goes on without losing them.
 
 use serde_json::json;
-use z4_backup::{Backup, Contents, Place, RATE_DEFAULT, SavedQueue};
+use z4_backup::{Backup, BackupContents, BackupLocation, RATE_DEFAULT, SavedQueue};
 use z4_proto::v1::{BeginRestoreRequest, ImportSetupRequest, PrepareRestoreRequest};
 use z4_types::{BucketSet, QueueName};
 
@@ -54,9 +54,12 @@ pub(super) async fn run(
         ));
     }
 
-    let contents =
-        Contents::read(&source.backup, &BucketSet::ALL, meter("checked", source.backup.manifest.bytes()))
-            .await?;
+    let contents = BackupContents::read(
+        &source.backup,
+        &BucketSet::ALL,
+        meter("checked", source.backup.manifest.bytes()),
+    )
+    .await?;
     let save_to = options.save_to.clone().unwrap_or_else(|| source.backup.place.parent() + "/before-restore");
 
     source.announce(&contents, options.empty, &mut preview)?;
@@ -202,8 +205,9 @@ async fn close_and_save(
         return Ok(String::new());
     }
 
-    let save =
-        async { backup::create(z4, &Place::open(save_to, true)?, source.key.as_ref(), RATE_DEFAULT).await };
+    let save = async {
+        backup::create(z4, &BackupLocation::open(save_to, true)?, source.key.as_ref(), RATE_DEFAULT).await
+    };
     let saved = save.await.map_err(|error| {
         Failure::Failed(format!(
             "cannot save what the cluster has now: {error}. --save-to chooses another place"
@@ -229,7 +233,7 @@ async fn resume(z4: &Session, source: &Source, carried: &str, options: &Restore)
 
 /// Imports the queues that the cluster had before the restore.
 async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failure> {
-    let open = async { Backup::open(Place::open(carried, false)?, source.key.as_ref()).await };
+    let open = async { Backup::open(BackupLocation::open(carried, false)?, source.key.as_ref()).await };
     let saved = open.await.map_err(|error| {
         Failure::Failed(format!(
             "cannot read the tasks from before the restore: {error}. Run this where it was begun, or give them up with \
@@ -237,7 +241,7 @@ async fn carry(z4: &Session, source: &Source, carried: &str) -> Result<(), Failu
         ))
     })?;
 
-    let contents = Contents::read(&saved, &BucketSet::ALL, drop).await?;
+    let contents = BackupContents::read(&saved, &BucketSet::ALL, drop).await?;
     let client = z4.patient_client()?;
     let mut importer = Importer::new(z4, None)?;
     for name in contents.queues.keys().filter_map(|name| QueueName::new(name).ok()) {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use serde_json::json;
-use z4_backup::Contents;
+use z4_backup::BackupContents;
 use z4_proto::v1::BeginRestoreRequest;
 use z4_types::{BucketId, BucketSet, ShardId, ShardKind};
 
@@ -31,13 +31,13 @@ pub(super) async fn run(
     let task_shard = target.registry.shard_named(name).filter(|shard| shard.kind == ShardKind::TASKS);
     let buckets = target.registry.buckets_of(name);
     if task_shard.is_some() {
-        source.backup.manifest.shards.retain(z4_backup::Shard::has_tasks);
+        source.backup.manifest.shards.retain(z4_backup::ShardManifest::has_tasks);
     } else {
         keep_only(&mut source, target, name)?;
     }
 
     let backup = &source.backup;
-    let contents = Contents::read(backup, &buckets, meter("checked", backup.manifest.bytes())).await?;
+    let contents = BackupContents::read(backup, &buckets, meter("checked", backup.manifest.bytes())).await?;
     source.announce(&contents, options.empty, &mut preview)?;
     preview.line(
         "goes",
@@ -92,7 +92,7 @@ async fn show_present(
     z4: &Session,
     shard: ShardId,
     buckets: &BucketSet,
-    coming: &Contents,
+    coming: &BackupContents,
     preview: &mut Preview,
 ) {
     // This is the cure for a shard that has stopped, so it must work without one.

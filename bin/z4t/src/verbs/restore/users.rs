@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use z4_access::Access;
-use z4_backup::{Backup, Place};
+use z4_access::AccessTable;
+use z4_backup::{Backup, BackupLocation};
 use z4_types::Millis;
 
 use super::{Source, Target};
@@ -59,9 +59,9 @@ pub(super) async fn choose(
 }
 
 /// Returns the users of the newest readable backup of this life or a successor, if that is a later one.
-async fn from_newer_backup(source: &Source) -> Option<(Millis, Arc<Access>)> {
+async fn from_newer_backup(source: &Source) -> Option<(Millis, Arc<AccessTable>)> {
     let key = source.key.as_ref();
-    let place = Place::open(&source.backup.place.parent(), false).ok()?;
+    let place = BackupLocation::open(&source.backup.place.parent(), false).ok()?;
     for listed in place.list_with_lives(key).await.ok()?.iter().rev() {
         let is_newer = listed.complete().is_some_and(|manifest| manifest.at > source.backup.manifest.at);
         if is_newer

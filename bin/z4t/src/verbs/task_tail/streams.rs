@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use z4_client::{Client, Error, Event, EventStream, EventsFrom, Kind, WatchEvents};
+use z4_client::{Client, Error, ErrorKind, Event, EventStream, EventsFrom, WatchEvents};
 use z4_types::reason;
 
 use crate::failure::Failure;
@@ -71,7 +71,8 @@ impl Streams {
                     }
                 }
                 News::Read { queue, events: Err(error), .. } => {
-                    let has_ended = error.kind() == Kind::NotFound || error.reason() == reason::EVENTS_OFF;
+                    let has_ended =
+                        error.kind() == ErrorKind::NotFound || error.reason() == reason::EVENTS_OFF;
                     if !(self.is_pattern && has_ended) {
                         return Err(error.into());
                     }

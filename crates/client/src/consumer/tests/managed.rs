@@ -59,7 +59,7 @@ async fn after_a_reconnect_a_handler_learns_of_its_lost_lease_and_its_result_set
     let (seq, _) = next_settlements(&mut session).await;
     let tasks = vec![v1::LeasedTask { token: 9, ..leased(1) }];
     send(&session, pull_reply::Message::Tasks(pull_reply::Tasks { tasks })).await;
-    refuse(&session, seq, 0, Kind::Conflict, reason::LEASE_LOST).await;
+    refuse(&session, seq, 0, ErrorKind::Conflict, reason::LEASE_LOST).await;
     assert_eq!(attempt.stopped().await, Stop::LeaseLost);
     end.send(Ok("done".into())).expect("it runs");
     assert_eq!(
@@ -102,6 +102,6 @@ async fn wrong_queues_are_refused_at_once() {
     let client = Client::connect(["h:1"]).expect("address");
     for second in ["q", "mail*", "*/mail", "/*", ""] {
         let error = client.consumer("q").then(second).run(|_| async { Ok(()) }).expect_err(second);
-        assert_eq!(error.kind(), Kind::Invalid);
+        assert_eq!(error.kind(), ErrorKind::Invalid);
     }
 }

@@ -32,7 +32,7 @@ impl Voter {
     }
 }
 
-fn end_of(log: &[u64]) -> Position {
+fn end_of(log: &[u64]) -> LogPosition {
     at(log[log.len() - 1], log.len() as u64)
 }
 
@@ -84,7 +84,7 @@ fn no_vote_is_given_twice_except_as_the_caveat_says() {
         let mut has_met_caveat = false;
         for shard in shards(count, &kinds) {
             let (own, others) = reports(&shard, true, Index(1));
-            let Some(rejoin) = Evidence::new(0, &own, &others).rejoin() else { continue };
+            let Some(rejoin) = RecoveryEvidence::new(0, &own, &others).rejoin() else { continue };
 
             // We may have voted for anybody who is in a term that we had reached. A damaged voter has restarted, and
             // counts no votes any more.
@@ -124,9 +124,9 @@ fn no_committed_entry_is_given_up_while_it_has_a_copy_and_none_without_a_warning
     }
 }
 
-fn check_entries(shard: &[Voter], has_leader: bool, committed: Position, known_commit: Index) {
+fn check_entries(shard: &[Voter], has_leader: bool, committed: LogPosition, known_commit: Index) {
     let (own, others) = reports(shard, has_leader, known_commit);
-    let evidence = Evidence::new(0, &own, &others);
+    let evidence = RecoveryEvidence::new(0, &own, &others);
     let is_any_silent = shard.iter().any(|voter| voter.fate == Fate::Silent);
     let holders = || shard.iter().filter(|voter| end_of(voter.log) >= committed);
     let has_good_copy = holders().any(|voter| !voter.is_damaged());
@@ -139,16 +139,16 @@ fn check_entries(shard: &[Voter], has_leader: bool, committed: Position, known_c
     }
 
     let caught_up_to = match evidence.verdict(own.end < rejoin.least_log) {
-        Verdict::Wait => return assert!(is_any_silent, "it waits for ever: {shard:?}"),
-        Verdict::LostAfter(best) => {
+        RecoveryVerdict::Wait => return assert!(is_any_silent, "it waits for ever: {shard:?}"),
+        RecoveryVerdict::LostAfter(best) => {
             return assert!(best < committed && !has_good_copy, "false alarm: {shard:?}");
         }
-        Verdict::SettleFor(best) => best,
-        Verdict::Recovered | Verdict::RecoveredUpTo(_) => own.end,
+        RecoveryVerdict::SettleFor(best) => best,
+        RecoveryVerdict::Recovered | RecoveryVerdict::RecoveredUpTo(_) => own.end,
     };
     if caught_up_to < committed {
         assert!(!has_good_copy, "it gives up an entry that has a copy: {shard:?}");
         assert!(caught_up_to.index >= known_commit, "it gives up an entry knowingly: {shard:?}");
-        assert_ne!(evidence.verdict(false), Verdict::Recovered, "there is no warning: {shard:?}");
+        assert_ne!(evidence.verdict(false), RecoveryVerdict::Recovered, "there is no warning: {shard:?}");
     }
 }

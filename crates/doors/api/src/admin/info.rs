@@ -3,7 +3,7 @@
 use z4_host::HostStatus;
 use z4_proto::v1;
 use z4_service::{API, Call};
-use z4_types::{Duration, Failure, ShardId};
+use z4_types::{DurationMs, Failure, ShardId};
 
 use crate::cluster::pb_role;
 use crate::convert::{pb_duration, timestamp};
@@ -77,9 +77,9 @@ pub(super) async fn info(call: Call<'_>, request: v1::InfoRequest) -> Result<v1:
         life: registry.life().map(|life| life.to_string()).unwrap_or_default(),
         backed_up_at: Some(registry.recovery.backed_up_at).filter(|at| at.0 > 0).map(timestamp),
         shards: shards.collect(),
-        grace: Some(pb_duration(Duration(registry.grace_ms))),
+        grace: Some(pb_duration(DurationMs(registry.grace_ms))),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        uptime: Some(pb_duration(Duration(
+        uptime: Some(pb_duration(DurationMs(
             u64::try_from(call.service().uptime().as_millis()).unwrap_or(u64::MAX),
         ))),
     })

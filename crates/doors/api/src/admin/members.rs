@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use z4_proto::{reason, v1};
 use z4_service::Call;
-use z4_types::{Failure, HostId, Kind, ShardId};
+use z4_types::{ErrorKind, Failure, HostId, ShardId};
 
 use crate::convert::duration;
 
@@ -73,7 +73,7 @@ pub(super) async fn remove(
              and call again to wait"
         );
         return Err(
-            Failure::new(Kind::Unavailable, reason::STILL_MOVING, what).with_retry_after(ANSWER_MARGIN)
+            Failure::new(ErrorKind::Unavailable, reason::STILL_MOVING, what).with_retry_after(ANSWER_MARGIN)
         );
     }
     Ok(v1::RemovePeerResponse { shards_left: u32::try_from(left).unwrap_or(u32::MAX) })

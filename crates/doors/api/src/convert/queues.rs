@@ -13,14 +13,14 @@ use z4_tasks::{Breaker, Effective, Fields, Invalid, Patch, Rate, Retention, Sett
 use super::{below, duration, pb_duration, pb_retry, retry};
 use z4_proto::{FieldMask, reason, v1};
 use z4_types::queue_settings::{HIDDEN, SEALED_PREFIX, SETTINGS};
-use z4_types::{Duration, Failure, Priority, QueueName, TaskState, TaskStates};
+use z4_types::{DurationMs, Failure, Priority, QueueName, TaskState, TaskStates};
 
 /// The default settings of a circuit breaker.
 const BREAKER_DEFAULT: Breaker = Breaker {
     deliveries: 20,
     failure_percent: 95,
-    window: Duration::from_secs(60),
-    cool_down: Duration::from_secs(60),
+    window: DurationMs::from_secs(60),
+    cool_down: DurationMs::from_secs(60),
 };
 
 /// The highest rate, in billionths per second, that a double can represent exactly. The limit that applies to rates
@@ -222,8 +222,8 @@ fn convert(pb: v1::QueueSettings) -> Result<Settings, Failure> {
 }
 
 fn retention(pb: v1::Retention) -> Result<Retention, Failure> {
-    let age = pb.age.map_or(Ok(Duration(0)), |age| duration(age, "retention.age"))?;
-    if age == Duration(0) && pb.count.is_some() {
+    let age = pb.age.map_or(Ok(DurationMs(0)), |age| duration(age, "retention.age"))?;
+    if age == DurationMs(0) && pb.count.is_some() {
         let what =
             "is missing, so no finished tasks would be kept, whatever the count; set how long to keep them";
         return Err(Failure::invalid("retention.age", reason::FIELD_MISSING, what));

@@ -18,7 +18,7 @@ use z4_types::limits::CATCH_UP_MS_DEFAULT;
 
 use super::{below, duration, etag_text, millis, new_task, pb_duration, pb_retry, timestamp};
 use z4_proto::{FieldMask, reason, v1};
-use z4_types::{Duration, Failure, Millis, QueueName};
+use z4_types::{DurationMs, Failure, Millis, QueueName};
 
 /// The time zone of schedules that do not set one.
 const ZONE_DEFAULT: &str = "UTC";
@@ -80,7 +80,7 @@ pub(crate) fn schedule_patch(
     let counts = |path: &str, is_set: bool| if by_mask { named(path) } else { is_set };
     let time = |time: Option<_>, field: &str| time.map(|time| millis(time, field)).transpose();
     let span = |span: Option<_>, field: &str, usual| {
-        span.map_or(Ok(Duration(usual)), |span| duration(span, field)).map_err(below("schedule"))
+        span.map_or(Ok(DurationMs(usual)), |span| duration(span, field)).map_err(below("schedule"))
     };
     let mut patch = SchedulePatch::default();
     if counts("cron", !pb.cron.is_empty()) {
@@ -281,12 +281,12 @@ mod tests {
     fn a_schedule_can_be_converted_both_ways() {
         let patch = |pb| schedule_patch(Some(pb), None, &queue()).expect("fine");
         let first = patch(full()).applied_to(None);
-        assert_eq!((first.overlap, first.catch_up), (Overlap::BufferOne, Duration(60_000)));
+        assert_eq!((first.overlap, first.catch_up), (Overlap::BufferOne, DurationMs(60_000)));
         assert_eq!((first.template.due, &first.template.payload[..]), (Due::Now, &b"go"[..]));
         assert_eq!(patch(pb_schedule(&first)).applied_to(None), first);
         let least = patch(v1::Schedule { cron: "@daily".into(), ..Default::default() }).applied_to(None);
         assert_eq!((least.zone.as_str(), least.overlap), ("UTC", Overlap::Skip));
-        assert_eq!((least.catch_up, least.jitter), (Duration(CATCH_UP_MS_DEFAULT), Duration(0)));
+        assert_eq!((least.catch_up, least.jitter), (DurationMs(CATCH_UP_MS_DEFAULT), DurationMs(0)));
     }
 
     #[test]

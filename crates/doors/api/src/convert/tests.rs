@@ -77,7 +77,7 @@ fn settlements_are_checked() {
     let id = TaskId(77).to_string();
     let word = |verdict| v1::Settlement { id: id.clone(), token: 5, verdict, ..Default::default() };
     let ack = settlement(word(Some(v1::settlement::Verdict::Ack(v1::Ack::default())))).expect("ack");
-    assert_eq!(ack, Settlement::new(TaskId(77), Token(5), Verdict::Ack));
+    assert_eq!(ack, Settlement::new(TaskId(77), LeaseToken(5), Verdict::Ack));
     assert_eq!(settlement(word(None)).expect_err("no verdict").reason, reason::FIELD_MISSING);
     let long = v1::Nack { reason: "é".repeat(600), ..Default::default() };
     let nack = settlement(word(Some(v1::settlement::Verdict::Nack(long)))).expect("cut, not refused");

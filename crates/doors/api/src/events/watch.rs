@@ -107,7 +107,7 @@ impl Pages {
         loop {
             let left = due.saturating_duration_since(Instant::now());
             let wait = u64::try_from(left.min(WAIT).as_millis()).unwrap_or(0);
-            self.request.wait = (wait > 0).then(|| pb_duration(z4_types::Duration(wait)));
+            self.request.wait = (wait > 0).then(|| pb_duration(z4_types::DurationMs(wait)));
             let page = self.page().await?;
             // If the watch began with "now", it has a fixed place from here on.
             self.request.resume_token.clone_from(&page.resume_token);

@@ -14,8 +14,8 @@ use z4_port::{Shortcut, did_you_mean};
 use z4_proto::convert::{pb_duration, timestamp};
 use z4_proto::v1::new_task::Schedule;
 use z4_proto::v1::{CreateTaskRequest, KeyPolicy, NewTask, OnFailure};
-use z4_types::values::Moment;
-use z4_types::{Failure, SubMillis, cut, reason};
+use z4_types::values::TimeSpec;
+use z4_types::{Failure, SubMillisPolicy, cut, reason};
 
 pub(super) const SHORTCUT: Shortcut = Shortcut { start: START, method: "/z4.v1.Tasks/CreateTask", translate };
 
@@ -152,11 +152,11 @@ fn span(text: &str) -> Result<z4_proto::Duration, String> {
 }
 
 fn time(text: &str) -> Result<Schedule, String> {
-    match Moment::parse(&with_plus(text), SubMillis::RoundUp).map_err(|why| why.to_string())? {
-        Moment::At(time) => Ok(Schedule::DeliverAt(timestamp(time))),
-        Moment::In(delay) => Ok(Schedule::Delay(pb_duration(delay))),
+    match TimeSpec::parse(&with_plus(text), SubMillisPolicy::RoundUp).map_err(|why| why.to_string())? {
+        TimeSpec::At(time) => Ok(Schedule::DeliverAt(timestamp(time))),
+        TimeSpec::In(delay) => Ok(Schedule::Delay(pb_duration(delay))),
         // The leader's clock says what now is, and the API has no negative delays.
-        Moment::Ago(_) => {
+        TimeSpec::Ago(_) => {
             Err("is in the past; write now, or that time in full, such as 2020-01-31T09:30:00Z".to_owned())
         }
     }
@@ -226,7 +226,7 @@ pub(super) fn operation(document: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use z4_types::{Duration, Millis};
+    use z4_types::{DurationMs, Millis};
 
     use super::*;
 
@@ -234,7 +234,7 @@ mod tests {
     fn every_option_sets_its_field() {
         let query = "delay=1h30m&priority=7&max_attempts=3&ttl=2d&timeLimit=250ms&keep=1w&meta=a=1&meta=b%3Dx+y%26&group=g&\
             key=k&key-policy=debounce&key-window=1s&key-max-wait=2s&after=x&after=y&on-failure=run&request-id=r&type=t";
-        let ms = |ms| Some(pb_duration(Duration(ms)));
+        let ms = |ms| Some(pb_duration(DurationMs(ms)));
         let expected = NewTask {
             schedule: ms(5_400_000).map(Schedule::Delay),
             priority: Some(7),
@@ -266,7 +266,7 @@ mod tests {
         }
         assert_eq!(
             ["+2s", "%2B2s", "now+2s", "in+2+s", "now"].map(at),
-            [2_000, 2_000, 2_000, 2_000, 0].map(|ms| Schedule::Delay(pb_duration(Duration(ms))))
+            [2_000, 2_000, 2_000, 2_000, 0].map(|ms| Schedule::Delay(pb_duration(DurationMs(ms))))
         );
     }
 

@@ -2,12 +2,12 @@
 
 use z4_proto::v1;
 use z4_service::{Call, Forecast, ForecastPeriod, Horizon};
-use z4_types::{Duration, Failure};
+use z4_types::{DurationMs, Failure};
 
 use crate::convert::{duration, millis, queue_name, timestamp};
 
 /// The periods of a request that does not describe them: the hours of a day.
-const PERIOD_DEFAULT: Duration = Duration(3_600_000);
+const PERIOD_DEFAULT: DurationMs = DurationMs(3_600_000);
 const PERIODS_DEFAULT: u32 = 24;
 
 pub(super) async fn get(

@@ -7,7 +7,7 @@ use z4_service::{Action, Call, Matched, Selection, Spread, defect, refused};
 use z4_tasks::command::Target;
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::{BATCH_BYTES_MAX, SETTLE_BATCH_MAX};
-use z4_types::{Duration, Failure, reason};
+use z4_types::{DurationMs, Failure, reason};
 
 use super::names::{self, Named, Names, check_count, selected};
 use crate::convert::{change, duration, etag, etag_text, settlement, timestamp};
@@ -180,7 +180,11 @@ fn spread(rate: f64) -> Result<Spread, Failure> {
 }
 
 /// Returns for each task of a request how much later it is due.
-fn delays(request: &v1::RedriveTasksRequest, count: usize, spread: Spread) -> Result<Vec<Duration>, Failure> {
+fn delays(
+    request: &v1::RedriveTasksRequest,
+    count: usize,
+    spread: Spread,
+) -> Result<Vec<DurationMs>, Failure> {
     if request.delays.is_empty() {
         return Ok((0..count as u64).map(|number| spread.delay(number)).collect());
     }

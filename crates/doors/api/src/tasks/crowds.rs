@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 /// So many idle consumers of a queue come back in a second. Their handshakes take about a quarter of a core.
 const RETURNS_PER_SECOND: u64 = 250;
@@ -29,7 +29,7 @@ pub(super) struct Member {
     queue: String,
     /// Changes only under the lock of `crowds`.
     members: Arc<AtomicU64>,
-    told: Duration,
+    told: DurationMs,
 }
 
 impl Crowds {
@@ -37,15 +37,15 @@ impl Crowds {
         let mut crowds = self.0.lock();
         let members = Arc::clone(crowds.entry(queue.clone()).or_default());
         members.fetch_add(1, Relaxed);
-        Member { crowds: self.clone(), queue, members, told: Duration(0) }
+        Member { crowds: self.clone(), queue, members, told: DurationMs(0) }
     }
 }
 
 impl Member {
     /// Returns the longest wait, if the consumer has not been told it yet.
-    pub(super) fn new_spread(&mut self) -> Option<Duration> {
+    pub(super) fn new_spread(&mut self) -> Option<DurationMs> {
         let seconds = (self.members.load(Relaxed) / RETURNS_PER_SECOND).min(SPREAD_SECONDS_MAX);
-        let spread = Duration(seconds * 1_000);
+        let spread = DurationMs(seconds * 1_000);
         (std::mem::replace(&mut self.told, spread) != spread).then_some(spread)
     }
 }
@@ -70,12 +70,12 @@ mod tests {
         assert_eq!(first.new_spread(), None);
 
         let others = Vec::from_iter((0..1_000).map(|_| crowds.join("mail".into())));
-        assert_eq!(first.new_spread(), Some(Duration(4_000)));
+        assert_eq!(first.new_spread(), Some(DurationMs(4_000)));
         assert_eq!(first.new_spread(), None);
         assert_eq!(crowds.join("sms".into()).new_spread(), None);
 
         drop(others);
-        assert_eq!(first.new_spread(), Some(Duration(0)));
+        assert_eq!(first.new_spread(), Some(DurationMs(0)));
         drop(first);
         assert!(crowds.0.lock().is_empty());
     }

@@ -49,7 +49,7 @@ use z4_proto::v1::pull_request::{Message as In, Open, Settle};
 use z4_service::{Answerer, Arrival, Arrivals, CALL_DEFAULT, Consumer, Session, Subscription};
 use z4_task_shard::Origin;
 use z4_types::limits::{CONSUMER_CREDIT_TASKS_MAX, CONSUMER_ID_BYTES_MAX, CONSUMER_SILENCE_MS_MIN};
-use z4_types::{Failure, Kind, Token, reason};
+use z4_types::{ErrorKind, Failure, LeaseToken, reason};
 
 use super::changes::settle;
 use super::crowds::{Crowds, Member};
@@ -299,7 +299,7 @@ impl Reader {
         consumer_name(&open.machine, "open.machine")?;
         check(&open)?;
         let address = self.link.as_ref().map(Link::address).unwrap_or_default();
-        let held = open.held.map(|held| held.tokens.into_iter().map(Token).collect());
+        let held = open.held.map(|held| held.tokens.into_iter().map(LeaseToken).collect());
         let subscription = Subscription {
             queue,
             name: open.consumer,
@@ -388,14 +388,14 @@ impl Reader {
 
 /// Waits until the connection of a consumer with this lease duration has been silent for too long, and returns its
 /// error. Without a connection, it waits for ever.
-pub(super) async fn silence(link: Option<Link>, lease: z4_types::Duration) -> Failure {
+pub(super) async fn silence(link: Option<Link>, lease: z4_types::DurationMs) -> Failure {
     let Some(link) = link else { return std::future::pending().await };
-    let span = z4_types::Duration(lease.0.max(CONSUMER_SILENCE_MS_MIN));
+    let span = z4_types::DurationMs(lease.0.max(CONSUMER_SILENCE_MS_MIN));
     link.silent_for(Duration::from_millis(span.0)).await;
     let what = format!(
         "this consumer has sent nothing for {span}, so its tasks go to others; open the stream again"
     );
-    Failure::new(Kind::Unavailable, reason::CONSUMER_SILENT, what)
+    Failure::new(ErrorKind::Unavailable, reason::CONSUMER_SILENT, what)
 }
 
 /// Returns an error if the id of a consumer is too long, if it lists too many leases, or if its options contradict each

@@ -153,7 +153,7 @@ impl Stream {
         let service = self.session.service().clone();
         let mut stopping = pin!(service.stopping());
         let mut gone = pin!(replies.closed());
-        let mut lease = z4_types::Duration(LEASE_MS_DEFAULT);
+        let mut lease = z4_types::DurationMs(LEASE_MS_DEFAULT);
         let mut silent = pin!(silence(self.link.clone(), lease));
         let mut heartbeat = pin!(sleep(HEARTBEAT));
         let mut owes_reply = true;

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use z4_client::{Lease, ListTasks, NewTask, Task, TaskId, Verdict, Verified};
-use z4_types::{HostId, Kind, QueueName, ShardId};
+use z4_types::{ErrorKind, HostId, QueueName, ShardId};
 
 use machines::{Cluster, NAMES, QUEUES};
 use z4_testkit::until;
@@ -90,15 +90,15 @@ async fn every_host_answers_every_call() {
         .expect("a third host can be asked to hand over the shard");
     until("the new leader is known", async || cluster.leader("mail").await == to).await;
     let unknown = other.transfer_leader(shard.0, "nobody").await.expect_err("refused");
-    assert_eq!(unknown.kind(), Kind::NotFound, "{unknown}");
+    assert_eq!(unknown.kind(), ErrorKind::NotFound, "{unknown}");
     let unknown = other.remove_peer("nobody").await.expect_err("refused");
-    assert_eq!(unknown.kind(), Kind::NotFound, "{unknown}");
+    assert_eq!(unknown.kind(), ErrorKind::NotFound, "{unknown}");
     let members = other.info().await.expect("answers").members;
     let leader = members.iter().find(|member| member.leader).expect("the registry is led");
     let member = other.add_peer(&leader.id, "127.0.0.1:1").await.expect_err("refused");
-    assert_eq!((member.kind(), member.reason()), (Kind::Invalid, "ALREADY_MEMBER"), "{member}");
+    assert_eq!((member.kind(), member.reason()), (ErrorKind::Invalid, "ALREADY_MEMBER"), "{member}");
     let unknown = other.verify_shards(&[9]).await.expect_err("refused");
-    assert_eq!(unknown.kind(), Kind::NotFound, "{unknown}");
+    assert_eq!(unknown.kind(), ErrorKind::NotFound, "{unknown}");
     assert!(cluster.machines[0].handle().registry().shard(ShardId(9)).is_none());
     cluster.stop();
 }

@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
-use z4_client::{Client, Error, Kind};
+use z4_client::{Client, Error, ErrorKind};
 use z4_port::Port;
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
@@ -182,7 +182,7 @@ fn client(z4: &Served) -> Client {
 }
 
 #[track_caller]
-fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) -> Error {
+fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: ErrorKind, reason: &str) -> Error {
     let error = result.expect_err("is refused");
     assert_eq!((error.kind(), error.reason()), (kind, reason), "{error}");
     error
@@ -434,7 +434,10 @@ async fn bad_input_is_refused_with_code_reason_and_field() {
     assert_eq!(z4.lease("past", 1, 5).await.expect("leases").len(), 1);
 
     let unknown = z4.settle(vec![ack(&far, 12_345)]).await;
-    assert_eq!((unknown[0].1.kind, &*unknown[0].1.reason), (z4_types::Kind::Conflict, reason::LEASE_LOST));
+    assert_eq!(
+        (unknown[0].1.kind, &*unknown[0].1.reason),
+        (z4_types::ErrorKind::Conflict, reason::LEASE_LOST)
+    );
     let id = z4.create("mail", task("stale")).await.expect("created");
     let first = z4.lease("mail", 1, 5).await.expect("leases").remove(0);
     let release = Verdict::Release(v1::Release::default());

@@ -16,7 +16,7 @@ use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Facts, Field, Form, Notice, Span, Tone, paragraph, progress, stack};
 use crate::visit::{Called as _, Visit, queue_or_any};
-use crate::words::{Command, count, things};
+use crate::words::{ShellCommand, count, things};
 
 /// How many tasks of all queues one piece has.
 const PIECE: u32 = 1_000;
@@ -241,16 +241,16 @@ impl Bulk {
         if filter == states { filter.to_owned() } else { format!("{states} AND ({filter})") }
     }
 
-    fn command(self, visit: &Visit) -> Command {
+    fn command(self, visit: &Visit) -> ShellCommand {
         let (queue, filter) = (visit.get("queue"), visit.get("filter"));
         let words = format!("task {}", self.words()[0].to_lowercase());
         match (self, purged(visit).0) {
-            (Self::Purge, "all") => Command::z4t("queue purge").value(queue).then("--all"),
-            (Self::Purge, which) => Command::z4t("queue purge").value(queue).option("state", which),
-            _ if queue.is_empty() => Command::z4t("task search")
+            (Self::Purge, "all") => ShellCommand::z4t("queue purge").value(queue).then("--all"),
+            (Self::Purge, which) => ShellCommand::z4t("queue purge").value(queue).option("state", which),
+            _ if queue.is_empty() => ShellCommand::z4t("task search")
                 .value(&self.narrowed(filter))
                 .then(&format!("-o json | jq -r .id | xargs z4t {words}")),
-            _ => Command::z4t(&words)
+            _ => ShellCommand::z4t(&words)
                 .value(queue)
                 .option("filter", if filter.is_empty() { "state = dead" } else { filter }),
         }

@@ -3,14 +3,14 @@
 use futures_util::future::join_all;
 use z4_proto::v1;
 use z4_service::{Resource, Verb};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use super::{Question, cluster, form, or_word};
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Field, Form, Line, Notice, Span, Tone, paragraph, progress, stack};
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
-use crate::words::{Command, count, things};
+use crate::words::{ShellCommand, count, things};
 
 /// How many queues the question counts. That is one page of the API.
 const COUNTED_MAX: u32 = 1_000;
@@ -47,7 +47,7 @@ impl ByPattern {
 
         let help = "The beginning of their names and a star, such as mail/*.";
         let mut fields = vec![Field::text("pattern", "Which queues?").required().help(help)];
-        let mut same = Command::z4t(&format!("queue {}", verb.to_lowercase())).value(pattern);
+        let mut same = ShellCommand::z4t(&format!("queue {}", verb.to_lowercase())).value(pattern);
         if self == Self::Pause {
             fields.push(Field::text("note", "Why?").help("Your colleagues see this note."));
             same = same.option("note", visit.get("note"));
@@ -70,7 +70,7 @@ impl ByPattern {
         for result in join_all(queues.into_iter().map(|queue| self.change(visit, queue))).await {
             match result {
                 Ok(true) => changed = changed.saturating_add(1),
-                Err(mut failure) if failure.kind != Kind::NotFound => {
+                Err(mut failure) if failure.kind != ErrorKind::NotFound => {
                     failure.message += ". Other queues may have been changed already";
                     return Err(failure);
                 }

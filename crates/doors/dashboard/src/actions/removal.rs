@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
-use z4_proto::removals::Followers;
+use z4_proto::removals::DependentGraph;
 use z4_proto::v1::{self, Matched};
 use z4_service::Verb;
-use z4_types::{Failure, Kind, reason};
+use z4_types::{ErrorKind, Failure, reason};
 
 use super::bulk::{Bulk, purged};
 use crate::frame::Answer;
@@ -82,7 +82,7 @@ pub(super) async fn followers_of_tasks(visit: &Visit, ids: Vec<String>) -> Resul
     match followers(visit, ids).await {
         Err(failure) if failure.kind.is_temporary() => Err(failure),
         // The cluster is too old to tell, or the cancel itself will say what is wrong with the id.
-        Err(_) => Ok(warning(&mut Followers::default(), false)),
+        Err(_) => Ok(warning(&mut DependentGraph::default(), false)),
         Ok(mut followers) => Ok(warning(&mut followers, true)),
     }
 }
@@ -203,8 +203,8 @@ fn request(visit: &Visit, action: Bulk) -> v1::PlanRemovalRequest {
 }
 
 /// Looks for the followers of tasks. If there are too many, the result still has a next request.
-async fn followers(visit: &Visit, ids: Vec<String>) -> Result<Followers, Failure> {
-    let mut followers = Followers::of(ids);
+async fn followers(visit: &Visit, ids: Vec<String>) -> Result<DependentGraph, Failure> {
+    let mut followers = DependentGraph::of(ids);
     for _ in 0..FOLLOWER_CALLS_MAX {
         let Some(request) = followers.next_request() else { break };
         followers.add(visit.recovery().list_followers(request).await.answer()?);
@@ -216,7 +216,7 @@ async fn followers(visit: &Visit, ids: Vec<String>) -> Result<Followers, Failure
 }
 
 /// Names the followers. They are those of the first tasks only, unless `is_all`.
-fn warning(followers: &mut Followers, is_all: bool) -> Html {
+fn warning(followers: &mut DependentGraph, is_all: bool) -> Html {
     if !is_all || followers.next_request().is_some() {
         return paragraph(
             "Tasks that wait for these are cancelled too. The z4t command counts them with --dry-run.",
@@ -244,5 +244,5 @@ fn file_name(visit: &Visit, before: u64) -> String {
 }
 
 fn too_large() -> Failure {
-    Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, TOO_LARGE)
+    Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, TOO_LARGE)
 }

@@ -13,7 +13,7 @@ use crate::link::Link;
 use crate::parts::{Field, Html, Span, Table, Tone, paragraph, remark, row, stack, without_field};
 use crate::payload::editable;
 use crate::visit::{Called as _, Visit, queue_or_any};
-use crate::words::{Command, sentence, span};
+use crate::words::{ShellCommand, sentence, span};
 
 /// The choices, by the words of `z4t schedule create --overlap`.
 const OVERLAPS: &[(&str, &str)] = &[
@@ -47,7 +47,7 @@ pub(super) async fn ask_to_create(visit: &Visit) -> Result<Question, Failure> {
     ];
     fields.extend(self::fields(true));
 
-    let same = Command::z4t("schedule create")
+    let same = ShellCommand::z4t("schedule create")
         .value(or_word(link.get("queue"), "QUEUE"))
         .value(or_word(link.get("name"), "NAME"));
     let given = PATHS.iter().filter(|(name, _)| !link.get(name).is_empty());
@@ -72,7 +72,7 @@ pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
     let (old, has_payload) = stored(visit).await?;
     let link = old.values.iter().fold(visit.link.clone(), |link, (name, value)| link.or(name, value));
 
-    let same = Command::z4t("schedule set").value(queue).value(name);
+    let same = ShellCommand::z4t("schedule set").value(queue).value(name);
     let same = changes(visit, &old).fold(same, |same, (name, _)| with_option(same, &link, name));
     let kept =
         "The payload stays as it is. It is binary, large or hidden from you, so it cannot be edited here.";
@@ -163,7 +163,7 @@ fn fields(has_payload: bool) -> Vec<Field> {
     fields
 }
 
-fn with_option(command: Command, link: &Link, name: &str) -> Command {
+fn with_option(command: ShellCommand, link: &Link, name: &str) -> ShellCommand {
     match (name, link.get(name).trim()) {
         ("payload", _) => command.then("--payload").payload(&link.lines(name)),
         (_, "") => command.option("unset", name),

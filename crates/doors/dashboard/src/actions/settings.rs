@@ -3,10 +3,10 @@
 //! Only what was changed is sent, and only if nobody else has changed the settings since the form was shown.
 
 use z4_proto::FieldMask;
-use z4_proto::settings::Value;
+use z4_proto::settings::SettingValue;
 use z4_proto::v1::{self, QueueConfig, QueueSettings};
 use z4_service::{Resource, Verb};
-use z4_types::queue_settings::{HIDDEN, Kind, SETTINGS, Section, Setting};
+use z4_types::queue_settings::{HIDDEN, SETTINGS, SettingKind, SettingSection, SettingSpec};
 use z4_types::{Failure, reason};
 
 use super::{Question, form, see};
@@ -14,14 +14,14 @@ use crate::frame::{Answer, Page};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
 use crate::visit::{Called as _, Visit};
-use crate::words::{Command, sentence};
+use crate::words::{ShellCommand, sentence};
 
-const SECTIONS: [(Section, &str); 5] = [
-    (Section::Delivery, "Delivery"),
-    (Section::Failures, "Failures"),
-    (Section::Keeping, "What is kept"),
-    (Section::EachGroup, "Each group"),
-    (Section::Webhook, "Webhook"),
+const SECTIONS: [(SettingSection, &str); 5] = [
+    (SettingSection::Delivery, "Delivery"),
+    (SettingSection::Failures, "Failures"),
+    (SettingSection::Keeping, "What is kept"),
+    (SettingSection::EachGroup, "Each group"),
+    (SettingSection::Webhook, "Webhook"),
 ];
 const SWITCH: &[(&str, &str)] = &[("", "Not set"), ("true", "On"), ("false", "Off")];
 
@@ -57,7 +57,7 @@ pub(super) async fn run(visit: &Visit) -> Result<Answer, Failure> {
         let invalid = |why: String| Failure::invalid(setting.flag, reason::FIELD_INVALID, why);
         paths.push(setting.path.to_owned());
         if !text.is_empty() {
-            settings.set(setting, Value::parse(setting.kind, &text, &second).map_err(invalid)?);
+            settings.set(setting, SettingValue::parse(setting.kind, &text, &second).map_err(invalid)?);
         } else if !second.is_empty() && second != texts(config.settings.as_ref(), setting)[1] {
             return Err(invalid("is empty, but the field after it needs it".to_owned()));
         }
@@ -96,21 +96,23 @@ async fn read(visit: &Visit) -> Result<QueueConfig, Failure> {
 }
 
 /// A form is repeated in links, where a secret must not be. And the value of a label can have several lines.
-fn editable() -> impl Iterator<Item = &'static Setting> {
-    SETTINGS.iter().filter(|setting| !matches!(setting.kind, Kind::Secret { .. } | Kind::Labels))
+fn editable() -> impl Iterator<Item = &'static SettingSpec> {
+    SETTINGS
+        .iter()
+        .filter(|setting| !matches!(setting.kind, SettingKind::Secret { .. } | SettingKind::Labels))
 }
 
 fn back(visit: &Visit) -> Link {
     Link::to("settings").with("name", visit.get("queue"))
 }
 
-fn texts(settings: Option<&QueueSettings>, setting: &Setting) -> [String; 2] {
+fn texts(settings: Option<&QueueSettings>, setting: &SettingSpec) -> [String; 2] {
     settings.and_then(|settings| settings.get(setting)).map(|value| value.texts()).unwrap_or_default()
 }
 
 /// Returns the settings that the form changes, with their new texts.
-fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static Setting, [String; 2])> {
-    let change = |setting: &'static Setting| {
+fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static SettingSpec, [String; 2])> {
+    let change = |setting: &'static SettingSpec| {
         let [old, old_second] = texts(config.settings.as_ref(), setting);
         let new = visit.link.changed(setting.flag, &old);
         let second = second_field(setting).and_then(|(flag, _)| visit.link.changed(flag, &old_second));
@@ -121,17 +123,19 @@ fn changes(visit: &Visit, config: &QueueConfig) -> Vec<(&'static Setting, [Strin
     editable().filter_map(change).collect()
 }
 
-fn field(config: &QueueConfig, setting: &Setting) -> Field {
+fn field(config: &QueueConfig, setting: &SettingSpec) -> Field {
     let field = match setting.kind {
-        Kind::Switch => Field::choice(setting.flag, setting.shown.label, SWITCH),
-        Kind::Reasons => Field::area(setting.flag, setting.shown.label),
+        SettingKind::Switch => Field::choice(setting.flag, setting.shown.label, SWITCH),
+        SettingKind::Reasons => Field::area(setting.flag, setting.shown.label),
         _ => Field::text(setting.flag, setting.shown.label),
     };
     let [effective, _] = texts(config.effective.as_ref(), setting);
     let otherwise = match config.sources.get(setting.path) {
         // The queue's own value hides what would apply without it.
         Some(source) if source == "queue" => "not set",
-        _ if effective.is_empty() && matches!(setting.kind, Kind::Retention { .. }) => "the latest ones",
+        _ if effective.is_empty() && matches!(setting.kind, SettingKind::Retention { .. }) => {
+            "the latest ones"
+        }
         _ if effective.is_empty() => setting.shown.off.unwrap_or_default(),
         _ => &effective,
     };
@@ -141,12 +145,12 @@ fn field(config: &QueueConfig, setting: &Setting) -> Field {
 }
 
 /// Returns the name and the field of the second text that some kinds have.
-fn second_field(setting: &Setting) -> Option<(&'static str, Field)> {
+fn second_field(setting: &SettingSpec) -> Option<(&'static str, Field)> {
     let (flag, label, help) = match setting.kind {
-        Kind::Rate { burst_flag } => {
+        SettingKind::Rate { burst_flag } => {
             (burst_flag, "Burst", "How many tasks may start at once after a quiet time.")
         }
-        Kind::Retention { count_flag } => {
+        SettingKind::Retention { count_flag } => {
             (count_flag, "How many of them", "Keep at most this many finished tasks.")
         }
         _ => return None,
@@ -154,13 +158,13 @@ fn second_field(setting: &Setting) -> Option<(&'static str, Field)> {
     Some((flag, Field::text(flag, label).help(help)))
 }
 
-fn command(visit: &Visit, config: &QueueConfig) -> Command {
-    let mut same = Command::z4t("queue set").value(&config.queue);
+fn command(visit: &Visit, config: &QueueConfig) -> ShellCommand {
+    let mut same = ShellCommand::z4t("queue set").value(&config.queue);
     for (setting, [text, second]) in changes(visit, config) {
         same = match setting.kind {
             _ if text.is_empty() => same.option("unset", setting.flag),
-            Kind::Switch => same.then(&format!("--{}={}", setting.flag, text == "true")),
-            Kind::Rate { burst_flag: flag } | Kind::Retention { count_flag: flag } => {
+            SettingKind::Switch => same.then(&format!("--{}={}", setting.flag, text == "true")),
+            SettingKind::Rate { burst_flag: flag } | SettingKind::Retention { count_flag: flag } => {
                 same.option(setting.flag, &text).option(flag, &second)
             }
             _ => text.lines().fold(same, |same, line| same.option(setting.flag, line)),

@@ -10,7 +10,7 @@ use super::{Question, cluster, form, removal};
 use crate::link::Link;
 use crate::parts::{Field, Notice, Tone, paragraph, stack};
 use crate::visit::{Called as _, Visit, queue_or_any};
-use crate::words::{Command, things};
+use crate::words::{ShellCommand, things};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Single {
@@ -158,7 +158,7 @@ impl Single {
             Subject::Host => ("cluster", "host", visit.get("host"), Verb::Operate, Resource::Cluster),
         };
         visit.session.authorize(verb, resource)?;
-        let same = Command::z4t(words);
+        let same = ShellCommand::z4t(words);
         let same = if matches!(subject, Subject::Schedule) { same.value(queue) } else { same }.value(name);
         let (fields, about, same) = match self {
             Self::PauseQueue | Self::PauseSchedule => {

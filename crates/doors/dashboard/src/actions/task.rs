@@ -19,7 +19,7 @@ use crate::link::Link;
 use crate::parts::{Facts, Field, Html, Span, Tone, paragraph, remark, stack};
 use crate::payload::editable;
 use crate::visit::{Called as _, Visit, queue_or_any};
-use crate::words::{Command, shortened, span};
+use crate::words::{ShellCommand, shortened, span};
 
 type Labels = BTreeMap<String, String>;
 
@@ -150,7 +150,7 @@ pub(super) async fn ask_to_edit(visit: &Visit) -> Result<Question, Failure> {
     // `task retry` can change only the payload.
     let needs_two = is_dead && (changed.labels.is_some() || changed.priority.is_some());
     let mut same =
-        Command::z4t(if is_dead && !needs_two { "task retry" } else { "task update" }).value(&task.id);
+        ShellCommand::z4t(if is_dead && !needs_two { "task retry" } else { "task update" }).value(&task.id);
     if let Some(payload) = &changed.payload {
         same = same.then("--payload").payload(payload);
     }
@@ -225,8 +225,8 @@ fn filled(visit: &Visit, original: &Task) -> Link {
     visit.link.clone().or("queue", &original.queue).or("type", &original.r#type).or("group", &original.group)
 }
 
-fn push_command(visit: &Visit, link: &Link, original: &Task) -> Command {
-    let same = Command::z4t("task push").value(or_word(link.get("queue"), "QUEUE"));
+fn push_command(visit: &Visit, link: &Link, original: &Task) -> ShellCommand {
+    let same = ShellCommand::z4t("task push").value(or_word(link.get("queue"), "QUEUE"));
     let same = match editable(&original.payload) {
         Some(_) => same.payload(&link.lines("payload")),
         None => same.then("@FILE"),
@@ -243,7 +243,7 @@ fn push_command(visit: &Visit, link: &Link, original: &Task) -> Command {
         .option("keep", &duration(original.keep))
 }
 
-fn with_labels(command: Command, labels: &str) -> Command {
+fn with_labels(command: ShellCommand, labels: &str) -> ShellCommand {
     labels.lines().fold(command, |command, line| command.option("meta", line))
 }
 

@@ -12,7 +12,7 @@ use crate::link::Link;
 use crate::pages::state_badge;
 use crate::parts::{Notice, Span, Table, Tone, paragraph, row, stack};
 use crate::visit::{ROWS, Visit, queue_or_any};
-use crate::words::{Command, sentence, things};
+use crate::words::{ShellCommand, sentence, things};
 
 pub(super) async fn question(visit: &Visit, action: Bulk) -> Result<Question, Failure> {
     let ids = ids(visit)?;
@@ -29,7 +29,7 @@ pub(super) async fn question(visit: &Visit, action: Bulk) -> Result<Question, Fa
         about.push(paragraph("This cannot be undone."));
     }
 
-    let same = Command::z4t(&format!("task {}", verb.to_lowercase()));
+    let same = ShellCommand::z4t(&format!("task {}", verb.to_lowercase()));
     let same = ids.iter().fold(same, |same, id| same.value(id));
     let button = format!("{verb} {}", things(ids.len() as u64, "task"));
     let form =

@@ -13,7 +13,7 @@ use crate::frame::{Answer, Page};
 use crate::link::Link;
 use crate::parts::{Card, Field, Notice, Span, Tone, code, paragraph, stack};
 use crate::visit::{Called as _, Visit};
-use crate::words::Command;
+use crate::words::ShellCommand;
 
 /// The name and the label of each field of a quota.
 const QUOTA: [(&str, &str); 4] = [
@@ -76,7 +76,7 @@ impl UserChange {
         let [button, words, what] = self.words();
         let user = visit.get("user");
         let mut link = visit.link.clone();
-        let mut same = Command::z4t(words).value(or_word(user, "NAME"));
+        let mut same = ShellCommand::z4t(words).value(or_word(user, "NAME"));
         let mut about = cluster(visit);
         let mut fields = Vec::new();
 

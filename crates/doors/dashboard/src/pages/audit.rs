@@ -2,7 +2,7 @@
 
 use z4_proto::v1::{self, ClusterChange, ClusterChanges, Task};
 use z4_service::{Resource, Verb};
-use z4_types::{Duration, FailedChange, Failure, Millis, TaskChangeText};
+use z4_types::{DurationMs, FailedChangeAudit, Failure, Millis, TaskChangeText};
 
 use crate::clock::millis;
 use crate::frame::Page;
@@ -16,8 +16,8 @@ const CALL_CHANGES: u64 = 256;
 /// How many calls a request makes to find changes with a text.
 const CALLS_MAX: usize = 32;
 /// How long after its entry a cancel can take effect, and how far the clocks of two shards may differ.
-const CANCEL_TAKES: Duration = Duration(60_000);
-const CLOCKS_DIFFER: Duration = Duration(1_000);
+const CANCEL_TAKES: DurationMs = DurationMs(60_000);
+const CLOCKS_DIFFER: DurationMs = DurationMs(1_000);
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (gone, newest) = ends(visit).await?;
@@ -150,7 +150,7 @@ async fn list(visit: &Visit, after: u64, changes: u64) -> Result<ClusterChanges,
 fn has_failed(change: &ClusterChange, changes: &[ClusterChange]) -> bool {
     let mut later = changes.iter().filter(|it| it.sequence > change.sequence && it.user == change.user);
     let next = later.find(|it| it.text.ends_with(&change.text));
-    let failed = next.and_then(|it| FailedChange::read(&it.kind, &it.text));
+    let failed = next.and_then(|it| FailedChangeAudit::read(&it.kind, &it.text));
     failed.is_some_and(|failed| failed.is_certain && failed.change == change.text)
 }
 

@@ -13,7 +13,7 @@ use crate::parts::{
     Card, Empty, Facts, Line, Notice, Span, Table, Tabs, Tile, Tiles, Tone, more, row, shares,
 };
 use crate::visit::{Called as _, Visit};
-use crate::words::{Command, count, shortened, things};
+use crate::words::{ShellCommand, count, shortened, things};
 
 /// How much of a description is used as a name, bytes.
 const NAME_BYTES_MAX: usize = 80;
@@ -61,7 +61,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         if finished { "No finished batches" } else { "No unfinished batches" },
         "A batch counts many tasks together, and creates a callback when they have ended.",
     );
-    let table = table.or(empty.command(&Command::z4t("batch open").value(name)));
+    let table = table.or(empty.command(&ShellCommand::z4t("batch open").value(name)));
 
     let card = Card::new("Batches").note("The oldest first").tools(switch).add(table);
     Ok(queue.page(visit).live().add(card.add(more(&visit.link, &page.next_page_token))))

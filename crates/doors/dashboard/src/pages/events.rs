@@ -14,7 +14,7 @@ use crate::clock::millis;
 use crate::frame::Page;
 use crate::parts::{Card, Empty, Field, Form, Line, Span, Table, Tabs, Tone, command, remark, row};
 use crate::visit::{Called as _, ROWS, Visit};
-use crate::words::{Command, count, sentence, things};
+use crate::words::{ShellCommand, count, sentence, things};
 
 /// How many queues are read.
 const QUEUES_MAX: u32 = 50;
@@ -71,10 +71,10 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
         table.text("Details").spare().rows(events.iter().map(|(queue, event)| row(visit, queue, event)));
     let empty = match silent.first() {
         Some(queue) => Empty::new("No events", "A queue keeps events only if its settings say so.")
-            .command(&Command::z4t("queue set").value(queue).then("--events-kept 10000")),
+            .command(&ShellCommand::z4t("queue set").value(queue).then("--events-kept 10000")),
         None => Empty::new("No events", "New ones show up here within seconds."),
     };
-    let follow = Command::z4t("task tail").value(pattern);
+    let follow = ShellCommand::z4t("task tail").value(pattern);
     let follow = (!events.is_empty()).then(|| Card::new("To miss none").add(command(&follow)));
     Ok(page.live().add(card.add(remark(said.join(" "))).add(table.or(empty))).add(follow))
 }

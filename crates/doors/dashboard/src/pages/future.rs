@@ -2,7 +2,7 @@
 
 use z4_proto::convert::{pb_duration, timestamp};
 use z4_proto::v1::{self, ForecastPeriod};
-use z4_types::{Duration, Failure, Millis};
+use z4_types::{DurationMs, Failure, Millis};
 
 use crate::clock::{Clock, millis};
 use crate::link::Link;
@@ -66,7 +66,7 @@ pub(super) async fn card(visit: &Visit, queue: &str) -> Result<Card, Failure> {
     let request = v1::GetForecastRequest {
         queue: queue.to_owned(),
         from: Some(timestamp(from)),
-        period: Some(pb_duration(Duration(bars.period))),
+        period: Some(pb_duration(DurationMs(bars.period))),
         periods: until.since(from).0.div_ceil(bars.period) as u32,
     };
     let forecast = visit.insights().get_forecast(request).await.answer()?;

@@ -5,7 +5,7 @@
 
 use z4_kv::{Body, Event, KeyRange, KvAnswer, Pair, Question, Range, Revision};
 use z4_service::Deadline;
-use z4_types::{Failure, Kind, hex, reason, unhex};
+use z4_types::{ErrorKind, Failure, hex, reason, unhex};
 
 use crate::frame::Page;
 use crate::link::Link;
@@ -14,7 +14,7 @@ use crate::parts::{
 };
 use crate::payload::{self, as_text, glimpse};
 use crate::visit::{CALL_MS, ROWS, Visit};
-use crate::words::{Command, count, shortened};
+use crate::words::{ShellCommand, count, shortened};
 
 /// How many revisions of the store are looked through for changes.
 const REVISIONS: u64 = 1_000;
@@ -40,7 +40,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     let table = Table::new("Keys").text("Key").text("Value").number("Revision").spare().rows(rows);
     let empty = match prefix[..] {
         [] => Empty::new("No keys yet", "The store has etcd's API, so its clients work too.")
-            .command(&Command::z4t("set config/colour blue")),
+            .command(&ShellCommand::z4t("set config/colour blue")),
         _ => Empty::new("No key begins like this", "Try a shorter prefix."),
     };
     let changes = changes(visit, KeyRange::prefix(prefix), revision).await;
@@ -180,7 +180,7 @@ async fn ask(visit: &Visit, question: &Question) -> Result<KvAnswer, Failure> {
     let deadline =
         Deadline::of(Some(std::time::Duration::from_millis(CALL_MS.into())), std::time::Duration::ZERO);
     let answer = visit.session.call_until(deadline).keys().ask(question).await?;
-    answer.map_err(|error| Failure::new(Kind::Invalid, reason::FIELD_INVALID, error.to_string()))
+    answer.map_err(|error| Failure::new(ErrorKind::Invalid, reason::FIELD_INVALID, error.to_string()))
 }
 
 /// Adds the links to the folders of `key`.

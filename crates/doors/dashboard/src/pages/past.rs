@@ -2,7 +2,7 @@
 
 use z4_proto::Timestamp;
 use z4_proto::v1::{self, AttemptStats, GetTypeHistoryResponse, HistoryStep, Percentiles};
-use z4_types::{Duration, Failure, Millis};
+use z4_types::{DurationMs, Failure, Millis};
 
 use crate::clock::{Clock, millis};
 use crate::parts::{Card, Chart, Colour, Column, Empty, Html, Scale, Tabs, beside, remark, stack};
@@ -124,7 +124,7 @@ impl<'a> Axis<'a> {
     fn new(
         visit: &'a Visit,
         starts: impl Iterator<Item = Option<Timestamp>>,
-        step: Duration,
+        step: DurationMs,
         until: Option<Timestamp>,
     ) -> Self {
         let clock = &visit.clock;
@@ -144,8 +144,11 @@ impl<'a> Axis<'a> {
 
     /// Returns `what` with the length of the axis.
     fn note(&self, what: &str) -> String {
-        let length =
-            if self.minutes == 1_440 { "24 h".to_owned() } else { exactly(Duration(self.minutes * 60_000)) };
+        let length = if self.minutes == 1_440 {
+            "24 h".to_owned()
+        } else {
+            exactly(DurationMs(self.minutes * 60_000))
+        };
         format!("{what}, last {length}")
     }
 

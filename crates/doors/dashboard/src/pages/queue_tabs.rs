@@ -11,7 +11,7 @@ use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Empty, Line, Span, Table, Tone, more, row};
 use crate::visit::{Called as _, ROWS, Visit};
-use crate::words::{Command, count};
+use crate::words::{ShellCommand, count};
 
 pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
     let (name, mut queues) = (visit.get("name"), visit.queues());
@@ -45,7 +45,7 @@ pub(super) async fn groups(visit: &Visit) -> Result<Page, Failure> {
         "No groups",
         "Give tasks a group, such as their tenant. The groups take turns, so none can crowd out the others.",
     )
-    .command(&Command::z4t("task push").value(name).value("hello").option("group", "acme"));
+    .command(&ShellCommand::z4t("task push").value(name).value("hello").option("group", "acme"));
     Ok(queue
         .page(visit)
         .live()
@@ -95,7 +95,7 @@ pub(super) async fn consumers(visit: &Visit) -> Result<Page, Failure> {
         "No consumer is connected",
         "Tasks wait until a worker asks for them. The simplest worker is a command.",
     )
-    .command(&Command::z4t("consume").value(name).then("--exec ./handle-it"));
+    .command(&ShellCommand::z4t("consume").value(name).then("--exec ./handle-it"));
     Ok(queue
         .page(visit)
         .live()

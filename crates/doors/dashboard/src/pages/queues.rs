@@ -2,14 +2,14 @@
 
 use z4_proto::v1::{self, Attention, QueueSummary};
 use z4_service::Verb;
-use z4_types::{Duration, Failure};
+use z4_types::{DurationMs, Failure};
 
 use super::attention;
 use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Empty, Field, Form, Line, Notice, Span, Table, Tabs, Tone, more, remark, row};
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
-use crate::words::{Command, about, count, roughly, things};
+use crate::words::{ShellCommand, about, count, roughly, things};
 
 /// `GetOverview` leaves out at most this many queues.
 const SKIP_MAX: u64 = 10_000;
@@ -79,7 +79,7 @@ pub(super) fn table(visit: &Visit, mut queues: Vec<QueueSummary>) -> Table {
         };
         let badges = queue.concerns.iter().map(attention::badge);
         let late = match visit.clock.age(queue.oldest_due_at) {
-            Duration(..1_000) => Span::nothing(),
+            DurationMs(..1_000) => Span::nothing(),
             late if attention::is_late(&queue) => Span::from(roughly(late)).tone(Tone::Warn),
             late => roughly(late).into(),
         };
@@ -111,5 +111,5 @@ pub(super) fn missing(shards: &[u32]) -> Option<String> {
 /// Returns what a newcomer sees.
 pub(super) fn none() -> Empty {
     Empty::new("No queues yet", "Its first task creates a queue. Push one, and it shows up here.")
-        .command(&Command::z4t("task push mail hello --delay 1m"))
+        .command(&ShellCommand::z4t("task push mail hello --delay 1m"))
 }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use z4_proto::v1::{self, OverlapPolicy, ScheduleStatus, SlotFate, SlotRecord, Task};
 use z4_service::{Resource, Verb};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use super::queue::Queue;
 use super::tasks::badge;
@@ -16,7 +16,7 @@ use crate::parts::{
 };
 use crate::payload;
 use crate::visit::{Called as _, ROWS, Visit, queue_or_any};
-use crate::words::{Command, count, exactly, span, things};
+use crate::words::{ShellCommand, count, exactly, span, things};
 
 /// How many records of the history are shown, unless the visitor asks for all.
 const HISTORY: u32 = 20;
@@ -71,7 +71,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
         .text("Next")
         .text("Last run")
         .rows(join_all(listed.schedules.iter().map(row)).await);
-    let example = Command::z4t("schedule create")
+    let example = ShellCommand::z4t("schedule create")
         .value(if queue.is_empty() { "reports" } else { queue })
         .value("daily")
         .option("cron", "0 8 * * MON-FRI");
@@ -90,7 +90,7 @@ fn outcome(task: &Result<Task, Failure>) -> Span {
             Span::badge(Tone::Warn, "retrying").hint(&task.last_error).to(&Link::task(&task.id))
         }
         Ok(task) => badge(task.state()).hint(&task.last_error).to(&Link::task(&task.id)),
-        Err(failure) if failure.kind == Kind::NotFound => Span::badge(Tone::Quiet, "no longer kept")
+        Err(failure) if failure.kind == ErrorKind::NotFound => Span::badge(Tone::Quiet, "no longer kept")
             .hint("The task has ended. To see how, give its queue a longer retention"),
         Err(failure) => Span::badge(Tone::Quiet, "not known").hint(&failure.message),
     }

@@ -1,9 +1,9 @@
 //! The settings that apply to a queue, and where each comes from. They are listed in [`SETTINGS`].
 
-use z4_proto::settings::Value;
+use z4_proto::settings::SettingValue;
 use z4_proto::v1::{Breaker, QueueConfig, Rate, Retention, RetryPolicy};
 use z4_types::Failure;
-use z4_types::queue_settings::{Kind, SETTINGS, Section, Shown};
+use z4_types::queue_settings::{SETTINGS, SettingDisplay, SettingKind, SettingSection};
 use z4_types::values::rate_in_words;
 
 use super::queue::Queue;
@@ -16,17 +16,18 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let queue = Queue::read(visit, visit.get("name")).await?;
     let card = |title, section| Card::new(title).add(facts(&queue.config, section)).into();
     let left = stack([
-        card("Delivery", Section::Delivery),
-        card("Each group", Section::EachGroup),
-        card("Webhook", Section::Webhook),
+        card("Delivery", SettingSection::Delivery),
+        card("Each group", SettingSection::EachGroup),
+        card("Webhook", SettingSection::Webhook),
     ]);
-    let right = stack([card("What is kept", Section::Keeping), card("Failures", Section::Failures)]);
+    let right =
+        stack([card("What is kept", SettingSection::Keeping), card("Failures", SettingSection::Failures)]);
 
     Ok(queue.page(visit).live().add(beside(left, right)).add(remark("Settings without a mark are defaults.")))
 }
 
 /// Returns the settings of one section. Those that are not defaults have a mark.
-fn facts(config: &QueueConfig, section: Section) -> Facts {
+fn facts(config: &QueueConfig, section: SettingSection) -> Facts {
     let mut facts = Facts::default();
     for setting in SETTINGS.iter().filter(|setting| setting.shown.section == section) {
         let value = config.effective.as_ref().and_then(|settings| settings.get(setting));
@@ -36,7 +37,7 @@ fn facts(config: &QueueConfig, section: Section) -> Facts {
         });
         let phrase = match setting.kind {
             // Here the default is not the same as "off" (ADR-0052).
-            Kind::Retention { .. } if mark.is_none() => "the latest ones, for up to a day".to_owned(),
+            SettingKind::Retention { .. } if mark.is_none() => "the latest ones, for up to a day".to_owned(),
             _ => phrase(&setting.shown, value),
         };
         let line: Line = [Span::from(phrase)].into_iter().chain(mark).collect();
@@ -45,37 +46,40 @@ fn facts(config: &QueueConfig, section: Section) -> Facts {
     facts
 }
 
-fn phrase(shown: &Shown, value: Option<Value>) -> String {
+fn phrase(shown: &SettingDisplay, value: Option<SettingValue>) -> String {
     match value {
         Some(value) if shown.off.is_none() || !is_off(&value) => shown.on.replace("{}", &text(value)),
         _ => shown.off.unwrap_or("none").to_owned(),
     }
 }
 
-fn is_off(value: &Value) -> bool {
+fn is_off(value: &SettingValue) -> bool {
     match value {
-        Value::Count(number) => *number == 0,
-        Value::Text(text) => text.is_empty(),
-        Value::Labels(labels) => labels.pairs.is_empty(),
-        Value::Switch(is_on) => !is_on,
-        Value::Reasons(list) => list.reasons.is_empty(),
-        Value::Retention(kept) => span(kept.age).0 == 0,
-        Value::Duration(_) | Value::Rate(_) | Value::Retry(_) | Value::Breaker(_) => false,
+        SettingValue::Count(number) => *number == 0,
+        SettingValue::Text(text) => text.is_empty(),
+        SettingValue::Labels(labels) => labels.pairs.is_empty(),
+        SettingValue::Switch(is_on) => !is_on,
+        SettingValue::Reasons(list) => list.reasons.is_empty(),
+        SettingValue::Retention(kept) => span(kept.age).0 == 0,
+        SettingValue::Duration(_)
+        | SettingValue::Rate(_)
+        | SettingValue::Retry(_)
+        | SettingValue::Breaker(_) => false,
     }
 }
 
-fn text(value: Value) -> String {
+fn text(value: SettingValue) -> String {
     match value {
-        Value::Duration(duration) => exactly(span(Some(duration))),
-        Value::Count(number) => count(number),
-        Value::Switch(is_on) => if is_on { "yes" } else { "no" }.to_owned(),
-        Value::Reasons(list) => list.reasons.join(", "),
-        Value::Text(text) => text,
-        Value::Labels(labels) => labels.lines().join(", "),
-        Value::Rate(limit) => rate(limit),
-        Value::Retention(kept) => retention(kept),
-        Value::Retry(policy) => retry(policy),
-        Value::Breaker(limits) => breaker(limits),
+        SettingValue::Duration(duration) => exactly(span(Some(duration))),
+        SettingValue::Count(number) => count(number),
+        SettingValue::Switch(is_on) => if is_on { "yes" } else { "no" }.to_owned(),
+        SettingValue::Reasons(list) => list.reasons.join(", "),
+        SettingValue::Text(text) => text,
+        SettingValue::Labels(labels) => labels.lines().join(", "),
+        SettingValue::Rate(limit) => rate(limit),
+        SettingValue::Retention(kept) => retention(kept),
+        SettingValue::Retry(policy) => retry(policy),
+        SettingValue::Breaker(limits) => breaker(limits),
     }
 }
 
@@ -112,13 +116,18 @@ mod tests {
 
     #[test]
     fn a_new_setting_needs_no_edit_in_the_dashboard() {
-        let new = Shown { section: Section::Delivery, label: "Naps", on: "up to {}", off: Some("none") };
+        let new = SettingDisplay {
+            section: SettingSection::Delivery,
+            label: "Naps",
+            on: "up to {}",
+            off: Some("none"),
+        };
         let duration = z4_proto::Duration { seconds: 240, nanos: 0 };
-        assert_eq!(phrase(&new, Some(Value::Duration(duration))), "up to 4 min");
-        assert_eq!(phrase(&new, Some(Value::Count(1_500))), "up to 1,500");
-        for off in [None, Some(Value::Count(0)), Some(Value::Switch(false))] {
+        assert_eq!(phrase(&new, Some(SettingValue::Duration(duration))), "up to 4 min");
+        assert_eq!(phrase(&new, Some(SettingValue::Count(1_500))), "up to 1,500");
+        for off in [None, Some(SettingValue::Count(0)), Some(SettingValue::Switch(false))] {
             assert_eq!(phrase(&new, off), "none");
         }
-        assert_eq!(phrase(&Shown { off: None, ..new }, Some(Value::Count(0))), "up to 0");
+        assert_eq!(phrase(&SettingDisplay { off: None, ..new }, Some(SettingValue::Count(0))), "up to 0");
     }
 }

@@ -8,7 +8,7 @@ use crate::link::Link;
 use crate::parts::{Card, Empty, Facts, Field, Form, Line, Span, Table, command, paragraph};
 use crate::payload::{as_text, glimpse};
 use crate::visit::{Called as _, Visit};
-use crate::words::{Command, shortened, things};
+use crate::words::{ShellCommand, shortened, things};
 
 /// How many rows are shown.
 const ROWS_MAX: usize = 200;
@@ -50,7 +50,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
             tonic::Request::new(v1::QueryRequest { statement: statement.to_owned(), stale: false });
         request.extensions_mut().insert(z4_port::ReadOnly);
         page = match visit.sql().query(request).await.answer() {
-            Ok(result) => page.add(card(&result)).add(command(&Command::z4t("sql").value(statement))),
+            Ok(result) => page.add(card(&result)).add(command(&ShellCommand::z4t("sql").value(statement))),
             Err(failure) => page.failed(&failure),
         };
     }

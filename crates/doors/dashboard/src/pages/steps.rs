@@ -4,7 +4,7 @@
 //! - z4 knows the followers of a task only while they wait for it, so a finished task shows none.
 
 use z4_proto::v1::{self, OnFailure, Task};
-use z4_types::{Kind, labels};
+use z4_types::{ErrorKind, labels};
 
 use super::batches;
 use super::tasks::badge;
@@ -96,7 +96,7 @@ async fn table(visit: &Visit, label: &'static str, ids: &[&String]) -> Table {
                 row![name, badge(other.state()), Span::queue(&other.queue)]
             }
             Err(failure) => {
-                let state = if failure.kind == Kind::NotFound { "ended" } else { "not known" };
+                let state = if failure.kind == ErrorKind::NotFound { "ended" } else { "not known" };
                 row![Span::code(*id), Span::badge(Tone::Quiet, state), Span::nothing()]
             }
         });

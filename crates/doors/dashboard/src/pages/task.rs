@@ -4,7 +4,7 @@ use z4_filter::quote;
 use z4_proto::v1::{self, Obstacle, Task, TaskState};
 use z4_service::{Resource, Verb};
 use z4_types::labels::DEAD_QUEUE;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use super::queue::explanation;
 use super::settings::retry;
@@ -25,7 +25,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Failure> {
     );
     let (task, said) = match task.and_then(|task| Ok((task, said.answer()?.explanation.unwrap_or_default())))
     {
-        Err(failure) if failure.kind == Kind::NotFound => {
+        Err(failure) if failure.kind == ErrorKind::NotFound => {
             // The search cannot tell the id of a batch from that of a task.
             if let Ok(page) = Box::pin(batches::one(visit)).await {
                 return Ok(page);

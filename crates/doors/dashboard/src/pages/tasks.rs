@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use z4_filter::{Filter, quote};
 use z4_proto::v1::TaskState;
-use z4_service::{Realm, Resource, Verb};
+use z4_service::{Resource, TargetKind, Verb};
 use z4_types::{Failure, TaskId};
 
 use super::queue::Queue;
@@ -114,7 +114,7 @@ pub(super) fn anywhere(visit: &Visit, text: &str) -> String {
 
 /// Returns whether the visitor may read the payloads of all tasks that this page can list.
 pub(super) fn reads_payloads(visit: &Visit) -> bool {
-    let names = |verb| visit.session.allowed_names(verb, Realm::Queues).ok();
+    let names = |verb| visit.session.allowed_names(verb, TargetKind::Queues).ok();
     match visit.get("queue") {
         "" => names(Verb::Read) == names(Verb::ReadPayloads),
         queue => visit.session.allows(Verb::ReadPayloads, Resource::Queue(queue)),

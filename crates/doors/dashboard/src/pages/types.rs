@@ -10,7 +10,7 @@ use crate::frame::Page;
 use crate::link::Link;
 use crate::parts::{Card, Direction, Empty, Line, Span, Table, Tile, Tiles, paragraph, remark, row};
 use crate::visit::{Called as _, Visit};
-use crate::words::{Command, about, count, measured, seconds, sentence, things};
+use crate::words::{ShellCommand, about, count, measured, seconds, sentence, things};
 
 /// How many types the list shows.
 const TYPES: u32 = 200;
@@ -49,7 +49,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Failure> {
     let card = listed.gaps.iter().fold(card, |card, gap| card.add(remark(sentence(gap))));
     let empty =
         Empty::new("No attempts yet", "Give tasks a type, and see here which fail and which are slow.")
-            .command(&Command::z4t("task push mail hello --type send_receipt"));
+            .command(&ShellCommand::z4t("task push mail hello --type send_receipt"));
     Ok(page.live().add(card.add(table.or(empty))))
 }
 

@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use askama::Template;
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 use crate::link::Link;
 use crate::words::{about, count, exactly, measured, roughly};
@@ -74,7 +74,7 @@ impl Scale {
             Self::Count => count(value as u64),
             Self::Rate => format!("{}/s", about(value)),
             Self::Measured => measured(value),
-            Self::Seconds => roughly(Duration((value * 1e3) as u64)),
+            Self::Seconds => roughly(DurationMs((value * 1e3) as u64)),
         }
     }
 
@@ -125,7 +125,7 @@ impl Chart {
     /// Returns the labels of the vertical axis, from the top.
     fn levels(&self) -> [String; 3] {
         [self.top, self.top / 2.0, 0.0].map(|value| match self.scale {
-            Scale::Seconds if value > 0.0 => exactly(Duration((value * 1e3) as u64)),
+            Scale::Seconds if value > 0.0 => exactly(DurationMs((value * 1e3) as u64)),
             Scale::Measured if value > 0.0 => measured(value),
             _ => about(value),
         })

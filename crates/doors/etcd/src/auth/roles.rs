@@ -4,8 +4,8 @@
 //! built in. Scripts for etcd must still work, so creating it, or granting it a permission, succeeds and changes
 //! nothing.
 
-use z4_access::{BUILT_IN_ROLES, Command, Role, Target, Verb, Verbs};
-use z4_types::{Failure, Kind};
+use z4_access::{AccessCommand, BUILT_IN_ROLES, GrantTarget, Role, Verb, VerbSet};
+use z4_types::{ErrorKind, Failure};
 
 use super::{Header, ROOT, change, header, may_manage};
 use crate::pb::permission::Type;
@@ -26,7 +26,7 @@ pub(super) async fn add(
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Failure> {
     let is_root = request.name == ROOT;
-    let command = Command::CreateRole { name: request.name, role: Role::default() };
+    let command = AccessCommand::CreateRole { name: request.name, role: Role::default() };
     Ok(pb::AuthRoleAddResponse { header: change_unless(is_root, &store, command).await? })
 }
 
@@ -58,7 +58,7 @@ pub(super) async fn delete(
     store: Store,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, Failure> {
-    let command = Command::RemoveRole { name: request.role };
+    let command = AccessCommand::RemoveRole { name: request.role };
     Ok(pb::AuthRoleDeleteResponse { header: change(&store, command).await? })
 }
 
@@ -68,11 +68,13 @@ pub(super) async fn grant(
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Failure> {
     may_manage(&store)?;
-    let not_given = || failures::failure(Kind::Invalid, "permission not given");
+    let not_given = || failures::failure(ErrorKind::Invalid, "permission not given");
     let pb::Permission { perm_type, key, range_end } = request.perm.ok_or_else(not_given)?;
     let (_, verbs) = TYPES.iter().find(|(known, _)| *known as i32 == perm_type).ok_or_else(not_given)?;
-    let (is_root, target) = (request.name == ROOT, Target::Keys { key: key.into(), end: range_end.into() });
-    let command = Command::SetGrant { role: request.name, target, verbs: verbs.iter().copied().collect() };
+    let (is_root, target) =
+        (request.name == ROOT, GrantTarget::Keys { key: key.into(), end: range_end.into() });
+    let command =
+        AccessCommand::SetGrant { role: request.name, target, verbs: verbs.iter().copied().collect() };
     Ok(pb::AuthRoleGrantPermissionResponse { header: change_unless(is_root, &store, command).await? })
 }
 
@@ -80,20 +82,20 @@ pub(super) async fn revoke(
     store: Store,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, Failure> {
-    let target = Target::Keys { key: request.key.into(), end: request.range_end.into() };
-    let command = Command::SetGrant { role: request.role, target, verbs: Verbs::default() };
+    let target = GrantTarget::Keys { key: request.key.into(), end: request.range_end.into() };
+    let command = AccessCommand::SetGrant { role: request.role, target, verbs: VerbSet::default() };
     Ok(pb::AuthRoleRevokePermissionResponse { header: change(&store, command).await? })
 }
 
 /// Changes a role, unless it is `root`, which has everything already.
-async fn change_unless(is_root: bool, store: &Store, command: Command) -> Result<Header, Failure> {
+async fn change_unless(is_root: bool, store: &Store, command: AccessCommand) -> Result<Header, Failure> {
     may_manage(store)?;
     if is_root { header(store).await } else { change(store, command).await }
 }
 
 /// Returns etcd's form of what a role allows on a target, or `None` if the target is not about keys.
-fn permission(target: &Target, verbs: Verbs) -> Option<pb::Permission> {
-    let Target::Keys { key, end } = target else { return None };
+fn permission(target: &GrantTarget, verbs: VerbSet) -> Option<pb::Permission> {
+    let GrantTarget::Keys { key, end } = target else { return None };
     let (kind, _) = TYPES.iter().find(|(_, known)| verbs.iter().eq(known.iter().copied()))?;
     Some(pb::Permission { perm_type: (*kind).into(), key: key.clone().into(), range_end: end.clone().into() })
 }

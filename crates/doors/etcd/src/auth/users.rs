@@ -4,8 +4,8 @@
 //! - `z4t` can limit a user's role to some keys. etcd's API has no field for that, so such a role is listed like any
 //!   other, and granting it again from here removes the limit.
 
-use z4_access::{Command, Password, Scope, User};
-use z4_types::{Failure, Kind};
+use z4_access::{AccessCommand, PasswordHash, RoleScope, User};
+use z4_types::{ErrorKind, Failure};
 
 use super::{change, header, may_manage};
 use crate::store::Store;
@@ -30,7 +30,7 @@ pub(super) async fn add(
         Some(pb::UserAddOptions { no_password: true }) => None,
         _ => stored(&store, password, &hashed_password).await?,
     };
-    let command = Command::CreateUser { name, user: User { password, ..User::default() } };
+    let command = AccessCommand::CreateUser { name, user: User { password, ..User::default() } };
     Ok(pb::AuthUserAddResponse { header: change(&store, command).await? })
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn delete(
     store: Store,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, Failure> {
-    let command = Command::RemoveUser { name: request.name };
+    let command = AccessCommand::RemoveUser { name: request.name };
     Ok(pb::AuthUserDeleteResponse { header: change(&store, command).await? })
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn change_password(
 ) -> Result<pb::AuthUserChangePasswordResponse, Failure> {
     may_manage(&store)?;
     let password = stored(&store, request.password, &request.hashed_password).await?;
-    let command = Command::SetPassword { user: request.name, password };
+    let command = AccessCommand::SetPassword { user: request.name, password };
     Ok(pb::AuthUserChangePasswordResponse { header: change(&store, command).await? })
 }
 
@@ -75,7 +75,8 @@ pub(super) async fn grant_role(
     store: Store,
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, Failure> {
-    let command = Command::GrantRole { user: request.user, role: request.role, scope: Scope::default() };
+    let command =
+        AccessCommand::GrantRole { user: request.user, role: request.role, scope: RoleScope::default() };
     Ok(pb::AuthUserGrantRoleResponse { header: change(&store, command).await? })
 }
 
@@ -83,19 +84,19 @@ pub(super) async fn revoke_role(
     store: Store,
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, Failure> {
-    let command = Command::RevokeRole { user: request.name, role: request.role };
+    let command = AccessCommand::RevokeRole { user: request.name, role: request.role };
     Ok(pb::AuthUserRevokeRoleResponse { header: change(&store, command).await? })
 }
 
 /// Returns what is stored of a password. An empty one counts as none, so that nobody can log in with it.
-async fn stored(store: &Store, password: String, hashed: &str) -> Result<Option<Password>, Failure> {
+async fn stored(store: &Store, password: String, hashed: &str) -> Result<Option<PasswordHash>, Failure> {
     if !hashed.is_empty() {
         let what = "z4 cannot use a password that is hashed with bcrypt; send the password itself, without hashedPassword";
-        return Err(failures::failure(Kind::Unsupported, what));
+        return Err(failures::failure(ErrorKind::Unsupported, what));
     }
     if password.len() > PASSWORD_BYTES_MAX {
         let what = format!("a password can have at most {PASSWORD_BYTES_MAX} bytes");
-        return Err(failures::failure(Kind::Invalid, &what));
+        return Err(failures::failure(ErrorKind::Invalid, &what));
     }
     if password.is_empty() { Ok(None) } else { store.call().users().new_password(password).await.map(Some) }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tonic::Code;
-use z4_access::Target;
+use z4_access::GrantTarget;
 use z4_testkit::{http, until};
 
 use super::caller::{Caller, METHODS, SCHEMA, Way, bytes};
@@ -29,8 +29,8 @@ pub(super) async fn both_ways(hosts: usize, test: impl AsyncFn(&mut Cluster, Use
         let host = &cluster.members[0];
         let stranger = Caller::new(way, host);
         let admin = stranger.with_token(&host.add_user("admin", &["admin"], &[]).await);
-        let app =
-            stranger.with_token(&host.add_user("app", &["key-writer"], &[Target::key_prefix(b"app/")]).await);
+        let app = stranger
+            .with_token(&host.add_user("app", &["key-writer"], &[GrantTarget::key_prefix(b"app/")]).await);
         test(&mut cluster, Users { way, stranger, admin, app }).await;
         cluster.stop();
     }
@@ -211,7 +211,7 @@ async fn the_lease_of_another_user_cannot_be_used_and_does_not_show_its_keys() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_denied_watcher_is_cancelled_and_the_others_get_only_their_keys() {
     both_ways(1, async |cluster, Users { stranger, admin, .. }| {
-        let only = Target::Keys { key: b"a".into(), end: Vec::new() };
+        let only = GrantTarget::Keys { key: b"a".into(), end: Vec::new() };
         let reader =
             stranger.with_token(&cluster.members[0].add_user("reader", &["key-reader"], &[only]).await);
         // This makes the hub pass on the events of all keys.

@@ -11,7 +11,7 @@ use z4_kv::{Body, History, KeyRange, NO_WATCHER, Notice, NoticeKind, Question, R
 use z4_port::{Broken, Messages};
 use z4_proto::reason;
 use z4_service::{Held, PoolKind};
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use super::fragment::fragments;
 use super::outbox::{BATCH_BYTES, Sender};
@@ -203,7 +203,7 @@ impl Stream {
             range.key = [0][..].into();
         }
         match self.store.may_read(&range) {
-            Err(failure) if failure.kind == Kind::Denied => return self.refuse(DENIED).await,
+            Err(failure) if failure.kind == ErrorKind::Denied => return self.refuse(DENIED).await,
             allowed => allowed?,
         }
 
@@ -302,7 +302,7 @@ impl Stream {
             // right that is granted and taken back, and a watcher can be created in between.
             if wishes.as_ref().is_some_and(|wishes| self.store.may_read(&wishes.range).is_err()) {
                 let what = "the rights of the user have changed; watch again";
-                return Err(Failure::new(Kind::Unavailable, reason::RIGHTS_CHANGED, what).into());
+                return Err(Failure::new(ErrorKind::Unavailable, reason::RIGHTS_CHANGED, what).into());
             }
             let fragment = wishes.as_ref().is_some_and(|wishes| wishes.fragment);
             if let Some(Wishes { progress_at: Some(at), .. }) = wishes {
@@ -343,11 +343,11 @@ impl Stream {
         if self.store.service().handle().is_removed() {
             let what =
                 "the store has moved away from this host; watch again, from the next revision that you need";
-            return Err(failures::failure(Kind::Unavailable, what).into());
+            return Err(failures::failure(ErrorKind::Unavailable, what).into());
         }
         if self.store.service().handle().is_cut_off() {
             let what = "the network of this host loses large messages; watch again on another host";
-            return Err(failures::failure(Kind::Unavailable, what).into());
+            return Err(failures::failure(ErrorKind::Unavailable, what).into());
         }
 
         let now = Instant::now();

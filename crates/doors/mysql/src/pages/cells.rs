@@ -9,7 +9,7 @@
 use std::fmt::Write as _;
 
 use z4_sql::{Type, Value};
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
 use crate::pb::{Page, Position};
 
@@ -117,7 +117,7 @@ cells! {
     i64: |value, _| *value;
     u64: |value, _| i64::try_from(*value).unwrap_or(i64::MAX);
     f64: |value, _| value.to_bits() as i64;
-    Duration: |value, page| value.0.put(page);
+    DurationMs: |value, page| value.0.put(page);
     Millis: |value, _| value.0.min(Millis::MAX_NAMEABLE.0) as i64;
     TaskId: |id, page| text(page, |out| write!(out, "{id}").expect("a string takes all text"));
     &str: |value, page| text(page, |out| out.push_str(value));

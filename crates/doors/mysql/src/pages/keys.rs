@@ -2,7 +2,7 @@
 
 use z4_host::MachineRows;
 use z4_kv::{Body, KeyRange, KvAnswer, Range};
-use z4_tasks::Fault;
+use z4_tasks::ReplicaFault;
 
 use super::cells::Builder;
 use super::view::{ShardView, unknown};
@@ -14,7 +14,7 @@ const ROWS_MAX: u32 = 1_024;
 const VALUES_AT_ONCE: i64 = 16;
 const KEYS_AT_ONCE: i64 = 256;
 
-pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Result<Page, Fault> {
+pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Result<Page, ReplicaFault> {
     let mut page = Builder::new(&request.columns);
     let keys_only = !page.wants("value");
     let limit = if keys_only { KEYS_AT_ONCE } else { VALUES_AT_ONCE };
@@ -32,7 +32,7 @@ pub(super) fn page(view: &ShardView, request: &ReadRequest, keys: &Keys) -> Resu
                 ..Range::default()
             };
             let answer = z4_kv::range(&MachineRows(&view.view), &range)
-                .map_err(|fault| Fault { kind: fault.kind, what: fault.what })?;
+                .map_err(|fault| ReplicaFault { kind: fault.kind, what: fault.what })?;
             let Ok(KvAnswer { body: Body::Range { pairs, more, .. }, .. }) = answer else {
                 return Err(unknown());
             };

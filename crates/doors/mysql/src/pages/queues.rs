@@ -11,9 +11,10 @@ use std::cell::LazyCell;
 
 use z4_sql::Table;
 use z4_tasks::{
-    Effective, EventFilter, Events, Fault, GroupCursor, Overlap, QueueInfo, ResumeToken, SlotFate, Start,
+    Effective, EventFilter, Events, GroupCursor, Overlap, QueueInfo, ReplicaFault, ResumeToken, SlotFate,
+    Start,
 };
-use z4_types::queue_settings::{Kind, SETTINGS};
+use z4_types::queue_settings::{SETTINGS, SettingKind};
 use z4_types::{BucketSet, QueueName};
 
 use super::cells::{Builder, Cell};
@@ -27,14 +28,14 @@ const ROWS_MAX: u32 = 1_024;
 const STEP_ROWS: usize = 128;
 
 /// Where to go on in the same queue, if it has more rows.
-type More = Result<Option<Vec<u8>>, Fault>;
+type More = Result<Option<Vec<u8>>, ReplicaFault>;
 
 pub(super) fn page(
     view: &ShardView,
     request: &ReadRequest,
     table: Table,
     only: Option<QueueName>,
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let mut at = request.position.clone().unwrap_or_default();
     let queues = match only {
         Some(queue) => z4_tasks::queue(&view.rows(), &queue)?.into_iter().collect(),
@@ -121,9 +122,9 @@ fn setting_cells(settings: &Effective, page: &Builder<'_>) -> Vec<(&'static str,
             let whole = &by_name[setting.name];
             let value = column.part.map_or(whole, |part| &whole[part]);
             let cell: Box<dyn Cell> = match setting.kind {
-                Kind::Text { .. } => Box::new(value.as_str().map(str::to_owned)),
-                Kind::Switch => Box::new(value.as_bool()),
-                Kind::Rate { .. } => Box::new(value.as_u64().map(per_second)),
+                SettingKind::Text { .. } => Box::new(value.as_str().map(str::to_owned)),
+                SettingKind::Switch => Box::new(value.as_bool()),
+                SettingKind::Rate { .. } => Box::new(value.as_u64().map(per_second)),
                 _ => Box::new(value.as_u64()),
             };
             cells.push((column.name, cell));
@@ -248,7 +249,7 @@ fn events(view: &ShardView, queue: &QueueName, token: &[u8], page: &mut Builder<
     Ok(found.more.then(|| ResumeToken { queue: queue.clone(), position: found.next }.to_bytes()))
 }
 
-fn name_in(position: &[u8]) -> Result<Option<&str>, Fault> {
+fn name_in(position: &[u8]) -> Result<Option<&str>, ReplicaFault> {
     Ok(Some(std::str::from_utf8(position).map_err(|_| unknown())?).filter(|name| !name.is_empty()))
 }
 

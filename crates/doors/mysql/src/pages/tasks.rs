@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use z4_proto::v1::TaskState;
 use z4_sql::write_json_string;
-use z4_tasks::{Details, Fault, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo};
+use z4_tasks::{Details, ReplicaFault, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo};
 use z4_types::{Millis, QueueName, TYPE_LABEL, TaskId, TaskStates};
 
 use super::cells::{Cell as _, NULL, PAGE_BYTES, size, text};
@@ -34,7 +34,7 @@ enum Origin {
     Hidden,
 }
 
-fn origin(column: &str, shows_payloads: bool) -> Result<Origin, Fault> {
+fn origin(column: &str, shows_payloads: bool) -> Result<Origin, ReplicaFault> {
     use Origin::{Index, Stored};
     Ok(match column {
         "payload" | "result" if !shows_payloads => Origin::Hidden,
@@ -96,7 +96,7 @@ pub(super) fn between(
     request: &ReadRequest,
     queue: &QueueName,
     times: &Times,
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let rows = view.rows();
     let Some(scan) = Scan::of(&rows, queue)? else { return Ok(Page::default()) };
     let scan = scan.only(stored_states(&request.states));
@@ -132,10 +132,14 @@ fn stored_states(names: &[String]) -> TaskStates {
 }
 
 /// Returns the page for a task that was looked up.
-pub(super) fn one(view: &ShardView, request: &ReadRequest, task: Option<TaskInfo>) -> Result<Page, Fault> {
+pub(super) fn one(
+    view: &ShardView,
+    request: &ReadRequest,
+    task: Option<TaskInfo>,
+) -> Result<Page, ReplicaFault> {
     let rows = view.rows();
     let Some(task) = task.filter(|task| request.shows(&task.queue)) else { return Ok(Page::default()) };
-    let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| Fault::corrupt("a task has no queue"))?;
+    let scan = Scan::of(&rows, &task.queue)?.ok_or_else(|| ReplicaFault::corrupt("a task has no queue"))?;
     fill(view, request, &scan, &task.queue, &[ScannedTask::from(&task)])
 }
 
@@ -146,7 +150,7 @@ fn fill(
     scan: &Scan<'_>,
     queue: &QueueName,
     tasks: &[ScannedTask],
-) -> Result<Page, Fault> {
+) -> Result<Page, ReplicaFault> {
     let shows_payloads = request.shows_payloads(queue);
     let origins =
         request.columns.iter().map(|column| origin(column, shows_payloads)).collect::<Result<Vec<_>, _>>()?;
@@ -184,7 +188,7 @@ fn read_stored(
     origins: &[Origin],
     tasks: &[ScannedTask],
     page: &mut Page,
-) -> Result<(Vec<ScannedTask>, Vec<i64>), Fault> {
+) -> Result<(Vec<ScannedTask>, Vec<i64>), ReplicaFault> {
     let (mut kept, mut cells, width) = (Vec::new(), Vec::new(), origins.len());
     // The tasks of a batch are visited in any order, so their cells wait here.
     let mut rows = vec![NULL; tasks.len().min(Scan::READ_TASKS_MAX) * width];

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use z4_host::{Error, Freshness, Handle, View, applied};
+use z4_host::{Error, Freshness, Handle, ReadView, applied};
 use z4_task_shard::{RowsRef, TaskShard, ViewRows};
-use z4_tasks::{Fault, Machine, Read};
+use z4_tasks::{Machine, ReplicaFault, RowReader};
 
-use z4_types::{BucketId, BucketSet, Index, Kind, QueueName, ShardId};
+use z4_types::{BucketId, BucketSet, ErrorKind, Index, QueueName, ShardId};
 
 use crate::pb::{OpenRequest, Opened};
 use crate::stop::Stop;
@@ -14,7 +14,7 @@ use crate::stop::Stop;
 pub(crate) struct ShardView {
     pub(super) shard: ShardId,
     pub(super) freshness: Freshness,
-    pub(super) view: View,
+    pub(super) view: ReadView,
     /// The buckets that the shard serves in this view.
     buckets: BucketSet,
     /// Says that nobody waits for pages any more.
@@ -65,8 +65,8 @@ impl ShardView {
     pub(super) fn look<T: Send + 'static>(
         &self,
         queue: &QueueName,
-        look: impl FnOnce(&Machine, &dyn Read) -> Result<T, Fault> + Clone + Send + 'static,
-    ) -> Result<T, Fault> {
+        look: impl FnOnce(&Machine, &dyn RowReader) -> Result<T, ReplicaFault> + Clone + Send + 'static,
+    ) -> Result<T, ReplicaFault> {
         let (bucket, live) = (BucketId::of(queue), look.clone());
         let shard = self.shard;
         let asked = self.handle.router().local.look_at(shard, move |driver| {
@@ -76,18 +76,19 @@ impl ShardView {
             seen.map_err(|fault| Error::Storage(fault.kind, fault.what))
         });
         let seen = self.runtime.block_on(self.stop.unless(asked));
-        match seen.map_err(|why| Fault { kind: Kind::Unavailable, what: why.message })?.flatten() {
+        match seen.map_err(|why| ReplicaFault { kind: ErrorKind::Unavailable, what: why.message })?.flatten()
+        {
             Ok(Some(seen)) => Ok(seen),
             Ok(None) | Err(Error::NoReplica(_)) => {
                 look(&Machine::open_some(&self.rows(), &bucket.into())?, &self.rows())
             }
-            Err(error) => Err(Fault { kind: error.kind(), what: error.to_string() }),
+            Err(error) => Err(ReplicaFault { kind: error.kind(), what: error.to_string() }),
         }
     }
 }
 
 /// Returns the error for a request that no host of this version would send.
-pub(super) fn unknown() -> Fault {
+pub(super) fn unknown() -> ReplicaFault {
     let what = "the host does not understand the request for rows; run the same version of z4 on all hosts";
-    Fault { kind: Kind::Unsupported, what: what.to_owned() }
+    ReplicaFault { kind: ErrorKind::Unsupported, what: what.to_owned() }
 }

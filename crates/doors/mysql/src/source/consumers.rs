@@ -5,7 +5,7 @@
 
 use z4_service::Call;
 use z4_sql::Bounds;
-use z4_types::{Failure, Kind, QueueName, reason};
+use z4_types::{ErrorKind, Failure, QueueName, reason};
 
 use crate::pages::Builder;
 
@@ -22,7 +22,7 @@ pub(super) async fn list(call: Call<'_>, bounds: &Bounds, page: &mut Builder<'_>
         let what = format!(
             "shard {shard} has no leader, so its consumers are not known; try again, or name a queue"
         );
-        return Err(Failure::new(Kind::Unavailable, reason::NO_LEADER, what));
+        return Err(Failure::new(ErrorKind::Unavailable, reason::NO_LEADER, what));
     }
     fn given(text: &str) -> Option<&str> {
         Some(text).filter(|text| !text.is_empty())

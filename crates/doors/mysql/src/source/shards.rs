@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use z4_host::{Attempt, Destination, Repeat};
 use z4_service::{Call, Service, Session};
-use z4_types::{BucketSet, Failure, HostId, Kind, Millis, ShardId};
+use z4_types::{BucketSet, ErrorKind, Failure, HostId, Millis, ShardId};
 
 use crate::errno;
 use crate::pages::{self, ShardView};
@@ -168,7 +168,7 @@ impl Shards {
 }
 
 fn suggest_stale(mut failure: Failure) -> Failure {
-    if matches!(failure.kind, Kind::Unavailable | Kind::OutcomeUnknown) {
+    if matches!(failure.kind, ErrorKind::Unavailable | ErrorKind::OutcomeUnknown) {
         failure.message += ". To read what this host has, SET z4_stale = 1";
     }
     failure

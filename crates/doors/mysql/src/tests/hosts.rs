@@ -1,7 +1,7 @@
 //! Hosts with this door, and some things that all tests say.
 
 use z4_client::NewTask;
-use z4_net::{ClientTls, Source};
+use z4_net::{ClientTls, SecretSource};
 use z4_port::Port;
 
 use z4_testkit::TIMEOUT;
@@ -62,8 +62,10 @@ pub(super) fn form<const N: usize>(hosts: WithDoors) -> [Member; N] {
         let host = hosts.remove(0);
         let mut api = z4_client::Client::builder([host.address()]).timeout(TIMEOUT);
         if host.config.tls.is_some() {
-            api = api
-                .tls(ClientTls { secrets: Some(Source::File(host.secret_file())), ..ClientTls::default() });
+            api = api.tls(ClientTls {
+                secrets: Some(SecretSource::File(host.secret_file())),
+                ..ClientTls::default()
+            });
         }
         let api = api.build().expect("a client");
         let (sql, mysql) = host.doors();

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io::Write as _;
 use std::net::SocketAddr;
 
-use z4_access::{Command, Quota};
-use z4_net::{ClientTls, Secret, Source, Tls, TlsConfig};
+use z4_access::{AccessCommand, Quota};
+use z4_net::{ClientTls, ClusterSecret, HostTls, SecretSource, TlsConfig};
 use z4_testkit::until_blocking;
 
 use super::hosts::{ENDLESS, Member, ask, begin, code, form, one, patient, prepare};
@@ -28,14 +28,15 @@ fn change_user(client: &mut Client, method: Method, user: &str, token: &str) -> 
 fn a_login_needs_tls_and_a_token_or_a_certificate_of_that_user() {
     let [host] = secured();
     let (ann, bob) = (host.add_user("ann", &["viewer"], &[]), host.add_user("bob", &[], &[]));
-    let (trusting, stranger) = (host.host.client_tls(), Secret::generate());
+    let (trusting, stranger) = (host.host.client_tls(), ClusterSecret::generate());
     let wrong_ca = ClientTls { hashes: vec![stranger.ca_hash()], ..ClientTls::default() };
     let forged = stranger.user_certificate("ann", 1);
     let forged = ClientTls {
-        certificate: Some((Source::Text(forged.certificate), Source::Text(forged.key))),
+        certificate: Some((SecretSource::Text(forged.certificate), SecretSource::Text(forged.key))),
         ..trusting.clone()
     };
-    let admin = ClientTls { secrets: Some(Source::File(host.host.secret_file())), ..ClientTls::default() };
+    let admin =
+        ClientTls { secrets: Some(SecretSource::File(host.host.secret_file())), ..ClientTls::default() };
     for method in [Native, CachingSha2] {
         for (case, tls, user, password, expected) in [
             ("a token", &trusting, "ann", &*ann, "ann@%"),
@@ -68,7 +69,7 @@ fn a_login_needs_tls_and_a_token_or_a_certificate_of_that_user() {
 fn a_client_checks_the_name_of_the_host() {
     let [host] = secured();
     let token = host.add_user("ann", &[], &[]);
-    let ca = Source::Text(host.host.config.tls.as_ref().expect("is secured").ca_pem());
+    let ca = SecretSource::Text(host.host.config.tls.as_ref().expect("is secured").ca_pem());
     let tls = ClientTls { ca: Some(ca), ..ClientTls::default() };
     assert_eq!(outcome(connect(&host.address, &tls, Native, "ann", &token)), "ann@%");
     // The same address, but not as the certificate has it.
@@ -88,10 +89,14 @@ fn a_host_without_tls_says_so() {
 
 #[test]
 fn clients_without_a_login_can_be_allowed_while_they_are_given_one() {
-    let secrets = Some(Source::Text(Secret::generate().reveal()));
-    let tls =
-        Tls::open(TlsConfig { host: "a".into(), secrets, allows_anonymous: true, ..TlsConfig::default() })
-            .expect("opens");
+    let secrets = Some(SecretSource::Text(ClusterSecret::generate().reveal()));
+    let tls = HostTls::open(TlsConfig {
+        host: "a".into(),
+        secrets,
+        allows_anonymous: true,
+        ..TlsConfig::default()
+    })
+    .expect("opens");
     let mut hosts = prepare(1, patient()).secured();
     hosts[0].config.tls = Some(tls);
     let [host] = form(hosts);
@@ -110,7 +115,7 @@ fn a_change_of_user_is_a_new_login() {
     let (ann, bob) = (host.add_user("ann", &["viewer"], &[]), host.add_user("bob", &[], &[]));
     let client = &mut host.log_in("ann", &ann);
     change_user(client, CachingSha2, "bob", &bob).expect("logs in");
-    host.change_users(Command::RemoveUser { name: "ann".into() });
+    host.change_users(AccessCommand::RemoveUser { name: "ann".into() });
     assert_eq!(ask(client, "SELECT USER()") + &ask(client, "SELECT * FROM hosts"), "bob@%error 1142");
     assert_eq!(code(change_user(client, Native, "bob", "")), 1045);
     assert_eq!(ask(client, "SELECT 1"), "error 2013");
@@ -119,9 +124,9 @@ fn a_change_of_user_is_a_new_login() {
 #[test]
 fn connections_end_when_their_user_is_removed_or_loses_a_right() {
     let [host] = secured();
-    let lose = Command::RevokeRole { user: "ann".into(), role: "viewer".into() };
+    let lose = AccessCommand::RevokeRole { user: "ann".into(), role: "viewer".into() };
     for (user, change, error) in
-        [("ann", lose, 1927), ("bob", Command::RemoveUser { name: "bob".into() }, 1045)]
+        [("ann", lose, 1927), ("bob", AccessCommand::RemoveUser { name: "bob".into() }, 1045)]
     {
         let token = host.add_user(user, &["viewer"], &[]);
         let mut certified =
@@ -141,7 +146,7 @@ fn connections_end_when_their_user_is_removed_or_loses_a_right() {
 fn connections_count_against_the_quota_of_their_user() {
     let [host] = secured();
     let token = host.add_user("ann", &[], &[]);
-    host.change_users(Command::SetQuota {
+    host.change_users(AccessCommand::SetQuota {
         user: "ann".into(),
         quota: Quota { connections: 1, ..Quota::default() },
     });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_access::{Command, Role, Scope, Target, Verb};
+use z4_access::{AccessCommand, GrantTarget, Role, RoleScope, Verb};
 use z4_client::{KeyPolicy, Lease, NewTask, Pull, QueuePatch, Verdict};
 use z4_sql::Table;
 use z4_testkit::{TIMEOUT, until_blocking};
@@ -58,15 +58,15 @@ fn rows_and_payloads_of_others_do_not_exist() {
     let [open, closed, other] = ["own/open", "own/closed", "other"].map(|queue| finished(host, queue));
     host.push("own/closed", [dated(7).key("k", KeyPolicy::Fail)]);
     let grants = [
-        (Target::Queues("own/*".into()), Verb::Read),
-        (Target::Queues("own/open".into()), Verb::ReadPayloads),
+        (GrantTarget::Queues("own/*".into()), Verb::Read),
+        (GrantTarget::Queues("own/open".into()), Verb::ReadPayloads),
         // This one is of no use without `read`.
-        (Target::Queues("other".into()), Verb::ReadPayloads),
-        (Target::key_prefix(b"k/1"), Verb::Read),
-        (Target::Keys { key: b"k/33".into(), end: Vec::new() }, Verb::Read),
+        (GrantTarget::Queues("other".into()), Verb::ReadPayloads),
+        (GrantTarget::key_prefix(b"k/1"), Verb::Read),
+        (GrantTarget::Keys { key: b"k/33".into(), end: Vec::new() }, Verb::Read),
     ];
     let role = Role { grants: grants.map(|(target, verb)| (target, [verb].into_iter().collect())).into() };
-    host.change_users(Command::CreateRole { name: "some".into(), role });
+    host.change_users(AccessCommand::CreateRole { name: "some".into(), role });
     let by_id = |id: TaskId| format!("SELECT queue, payload, result FROM tasks WHERE id = '{id}'");
     check(
         &hosts,
@@ -122,8 +122,9 @@ fn consumers_are_shown_for_the_queues_that_the_user_may_read() {
         host.push(queue, [dated(0)]);
         host.call(host.api.pull(Pull { consumer: "sender".into(), ..Pull::new(queue) }))
     });
-    let role = Role { grants: [(Target::Queues("own/*".into()), [Verb::Read].into_iter().collect())].into() };
-    host.change_users(Command::CreateRole { name: "some".into(), role });
+    let role =
+        Role { grants: [(GrantTarget::Queues("own/*".into()), [Verb::Read].into_iter().collect())].into() };
+    host.change_users(AccessCommand::CreateRole { name: "some".into(), role });
     check(
         &hosts,
         ("ann", &host.add_user("ann", &["some"], &[])),
@@ -176,10 +177,10 @@ fn only_operators_see_and_kill_the_connections_of_others() {
         assert_eq!(code(victim.result()), 1317);
     };
     kills("ann", &ann);
-    let grant = Command::GrantRole {
+    let grant = AccessCommand::GrantRole {
         user: "bob".into(),
         role: "admin".into(),
-        scope: Scope { targets: [Target::Cluster].into() },
+        scope: RoleScope { targets: [GrantTarget::Cluster].into() },
     };
     host.change_users(grant);
     kills("bob", &bob);

@@ -4,8 +4,8 @@ use std::io::{self, Read, Write};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Runtime;
-use z4_access::{Command, Target};
-use z4_net::{ClientTls, Secret, Source, Stream};
+use z4_access::{AccessCommand, GrantTarget};
+use z4_net::{ClientTls, ClusterSecret, SecretSource, Stream};
 use z4_sql::{Error, Result};
 use z4_testkit::{TIMEOUT, until_blocking};
 
@@ -28,11 +28,11 @@ pub(super) fn request_for_tls() -> Vec<u8> {
 
 impl Member {
     /// Creates a user, and returns its token.
-    pub(super) fn add_user(&self, name: &str, roles: &[&str], scope: &[Target]) -> String {
+    pub(super) fn add_user(&self, name: &str, roles: &[&str], scope: &[GrantTarget]) -> String {
         self.host.block_on(self.host.add_user(name, roles, scope))
     }
 
-    pub(super) fn change_users(&self, command: Command) {
+    pub(super) fn change_users(&self, command: AccessCommand) {
         self.call(self.host.session().call().users().change(command));
     }
 
@@ -45,10 +45,10 @@ impl Member {
 
     /// Returns the TLS of a client whose certificate names `user`, and is valid for this many days.
     pub(super) fn certified(&self, user: &str, days: u16) -> ClientTls {
-        let signed = Secret::read_all(&Source::File(self.host.secret_file())).expect("reads")[0]
+        let signed = ClusterSecret::read_all(&SecretSource::File(self.host.secret_file())).expect("reads")[0]
             .user_certificate(user, days);
         ClientTls {
-            certificate: Some((Source::Text(signed.certificate), Source::Text(signed.key))),
+            certificate: Some((SecretSource::Text(signed.certificate), SecretSource::Text(signed.key))),
             ..self.host.client_tls()
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
-use z4_net::{Remote, Stream, Tls};
+use z4_net::{HostTls, RemotePeer, Stream};
 use z4_sql::Result;
 
 use super::encode::{PAYLOAD_MAX, Packets};
@@ -48,7 +48,7 @@ impl Socket {
     }
 
     /// Does the TLS handshake that the client has asked for.
-    pub(crate) async fn encrypt(&mut self, tls: &Tls) -> Result<()> {
+    pub(crate) async fn encrypt(&mut self, tls: &HostTls) -> Result<()> {
         // What was read ahead goes to TLS. Otherwise somebody in between could slip in packets that would count as
         // encrypted.
         let (plain, read) = (self.stream.take().ok_or_else(errno::disconnected)?, self.input.split_off(0));
@@ -56,7 +56,7 @@ impl Socket {
         Ok(())
     }
 
-    pub(crate) fn remote(&self) -> Result<&Remote> {
+    pub(crate) fn remote(&self) -> Result<&RemotePeer> {
         self.stream.as_ref().map(Stream::remote).ok_or_else(errno::disconnected)
     }
 

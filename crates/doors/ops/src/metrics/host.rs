@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use z4_host::{Cause, Fullness, Handle, Pool, PoolKind};
+use z4_host::{DiskFullness, Handle, ImpairmentCause, Pool, PoolKind};
 use z4_service::Combine::{Max, Min, Never, Sum};
 use z4_service::{Metric, Service};
 
@@ -83,7 +83,7 @@ pub(super) fn progress(page: &mut Page, handle: &Handle) {
     page.by(
         Metric::gauge("z4_host_impaired", Sum, "1 if this host hangs or is very slow, by cause."),
         "cause",
-        Cause::ALL.map(|cause| (cause.name(), u8::from(found == Some(cause)))),
+        ImpairmentCause::ALL.map(|cause| (cause.name(), u8::from(found == Some(cause)))),
     );
 }
 
@@ -216,8 +216,8 @@ pub(super) fn disk(page: &mut Page, handle: &Handle) {
     let meaning = "Disk space left for new tasks, without the reserve for acks and purges.";
     page.single(Metric::gauge("z4_disk_left_bytes", Min, meaning), threads.disk_left_bytes.load(Relaxed));
     let levels = [
-        ("z4_disk_nearly_full", "1 if the disk is nearly full, or full.", Fullness::NearlyFull),
-        ("z4_disk_full", "1 if the disk is too full for new tasks.", Fullness::Full),
+        ("z4_disk_nearly_full", "1 if the disk is nearly full, or full.", DiskFullness::NearlyFull),
+        ("z4_disk_full", "1 if the disk is too full for new tasks.", DiskFullness::Full),
     ];
     for (name, meaning, level) in levels {
         page.single(Metric::gauge(name, Max, meaning), u8::from(threads.disk_fullness() >= level));

@@ -16,7 +16,7 @@ use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 use prost_reflect::MessageDescriptor;
 use z4_host::{Claim, Pool};
 use z4_proto::reason;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use super::mistakes;
 use super::readable::{self, Standard};
@@ -82,7 +82,7 @@ pub fn check_json_size(text: &[u8]) -> Result<(), Failure> {
             "the request has too many items: parsed, they would need more than {DECODED_BYTES_MAX} bytes. Split it into \
              smaller batches"
         );
-        return Err(Failure::new(Kind::Invalid, reason::BATCH_TOO_LARGE, what));
+        return Err(Failure::new(ErrorKind::Invalid, reason::BATCH_TOO_LARGE, what));
     }
     Ok(())
 }
@@ -145,7 +145,7 @@ fn item_by_item(
 
 fn cannot_convert(why: impl std::fmt::Display) -> Failure {
     Failure::new(
-        Kind::Internal,
+        ErrorKind::Internal,
         reason::INTERNAL,
         format!("cannot convert a message: {why}; please report this"),
     )

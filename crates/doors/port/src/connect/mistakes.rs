@@ -7,7 +7,7 @@
 use prost_reflect::{FieldDescriptor, Kind as FieldKind, MessageDescriptor};
 use serde_json::{Map, Value};
 use z4_proto::reason;
-use z4_types::{Failure, Kind, cut, edit_distance};
+use z4_types::{ErrorKind, Failure, cut, edit_distance};
 
 use super::has_readable_forms;
 use crate::json::Json;
@@ -25,7 +25,7 @@ pub(super) fn find(json: &Json, message: &MessageDescriptor, text: &[u8], why: &
         Ok(_) => "the request must be a JSON object, such as {}".to_owned(),
         Err(error) => format!("the request is not valid JSON: {error}"),
     };
-    Failure::new(Kind::Invalid, reason::MESSAGE_MALFORMED, what)
+    Failure::new(ErrorKind::Invalid, reason::MESSAGE_MALFORMED, what)
 }
 
 /// Returns "did you mean …?" if one of `names` is similar to `typo`.

@@ -15,7 +15,7 @@ use tonic::codegen::http::{Response, StatusCode};
 use tonic::{Code, Status};
 use z4_proto::reason;
 use z4_proto::status::FailureExt as _;
-use z4_types::{Failure, Kind};
+use z4_types::{ErrorKind, Failure};
 
 use crate::counts;
 use crate::plain::{status_of, tell_retry};
@@ -67,7 +67,7 @@ impl Refusal {
     pub(super) fn no_method(what: String) -> Self {
         Self {
             http: StatusCode::NOT_FOUND,
-            ..Failure::new(Kind::Unsupported, reason::UNSUPPORTED, what).into()
+            ..Failure::new(ErrorKind::Unsupported, reason::UNSUPPORTED, what).into()
         }
     }
 

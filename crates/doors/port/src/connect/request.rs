@@ -13,7 +13,7 @@ use prost_types::method_options::IdempotencyLevel;
 use tonic::codegen::http::request::Parts;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use z4_proto::reason;
-use z4_types::{Failure, Kind, cut};
+use z4_types::{ErrorKind, Failure, cut};
 
 use super::readable::Form;
 use super::refusal::Refusal;
@@ -229,5 +229,5 @@ fn is_gzip(encoding: Option<&str>) -> Result<bool, Refusal> {
 }
 
 fn malformed(what: impl Into<String>) -> Failure {
-    Failure::new(Kind::Invalid, reason::MESSAGE_MALFORMED, what)
+    Failure::new(ErrorKind::Invalid, reason::MESSAGE_MALFORMED, what)
 }

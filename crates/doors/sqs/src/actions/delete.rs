@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 use z4_service::{Pauses, Resource, Verb};
-use z4_types::{Failure, Kind, QueueName, TaskStates, reason};
+use z4_types::{ErrorKind, Failure, QueueName, TaskStates, reason};
 
 use super::Output;
 use crate::attributes::{self, Texts};
@@ -57,7 +57,7 @@ async fn empty_and_delete(context: &Context<'_>, name: &QueueName) -> Result<(),
         remove_tasks(context, name, TaskStates::ALL).await?;
         purges += 1;
         match context.call.queues().delete(name, None).await {
-            Err(failure) if failure.kind == Kind::Conflict && purges < PURGES_MAX => {
+            Err(failure) if failure.kind == ErrorKind::Conflict && purges < PURGES_MAX => {
                 context.call.pause(&mut pauses, failure).await?
             }
             deleted => return Ok(deleted?),
@@ -77,7 +77,7 @@ async fn remove_tasks(context: &Context<'_>, name: &QueueName, states: TaskState
             "The queue is large, and only a part of its messages is deleted so far. Make the call again.";
         context
             .call
-            .pause(&mut Pauses::default(), Failure::new(Kind::Unavailable, reason::OVERLOADED, what))
+            .pause(&mut Pauses::default(), Failure::new(ErrorKind::Unavailable, reason::OVERLOADED, what))
             .await?;
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use z4_service::{Delivery, Lease};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_types::limits::LEASE_MS_MIN;
-use z4_types::{Duration, Kind, Millis, QueueName, TaskId, labels};
+use z4_types::{DurationMs, ErrorKind, Millis, QueueName, TaskId, labels};
 
 use super::Output;
 use super::send::sequence_number;
@@ -48,7 +48,7 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
     let wait = input.number("WaitTimeSeconds", 0..=WAIT_MAX)?;
     let visibility = input.number("VisibilityTimeout", 0..=VISIBILITY_MAX)?;
     let visibility =
-        visibility.map(|seconds| Duration::from_secs(seconds.into()).max(Duration(LEASE_MS_MIN)));
+        visibility.map(|seconds| DurationMs::from_secs(seconds.into()).max(DurationMs(LEASE_MS_MIN)));
     input.id("ReceiveRequestAttemptId")?;
 
     let attribute_names: Vec<String> = input.or_empty("MessageAttributeNames")?;
@@ -68,7 +68,7 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
     };
     let lease = Lease {
         consumer: format!("sqs@{}", context.client),
-        duration: visibility.unwrap_or(Duration(0)),
+        duration: visibility.unwrap_or(DurationMs(0)),
         tasks,
         wait: aligned(wait(&queue), context.call.service().handle().wall()),
         in_runs: queue.is_fifo,
@@ -76,7 +76,7 @@ pub(super) async fn receive(context: &Context<'_>, mut input: Input) -> Output {
     };
     let tasks = match context.call.tasks().lease(lease).await {
         // The leader has died. An empty answer is always allowed, and upsets no worker.
-        Err(failure) if failure.kind == Kind::OutcomeUnknown => Vec::new(),
+        Err(failure) if failure.kind == ErrorKind::OutcomeUnknown => Vec::new(),
         leased => leased?,
     };
     if tasks.is_empty() {
@@ -97,13 +97,13 @@ fn aligned(wait: std::time::Duration, now: Millis) -> std::time::Duration {
 
 impl Receive<'_> {
     /// The tasks are leased now, so nothing may fail from here on.
-    async fn messages(&self, tasks: &[Delivery], visibility: Duration) -> Vec<Value> {
+    async fn messages(&self, tasks: &[Delivery], visibility: DurationMs) -> Vec<Value> {
         let first_receives = self.first_receives(tasks).await.unwrap_or_default();
 
         // The shortest lease stands for a visibility timeout of zero.
         if visibility.0 == LEASE_MS_MIN {
             let end = |task: &Delivery| {
-                Settlement::new(task.pick.id, task.pick.token, Verdict::Withhold { span: Duration(0) })
+                Settlement::new(task.pick.id, task.pick.token, Verdict::Withhold { span: DurationMs(0) })
             };
             drop(self.context.call.tasks().settle(tasks.iter().map(end).collect()).await);
         }

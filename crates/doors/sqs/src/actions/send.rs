@@ -10,7 +10,7 @@ use z4_service::{Pauses, Resource, Verb, refused};
 use z4_tasks::command::{Condition, Due, NewTask};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, QueueName, RequestId, TaskId};
+use z4_types::{DurationMs, QueueName, RequestId, TaskId};
 
 use super::{Output, batch};
 use crate::attributes::DELAY_MAX;
@@ -22,7 +22,7 @@ use crate::queue::Queue;
 use crate::signature::sha256;
 use crate::wire::{header, is_allowed};
 
-const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(5 * 60);
+const DEDUPLICATION_WINDOW: DurationMs = DurationMs::from_secs(5 * 60);
 
 /// A message that has passed the checks that do not depend on its queue.
 struct Message {
@@ -86,7 +86,7 @@ async fn send(
             continue;
         }
 
-        let request_window = if queue.is_fifo { DEDUPLICATION_WINDOW } else { Duration(REQUEST_WINDOW_MS) };
+        let request_window = if queue.is_fifo { DEDUPLICATION_WINDOW } else { DurationMs(REQUEST_WINDOW_MS) };
         let condition = Condition { etag: queue.etag, request_window };
         let made = context.call.tasks().push_if(name.clone(), condition, &tasks).await?;
         if let Some(Err(why @ (Refusal::QueueChanged { .. } | Refusal::QueueNotFound(_)))) = made.first() {
@@ -197,7 +197,7 @@ impl Message {
         // In a FIFO queue, a delay of zero would let this message overtake earlier ones.
         let due = match self.delay_seconds.filter(|_| !queue.is_fifo).unwrap_or(queue.delay_seconds) {
             0 => Due::Now,
-            seconds => Due::After(Duration::from_secs(seconds.into())),
+            seconds => Due::After(DurationMs::from_secs(seconds.into())),
         };
         let task = NewTask {
             payload: self.body.clone(),

@@ -4,7 +4,7 @@ use serde_json::Value;
 use z4_service::{Resource, Verb, refused};
 use z4_tasks::command::{Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
-use z4_types::{Duration, Kind, QueueName};
+use z4_types::{DurationMs, ErrorKind, QueueName};
 
 use super::{Output, batch};
 use crate::attributes::VISIBILITY_MAX;
@@ -23,7 +23,7 @@ enum Change {
 struct Entry {
     receipt: Receipt,
     /// `None`: it is deleted.
-    visibility: Option<Duration>,
+    visibility: Option<DurationMs>,
 }
 
 pub(super) async fn delete(context: &Context<'_>, input: Input) -> Output {
@@ -64,7 +64,7 @@ async fn settle(
 
     let attempt = || context.call.tasks().settle(entries.iter().flatten().map(Entry::settlement).collect());
     let answers = match attempt().await {
-        Err(failure) if failure.kind == Kind::OutcomeUnknown => attempt().await,
+        Err(failure) if failure.kind == ErrorKind::OutcomeUnknown => attempt().await,
         answers => answers,
     };
 
@@ -86,7 +86,7 @@ impl Entry {
         if change == Change::ChangeVisibility {
             let seconds = input.number("VisibilityTimeout", 0..=VISIBILITY_MAX)?;
             visibility =
-                Some(Duration::from_secs(seconds.ok_or_else(|| missing("VisibilityTimeout"))?.into()));
+                Some(DurationMs::from_secs(seconds.ok_or_else(|| missing("VisibilityTimeout"))?.into()));
         }
         Ok(Self { receipt: Receipt::read(&handle, queue)?, visibility })
     }

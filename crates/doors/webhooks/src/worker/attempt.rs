@@ -10,7 +10,7 @@ use z4_service::{Delivery, Session};
 use z4_tasks::command::{Output, Pause, Report, Settlement, Verdict};
 use z4_tasks::outcome::Refusal;
 use z4_types::limits::INTERRUPTIONS_TO_ISOLATE;
-use z4_types::{QueueName, Token};
+use z4_types::{LeaseToken, QueueName};
 
 use super::places::Place;
 use crate::http::Dialer;
@@ -19,7 +19,7 @@ use crate::target::{Target, own_url};
 use crate::url::Url;
 
 /// The leader renews it as long as a request runs. It is short, because the leases of a dead host fill the concurrency.
-pub(super) const LEASE: z4_types::Duration = z4_types::Duration::from_secs(5);
+pub(super) const LEASE: z4_types::DurationMs = z4_types::DurationMs::from_secs(5);
 const SETTLE_RETRY: Duration = Duration::from_millis(200);
 // Webhooks use the same wait limits as other workers.
 const READY_WAIT_MAX: Duration = Duration::from_millis(z4_worker::READY_WAIT_MAX.0);
@@ -51,7 +51,7 @@ impl Attempt {
         self.task.pick.has_time_limit && self.ready_at.elapsed() > READY_WAIT_MAX
     }
 
-    pub(super) async fn run(mut self, shared: Arc<Shared>, mut place: Place) -> (Token, Place) {
+    pub(super) async fn run(mut self, shared: Arc<Shared>, mut place: Place) -> (LeaseToken, Place) {
         // From here on the place counts the task. A receiver that hangs must not keep the memory for deliveries.
         self.task.held = None;
         let pick = self.task.pick;

@@ -1,16 +1,16 @@
 //! The faults of the simulated disk, and counters for them.
 //!
-//! Faults can happen by chance ([`Faults`], with random numbers from the disk's own generator), by schedule (at the
+//! Faults can happen by chance ([`DiskFaults`], with random numbers from the disk's own generator), by schedule (at the
 //! n-th call of a kind, or the n-th call of all), or when a test causes them (flipped bits, crashes). All of them are
 //! counted, so that a batch of seeds can prove that each fault really happened.
 //!
 //! # Invariants
-//! - Counting uses no random numbers and influences no decision. So reading [`Counters`] never changes a run.
+//! - Counting uses no random numbers and influences no decision. So reading [`DiskCounters`] never changes a run.
 //! - A fault with chance 0 uses no random numbers. So turning a fault off does not change when the others happen.
 
 /// Chances and sizes of faults. All chances are per million calls.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Faults {
+pub struct DiskFaults {
     /// The chance that a read fails with EIO.
     pub read_eio_ppm: u32,
     /// The chance that a write or a change of a file's length fails with EIO, after part of it was done.
@@ -32,7 +32,7 @@ pub struct Faults {
     pub names_in_any_order: bool,
 }
 
-impl Default for Faults {
+impl Default for DiskFaults {
     /// Returns the settings of a disk without faults. The kernel still writes some data on its own.
     fn default() -> Self {
         Self {
@@ -48,22 +48,22 @@ impl Default for Faults {
     }
 }
 
-impl Faults {
+impl DiskFaults {
     /// Returns the chance of EIO for `op`.
-    pub(crate) fn eio_ppm(&self, op: Op) -> u32 {
+    pub(crate) fn eio_ppm(&self, op: DiskOp) -> u32 {
         match op {
-            Op::Read => self.read_eio_ppm,
-            Op::Write | Op::SetLen => self.write_eio_ppm,
-            Op::Sync => self.sync_eio_ppm,
-            Op::Open | Op::Rename | Op::Remove | Op::SyncDir => self.name_eio_ppm,
-            Op::Look => 0,
+            DiskOp::Read => self.read_eio_ppm,
+            DiskOp::Write | DiskOp::SetLen => self.write_eio_ppm,
+            DiskOp::Sync => self.sync_eio_ppm,
+            DiskOp::Open | DiskOp::Rename | DiskOp::Remove | DiskOp::SyncDir => self.name_eio_ppm,
+            DiskOp::Look => 0,
         }
     }
 }
 
 /// The kinds of calls to a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Op {
+pub enum DiskOp {
     /// Opening a file: `Disk::open`, and the file behind `Disk::lock_dir`.
     Open,
     /// Reading a part of a file: `File::read_exact_at`.
@@ -84,7 +84,7 @@ pub enum Op {
     Look,
 }
 
-impl Op {
+impl DiskOp {
     const ALL: [(Self, &str); 9] = [
         (Self::Open, "open"),
         (Self::Read, "read"),
@@ -100,7 +100,7 @@ impl Op {
 
 /// Kinds of faults that happened, and kinds of damage that crashes did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Injected {
+pub enum InjectedFault {
     /// The power failed.
     Crash,
     /// The process was killed. Nothing on the disk changed.
@@ -135,7 +135,7 @@ pub enum Injected {
     Stall,
 }
 
-impl Injected {
+impl InjectedFault {
     const ALL: [(Self, &str); 16] = [
         (Self::Crash, "crash"),
         (Self::Kill, "kill"),
@@ -156,27 +156,27 @@ impl Injected {
     ];
 
     /// Returns the fault to count when `op` fails with EIO.
-    pub(crate) fn eio(op: Op) -> Self {
+    pub(crate) fn eio(op: DiskOp) -> Self {
         match op {
-            Op::Read | Op::Look => Self::ReadEio,
-            Op::Write | Op::SetLen => Self::WriteEio,
-            Op::Sync => Self::SyncEio,
-            Op::Open | Op::Rename | Op::Remove | Op::SyncDir => Self::NameEio,
+            DiskOp::Read | DiskOp::Look => Self::ReadEio,
+            DiskOp::Write | DiskOp::SetLen => Self::WriteEio,
+            DiskOp::Sync => Self::SyncEio,
+            DiskOp::Open | DiskOp::Rename | DiskOp::Remove | DiskOp::SyncDir => Self::NameEio,
         }
     }
 }
 
 /// How often each kind of call was made and each fault happened since the disk was created.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counters {
-    ops: [u64; Op::ALL.len()],
-    injected: [u64; Injected::ALL.len()],
+pub struct DiskCounters {
+    ops: [u64; DiskOp::ALL.len()],
+    injected: [u64; InjectedFault::ALL.len()],
 }
 
-impl Counters {
+impl DiskCounters {
     /// Returns how many calls of kind `op` were made, including failed ones.
     #[must_use]
-    pub fn op(&self, op: Op) -> u64 {
+    pub fn op(&self, op: DiskOp) -> u64 {
         self.ops[op as usize]
     }
 
@@ -188,14 +188,14 @@ impl Counters {
 
     /// Returns how often `fault` happened.
     #[must_use]
-    pub fn injected(&self, fault: Injected) -> u64 {
+    pub fn injected(&self, fault: InjectedFault) -> u64 {
         self.injected[fault as usize]
     }
 
     /// Returns all counters with their names: first calls, then faults, always in the same order.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        let ops = Op::ALL.iter().map(|(op, name)| (*name, self.op(*op)));
-        ops.chain(Injected::ALL.iter().map(|(fault, name)| (*name, self.injected(*fault))))
+        let ops = DiskOp::ALL.iter().map(|(op, name)| (*name, self.op(*op)));
+        ops.chain(InjectedFault::ALL.iter().map(|(fault, name)| (*name, self.injected(*fault))))
     }
 
     /// Adds the counters of another disk, for totals over many seeds.
@@ -208,12 +208,12 @@ impl Counters {
         }
     }
 
-    pub(crate) fn called(&mut self, op: Op) {
+    pub(crate) fn called(&mut self, op: DiskOp) {
         self.ops[op as usize] += 1;
     }
 
     /// Counts that `fault` has happened.
-    pub fn fired(&mut self, fault: Injected) {
+    pub fn fired(&mut self, fault: InjectedFault) {
         self.injected[fault as usize] += 1;
     }
 }

@@ -5,9 +5,9 @@ use std::io;
 use parking_lot::MutexGuard;
 
 use super::MemoryDisk;
-use super::faults::Op;
+use super::faults::DiskOp;
 use super::names::InodeId;
-use super::state::{Fate, State, down, eio};
+use super::state::{DiskCallOutcome, State, down, eio};
 use crate::File;
 
 pub(super) struct MemoryFile {
@@ -18,7 +18,7 @@ pub(super) struct MemoryFile {
 }
 
 impl MemoryFile {
-    fn begin(&self, op: Op) -> io::Result<(MutexGuard<'_, State>, Fate)> {
+    fn begin(&self, op: DiskOp) -> io::Result<(MutexGuard<'_, State>, DiskCallOutcome)> {
         let mut state = self.disk.state();
         if state.generation != self.generation {
             return Err(down());
@@ -37,9 +37,9 @@ impl MemoryFile {
 
 impl File for MemoryFile {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let (mut state, fate) = self.begin(Op::Read)?;
+        let (mut state, fate) = self.begin(DiskOp::Read)?;
         match fate {
-            Fate::Go => {
+            DiskCallOutcome::Go => {
                 let inode = state.inode(self.inode);
                 if offset.saturating_add(buffer.len() as u64) > inode.len() {
                     return Err(io::ErrorKind::UnexpectedEof.into());
@@ -50,8 +50,8 @@ impl File for MemoryFile {
                 inode.read(buffer, offset);
                 Ok(())
             }
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
+            DiskCallOutcome::Eio => Err(eio()),
+            DiskCallOutcome::Crash => {
                 state.crash();
                 Err(down())
             }
@@ -60,14 +60,14 @@ impl File for MemoryFile {
 
     fn write_all_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.check_writable()?;
-        let (mut state, fate) = self.begin(Op::Write)?;
+        let (mut state, fate) = self.begin(DiskOp::Write)?;
         match fate {
-            Fate::Go => state.write(self.inode, data, offset),
-            Fate::Eio => {
+            DiskCallOutcome::Go => state.write(self.inode, data, offset),
+            DiskCallOutcome::Eio => {
                 state.write_partly(self.inode, data, offset);
                 Err(eio())
             }
-            Fate::Crash => {
+            DiskCallOutcome::Crash => {
                 state.write_partly(self.inode, data, offset);
                 state.crash();
                 Err(down())
@@ -76,17 +76,17 @@ impl File for MemoryFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let (mut state, fate) = self.begin(Op::Sync)?;
+        let (mut state, fate) = self.begin(DiskOp::Sync)?;
         match fate {
-            Fate::Go => {
+            DiskCallOutcome::Go => {
                 state.inode_mut(self.inode).sync();
                 Ok(())
             }
-            Fate::Eio => {
+            DiskCallOutcome::Eio => {
                 state.fail_sync(self.inode);
                 Err(eio())
             }
-            Fate::Crash => {
+            DiskCallOutcome::Crash => {
                 state.crash();
                 Err(down())
             }
@@ -94,8 +94,8 @@ impl File for MemoryFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let (mut state, fate) = self.begin(Op::Look)?;
-        if fate == Fate::Crash {
+        let (mut state, fate) = self.begin(DiskOp::Look)?;
+        if fate == DiskCallOutcome::Crash {
             state.crash();
             return Err(down());
         }
@@ -104,11 +104,11 @@ impl File for MemoryFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check_writable()?;
-        let (mut state, fate) = self.begin(Op::SetLen)?;
+        let (mut state, fate) = self.begin(DiskOp::SetLen)?;
         match fate {
-            Fate::Go => state.set_len(self.inode, len),
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
+            DiskCallOutcome::Go => state.set_len(self.inode, len),
+            DiskCallOutcome::Eio => Err(eio()),
+            DiskCallOutcome::Crash => {
                 if state.coin() {
                     let _ = state.set_len(self.inode, len);
                 }

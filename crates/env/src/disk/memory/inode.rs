@@ -27,7 +27,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::faults::{Counters, Injected};
+use super::faults::{DiskCounters, InjectedFault};
 use crate::{Rng, SeededRng};
 
 pub(crate) const SECTOR: usize = 512;
@@ -51,7 +51,7 @@ struct Block {
 
 /// What a crash does with a sector that was not synced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum SectorOutcome {
     Lost,
     Kept,
     Torn,
@@ -310,7 +310,7 @@ impl Inode {
     }
 
     /// Changes the file to what is left after a power failure.
-    pub(crate) fn crash(&mut self, rng: &mut SeededRng, counters: &mut Counters) {
+    pub(crate) fn crash(&mut self, rng: &mut SeededRng, counters: &mut DiskCounters) {
         self.handles = 0;
         let mut touched: Vec<usize> = self.dirty.drain(..).chain(std::mem::take(&mut self.lost)).collect();
         touched.sort_unstable();
@@ -324,7 +324,7 @@ impl Inode {
             surviving_len(base, self.len, rng)
         };
         if len != self.len {
-            counters.fired(Injected::LengthLost);
+            counters.fired(InjectedFault::LengthLost);
         }
         let damage = self.draw_damage(&touched, rng);
         let mut nth = 0;
@@ -339,11 +339,11 @@ impl Inode {
             for sector in 0..SECTORS {
                 let end = start + ((sector + 1) * SECTOR) as u64;
                 let fate = if block.lost & (1 << sector) != 0 {
-                    Fate::Lost
+                    SectorOutcome::Lost
                 } else if block.dirty & (1 << sector) == 0 {
                     continue;
                 } else if cut && !cut_kept && end > self.min_len {
-                    Fate::Lost
+                    SectorOutcome::Lost
                 } else {
                     nth += 1;
                     damage.fate(nth - 1, rng)
@@ -404,32 +404,40 @@ impl Inode {
 }
 
 impl Damage {
-    fn fate(&self, nth: u64, rng: &mut SeededRng) -> Fate {
+    fn fate(&self, nth: u64, rng: &mut SeededRng) -> SectorOutcome {
         match self {
-            Self::LoseAll => Fate::Lost,
-            Self::KeepAll => Fate::Kept,
-            Self::Prefix(until) if nth < *until => Fate::Kept,
-            Self::Prefix(until) if nth == *until => Fate::Torn,
-            Self::Prefix(_) => Fate::Lost,
-            Self::Mixed => [Fate::Lost, Fate::Kept, Fate::Torn][rng.below(3) as usize],
+            Self::LoseAll => SectorOutcome::Lost,
+            Self::KeepAll => SectorOutcome::Kept,
+            Self::Prefix(until) if nth < *until => SectorOutcome::Kept,
+            Self::Prefix(until) if nth == *until => SectorOutcome::Torn,
+            Self::Prefix(_) => SectorOutcome::Lost,
+            Self::Mixed => {
+                [SectorOutcome::Lost, SectorOutcome::Kept, SectorOutcome::Torn][rng.below(3) as usize]
+            }
         }
     }
 }
 
-fn apply_fate(block: &mut Block, sector: usize, fate: Fate, rng: &mut SeededRng, counters: &mut Counters) {
+fn apply_fate(
+    block: &mut Block,
+    sector: usize,
+    fate: SectorOutcome,
+    rng: &mut SeededRng,
+    counters: &mut DiskCounters,
+) {
     let range = Block::sector(sector);
     match fate {
-        Fate::Lost => block.revert(range),
-        Fate::Kept => {}
-        Fate::Torn => {
+        SectorOutcome::Lost => block.revert(range),
+        SectorOutcome::Kept => {}
+        SectorOutcome::Torn => {
             let new = 1 + rng.below(SECTOR as u64 - 1) as usize;
             block.revert(range.start + new..range.end);
         }
     }
     counters.fired(match fate {
-        Fate::Lost => Injected::SectorLost,
-        Fate::Kept => Injected::SectorKept,
-        Fate::Torn => Injected::SectorTorn,
+        SectorOutcome::Lost => InjectedFault::SectorLost,
+        SectorOutcome::Kept => InjectedFault::SectorKept,
+        SectorOutcome::Torn => InjectedFault::SectorTorn,
     });
 }
 

@@ -3,15 +3,15 @@
 //! Creating, renaming and removing a file takes effect at once for readers, and is added to a list of pending
 //! operations. Syncing the directory makes all of them durable. After a crash, the first operations of the list are
 //! kept and the rest is lost, as in a file system with a journal: an operation is never kept if an earlier one of the
-//! same directory is lost. Different directories are independent of each other. `Faults::names_in_any_order` gives up
-//! that order.
+//! same directory is lost. Different directories are independent of each other. `DiskFaults::names_in_any_order` gives
+//! up that order.
 //!
 //! # Caveats
 //! - On ext4, syncing a new file also makes its name durable. POSIX does not promise this, so it is not the case here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::faults::{Counters, Injected};
+use super::faults::{DiskCounters, InjectedFault};
 use crate::{Rng, SeededRng};
 
 /// The number of a file. It is never used again.
@@ -94,15 +94,15 @@ impl Directory {
 
     /// Simulates a crash: keeps only the first few of the operations that are not durable yet, anything from none to
     /// all. With `any_order`, it may keep some of the later ones too.
-    pub(crate) fn crash(&mut self, any_order: bool, rng: &mut SeededRng, counters: &mut Counters) {
+    pub(crate) fn crash(&mut self, any_order: bool, rng: &mut SeededRng, counters: &mut DiskCounters) {
         if !self.pending.is_empty() {
             let kept = rng.below(self.pending.len() as u64 + 1) as usize;
             for (nth, op) in self.pending.drain(..).enumerate() {
                 if nth < kept || (any_order && rng.chance(1, 2)) {
                     op.apply(&mut self.durable);
-                    counters.fired(Injected::NameKept);
+                    counters.fired(InjectedFault::NameKept);
                 } else {
-                    counters.fired(Injected::NameLost);
+                    counters.fired(InjectedFault::NameLost);
                 }
             }
         }

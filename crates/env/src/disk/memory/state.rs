@@ -1,8 +1,8 @@
 //! The whole simulated disk: directories, files, locks, scheduled faults, and whether the power is on.
 //!
-//! Every call starts with [`State::begin`], which counts it, may let it stall, and decides its [`Fate`]. If the power
-//! is to fail during the call, the call takes part of its effect first and then calls [`State::crash`], as a real power
-//! failure can leave half a write behind.
+//! Every call starts with [`State::begin`], which counts it, may let it stall, and decides its [`DiskCallOutcome`]. If
+//! the power is to fail during the call, the call takes part of its effect first and then calls [`State::crash`], as a
+//! real power failure can leave half a write behind.
 //!
 //! # Invariants
 //! - While the power is off, no call has an effect. Handles and locks from before a crash never work again.
@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::faults::{Counters, Faults, Injected, Op};
+use super::faults::{DiskCounters, DiskFaults, DiskOp, InjectedFault};
 use super::inode::{BLOCK, Inode};
 use super::names::{Directory, InodeId};
 use crate::{Rng, SeededRng};
@@ -27,7 +27,7 @@ const PPM: u64 = 1_000_000;
 
 /// What happens to a call to the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum DiskCallOutcome {
     Go,
     Eio,
     Crash,
@@ -35,7 +35,7 @@ pub(crate) enum Fate {
 
 /// What a test has planned for a later call that changes the disk.
 #[derive(Clone, Copy)]
-pub(crate) enum Plan {
+pub(crate) enum PlannedFault {
     Crash,
     Copy,
 }
@@ -55,16 +55,16 @@ pub(crate) struct State {
     free_blocks: u64,
     /// Whether all writes are refused, however many blocks are free.
     pub(crate) is_full: bool,
-    pub(crate) faults: Faults,
+    pub(crate) faults: DiskFaults,
     /// Calls that fail with EIO: their kind, and their number among the calls of this kind.
-    pub(crate) eio_at: BTreeSet<(Op, u64)>,
+    pub(crate) eio_at: BTreeSet<(DiskOp, u64)>,
     /// The number of the call at which the power fails.
     pub(crate) crash_at: Option<u64>,
     /// What happens at a later call that changes the disk, and at which one. 1 is the next.
-    pub(crate) planned: Option<(u64, Plan)>,
-    /// The copy that [`Plan::Copy`] has made.
+    pub(crate) planned: Option<(u64, PlannedFault)>,
+    /// The copy that [`PlannedFault::Copy`] has made.
     pub(crate) saved: Option<Box<Self>>,
-    pub(crate) counters: Counters,
+    pub(crate) counters: DiskCounters,
     pub(crate) on_stall: Option<Arc<dyn Fn(u64) + Send + Sync>>,
     chance: SeededRng,
     damage: SeededRng,
@@ -86,12 +86,12 @@ impl State {
             capacity_blocks,
             free_blocks: capacity_blocks,
             is_full: false,
-            faults: Faults::default(),
+            faults: DiskFaults::default(),
             eio_at: BTreeSet::new(),
             crash_at: None,
             planned: None,
             saved: None,
-            counters: Counters::default(),
+            counters: DiskCounters::default(),
             on_stall: None,
             chance: rng.fork(1),
             damage: rng.fork(2),
@@ -106,19 +106,19 @@ impl State {
     }
 
     /// Counts a call and decides what happens to it.
-    pub(crate) fn begin(&mut self, op: Op) -> io::Result<Fate> {
+    pub(crate) fn begin(&mut self, op: DiskOp) -> io::Result<DiskCallOutcome> {
         if !self.up {
             return Err(down());
         }
         self.counters.called(op);
         if self.crash_at.is_some_and(|at| self.counters.ops() >= at) {
             self.crash_at = None;
-            return Ok(Fate::Crash);
+            return Ok(DiskCallOutcome::Crash);
         }
-        if !matches!(op, Op::Read | Op::Look) {
+        if !matches!(op, DiskOp::Read | DiskOp::Look) {
             match self.planned.take() {
-                Some((..=1, Plan::Crash)) => return Ok(Fate::Crash),
-                Some((..=1, Plan::Copy)) => self.saved = Some(Box::new(self.clone())),
+                Some((..=1, PlannedFault::Crash)) => return Ok(DiskCallOutcome::Crash),
+                Some((..=1, PlannedFault::Copy)) => self.saved = Some(Box::new(self.clone())),
                 later => self.planned = later.map(|(nth, plan)| (nth - 1, plan)),
             }
         }
@@ -126,23 +126,23 @@ impl State {
             && let Some(pass) = &self.on_stall
         {
             pass(self.chance.below(u64::from(self.faults.stall_ms_max) * 1_000_000 + 1));
-            self.counters.fired(Injected::Stall);
+            self.counters.fired(InjectedFault::Stall);
         }
         let scheduled = self.eio_at.remove(&(op, self.counters.op(op)));
         if scheduled || self.draw(self.faults.eio_ppm(op)) {
-            self.counters.fired(Injected::eio(op));
-            return Ok(Fate::Eio);
+            self.counters.fired(InjectedFault::eio(op));
+            return Ok(DiskCallOutcome::Eio);
         }
-        Ok(Fate::Go)
+        Ok(DiskCallOutcome::Go)
     }
 
     /// Like [`State::begin`], but for calls that have their whole effect or none. They either succeed or return the
     /// error.
-    pub(crate) fn begin_whole(&mut self, op: Op) -> io::Result<()> {
+    pub(crate) fn begin_whole(&mut self, op: DiskOp) -> io::Result<()> {
         match self.begin(op)? {
-            Fate::Go => Ok(()),
-            Fate::Eio => Err(eio()),
-            Fate::Crash => {
+            DiskCallOutcome::Go => Ok(()),
+            DiskCallOutcome::Eio => Err(eio()),
+            DiskCallOutcome::Crash => {
                 self.crash();
                 Err(down())
             }
@@ -155,7 +155,7 @@ impl State {
 
     /// Cuts the power. Everything that was not synced may be lost.
     pub(crate) fn crash(&mut self) {
-        self.counters.fired(Injected::Crash);
+        self.counters.fired(InjectedFault::Crash);
         for directory in self.dirs.values_mut() {
             directory.crash(self.faults.names_in_any_order, &mut self.damage, &mut self.counters);
         }
@@ -167,7 +167,7 @@ impl State {
 
     /// Simulates that the process is killed. The page cache survives, so nothing is lost.
     pub(crate) fn kill(&mut self) {
-        self.counters.fired(Injected::Kill);
+        self.counters.fired(InjectedFault::Kill);
         for inode in self.inodes.values_mut() {
             inode.handles = 0;
         }
@@ -315,14 +315,14 @@ impl State {
         let inode = self.inodes.get_mut(&id).expect("a handle keeps its file");
         let written = if self.is_full { 0 } else { inode.write(data, offset, &mut self.free_blocks) };
         if written < data.len() {
-            self.counters.fired(Injected::DiskFull);
+            self.counters.fired(InjectedFault::DiskFull);
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
         if self.faults.writeback_ppm > 0
             && self.chance.chance(u64::from(self.faults.writeback_ppm), PPM)
             && inode.write_back(&mut self.chance)
         {
-            self.counters.fired(Injected::Writeback);
+            self.counters.fired(InjectedFault::Writeback);
         }
         Ok(())
     }

@@ -126,7 +126,7 @@ fn an_unsynced_truncation_is_kept_completely_or_not_at_all() {
 #[test]
 fn a_crash_may_leave_bytes_of_an_earlier_unsynced_write() {
     let found = outcomes(&[1; SECTOR], |disk, file| {
-        disk.set_faults(Faults { writeback_ppm: 500_000, ..Faults::default() });
+        disk.set_faults(DiskFaults { writeback_ppm: 500_000, ..DiskFaults::default() });
         file.write_all_at(&[2; SECTOR], 0).unwrap();
         file.write_all_at(&[3; SECTOR], 0).unwrap();
     });
@@ -218,19 +218,19 @@ fn a_killed_process_loses_its_handles_but_no_data() {
 fn the_nth_call_of_a_kind_fails_with_eio_once() {
     let (disk, file) = disk_with(1, log(), b"abc");
     for (op, call) in [
-        (Op::Write, (|file: &dyn File| file.write_all_at(b"x", 0)) as fn(&dyn File) -> io::Result<()>),
-        (Op::Read, |file| file.read_exact_at(&mut [0], 0)),
-        (Op::Sync, |file| file.sync_data()),
-        (Op::SetLen, |file| file.set_len(3)),
+        (DiskOp::Write, (|file: &dyn File| file.write_all_at(b"x", 0)) as fn(&dyn File) -> io::Result<()>),
+        (DiskOp::Read, |file| file.read_exact_at(&mut [0], 0)),
+        (DiskOp::Sync, |file| file.sync_data()),
+        (DiskOp::SetLen, |file| file.set_len(3)),
     ] {
         disk.fail_nth(op, 3);
         let failed: Vec<bool> = (0..5).map(|_| call(&*file).is_err()).collect();
         assert_eq!(failed, [false, false, true, false, false], "{op:?}");
     }
     let counters = disk.counters();
-    assert_eq!(counters.injected(Injected::ReadEio), 1);
-    assert_eq!(counters.injected(Injected::WriteEio), 2);
-    assert_eq!(counters.injected(Injected::SyncEio), 1);
+    assert_eq!(counters.injected(InjectedFault::ReadEio), 1);
+    assert_eq!(counters.injected(InjectedFault::WriteEio), 2);
+    assert_eq!(counters.injected(InjectedFault::SyncEio), 1);
 }
 
 #[test]
@@ -238,9 +238,9 @@ fn after_a_failed_sync_readers_see_the_data_but_later_syncs_do_not_save_it() {
     let mut lost = 0;
     for seed in 0..SEEDS {
         let (disk, file) = disk_with(seed, log(), &[1; 4 * SECTOR]);
-        disk.set_faults(Faults { writeback_ppm: 0, ..Faults::default() });
+        disk.set_faults(DiskFaults { writeback_ppm: 0, ..DiskFaults::default() });
         file.write_all_at(&[2; 4 * SECTOR], 0).unwrap();
-        disk.fail_nth(Op::Sync, 1);
+        disk.fail_nth(DiskOp::Sync, 1);
         assert!(file.sync_data().is_err());
         assert_eq!(read(&disk, log()), [2; 4 * SECTOR]);
         file.sync_data().unwrap();
@@ -270,7 +270,7 @@ fn a_full_disk_writes_only_what_fits_and_works_again_when_space_is_freed() {
     file.set_len(BLOCK as u64).unwrap();
     assert_eq!(disk.space(dir()).unwrap().free, 3 * BLOCK as u64);
     file.write_all_at(&[2; 3 * BLOCK], BLOCK as u64).unwrap();
-    assert_eq!(disk.counters().injected(Injected::DiskFull), 1);
+    assert_eq!(disk.counters().injected(InjectedFault::DiskFull), 1);
     disk.remove(log()).unwrap();
     disk.sync_dir(dir()).unwrap();
     assert_eq!(disk.space(dir()).unwrap().free, 0, "an open file keeps its blocks");
@@ -311,7 +311,11 @@ fn bit_rot_changes_one_bit_permanently_for_all_readers() {
 fn damage_depends_only_on_the_seed() {
     let run = |seed| {
         let (disk, file) = disk_with(seed, log(), &[1; 100_000]);
-        disk.set_faults(Faults { write_eio_ppm: 100_000, sync_eio_ppm: 100_000, ..Faults::default() });
+        disk.set_faults(DiskFaults {
+            write_eio_ppm: 100_000,
+            sync_eio_ppm: 100_000,
+            ..DiskFaults::default()
+        });
         for n in 0..200u64 {
             let _ = file.write_all_at(&[n as u8; 1_500], n * 977 % 120_000);
             if n % 17 == 0 {
@@ -345,10 +349,10 @@ fn a_slow_call_moves_the_clock() {
     let (disk, file) = disk_with(1, log(), b"x");
     let (passed, stalls) = std::sync::mpsc::channel();
     disk.on_stall(move |ns| passed.send(ns).unwrap());
-    disk.set_faults(Faults { stall_ppm: 1_000_000, stall_ms_max: 1_000, ..Faults::default() });
+    disk.set_faults(DiskFaults { stall_ppm: 1_000_000, stall_ms_max: 1_000, ..DiskFaults::default() });
     (0..10).for_each(|_| file.sync_data().unwrap());
     assert!((1..=10_000_000_000).contains(&stalls.try_iter().sum::<u64>()));
-    assert_eq!(disk.counters().injected(Injected::Stall), 10);
+    assert_eq!(disk.counters().injected(InjectedFault::Stall), 10);
 }
 
 #[test]
@@ -387,7 +391,7 @@ fn readers_always_see_the_last_write_over_random_calls() {
                     model.resize(len, 0);
                 }
                 2 => {
-                    disk.fail_nth(Op::Sync, 1);
+                    disk.fail_nth(DiskOp::Sync, 1);
                     assert!(file.sync_data().is_err());
                 }
                 _ => {

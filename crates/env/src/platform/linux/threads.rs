@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-use crate::Urgency;
+use crate::IoPriority;
 
 /// `IOPRIO_WHO_PROCESS`, which in fact means a thread.
 const WHO_THREAD: libc::c_int = 1;
@@ -87,7 +87,7 @@ pub(crate) fn has_lowest_disk_priority(thread: ThreadId) -> bool {
     disk_class(thread) == Some(class::IDLE)
 }
 
-pub(crate) fn set_disk_priority(thread: ThreadId, urgency: Urgency) -> io::Result<()> {
+pub(crate) fn set_disk_priority(thread: ThreadId, urgency: IoPriority) -> io::Result<()> {
     let set = |class: u16, level: u16| {
         let priority = libc::c_int::from((class << CLASS_SHIFT) | level);
         // SAFETY: the call takes three integers and does not touch the memory of this process.
@@ -95,9 +95,9 @@ pub(crate) fn set_disk_priority(thread: ThreadId, urgency: Urgency) -> io::Resul
         if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
     match urgency {
-        Urgency::First => set(class::REALTIME, 4).or_else(|_| set(class::BEST_EFFORT, 0)),
-        Urgency::Usual => set(class::NONE, 0),
-        Urgency::Last => set(class::IDLE, 0),
+        IoPriority::First => set(class::REALTIME, 4).or_else(|_| set(class::BEST_EFFORT, 0)),
+        IoPriority::Usual => set(class::NONE, 0),
+        IoPriority::Last => set(class::IDLE, 0),
     }
 }
 
@@ -110,7 +110,7 @@ fn disk_class(thread: ThreadId) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::DiskTurn;
+    use crate::IoPriorityHandle;
 
     #[test]
     fn a_clock_that_was_set_back_shows_zero() {
@@ -118,8 +118,8 @@ mod tests {
         assert_eq!(nanoseconds(libc::timespec { tv_sec: -3_600, tv_nsec: 5 }), 0);
     }
 
-    fn class_after(urgency: Urgency) -> Option<u16> {
-        let turn = DiskTurn::of_this_thread();
+    fn class_after(urgency: IoPriority) -> Option<u16> {
+        let turn = IoPriorityHandle::of_this_thread();
         turn.ask(urgency).expect("needs no rights");
         disk_class(thread_id())
     }
@@ -128,8 +128,8 @@ mod tests {
     fn a_thread_asks_for_itself_alone() {
         let before = disk_class(thread_id());
         let on_another = |urgency| std::thread::spawn(move || class_after(urgency)).join().expect("no panic");
-        assert_eq!(on_another(Urgency::Last), Some(class::IDLE));
-        let first = on_another(Urgency::First);
+        assert_eq!(on_another(IoPriority::Last), Some(class::IDLE));
+        let first = on_another(IoPriority::First);
         assert!([Some(class::REALTIME), Some(class::BEST_EFFORT)].contains(&first), "{first:?}");
         assert_eq!(disk_class(thread_id()), before);
     }
@@ -139,14 +139,14 @@ mod tests {
         let (mine, theirs) = (std::sync::Barrier::new(2), std::sync::OnceLock::new());
         std::thread::scope(|scope| {
             let other = scope.spawn(|| {
-                let last = class_after(Urgency::Last);
-                theirs.set(DiskTurn::of_this_thread()).expect("set once");
+                let last = class_after(IoPriority::Last);
+                theirs.set(IoPriorityHandle::of_this_thread()).expect("set once");
                 mine.wait();
                 mine.wait();
                 (last, disk_class(thread_id()))
             });
             mine.wait();
-            theirs.get().expect("set before the barrier").ask(Urgency::Usual).expect("needs no rights");
+            theirs.get().expect("set before the barrier").ask(IoPriority::Usual).expect("needs no rights");
             mine.wait();
             let (last, usual) = other.join().expect("no panic");
             assert_eq!(last, Some(class::IDLE));

@@ -1,6 +1,6 @@
 //! Tests of what the controller reports as time passes: silent hosts, stopped replicas and loads.
 
-use z4_multiraft::Cause;
+use z4_multiraft::ImpairmentCause;
 use z4_registry::{Liveness, Placement};
 
 use super::*;
@@ -40,7 +40,7 @@ impl Rig {
         commands
     }
 
-    fn members(&mut self) -> &mut Members {
+    fn members(&mut self) -> &mut MembershipStatus {
         self.script.members.get_mut(&ShardId(0)).expect("was inserted")
     }
 
@@ -67,8 +67,9 @@ fn a_silent_host_is_missing_after_ten_seconds_and_lost_after_the_grace() {
 
 #[test]
 fn p17_an_outlier_is_lost_although_it_answers_unless_a_shard_needs_it() {
-    let impaired =
-        |is_outlier| [(host("b"), Impairment { cause: Cause::Log, delay_ms: 3_000, is_outlier })].into();
+    let impaired = |is_outlier| {
+        [(host("b"), HostImpairment { cause: ImpairmentCause::Log, delay_ms: 3_000, is_outlier })].into()
+    };
     let mut rig = Rig::new();
     rig.controller.set_impaired_hosts(impaired(true));
     assert_eq!(rig.b_after(1_000, true), Liveness::Up, "it is one of two voters");

@@ -17,10 +17,10 @@ fn play(script: &str) -> Ledger {
             "push" => ledger.pushed(task, TaskId(n[0].into()), now),
             "deliver" => {
                 let (id, nth) = (TaskId(n[0].into()), n.get(2).map_or(1, |nth| *nth as u32));
-                ledger.delivered(Some(task), Delivery { id, token: Token(n[1]), nth, outages, at: now });
+                ledger.delivered(Some(task), Delivery { id, token: LeaseToken(n[1]), nth, outages, at: now });
             }
-            "ack" => ledger.ack_ok(task, Token(n[0]), now),
-            "gone" => ledger.acked(task, Token(n[0]), now),
+            "ack" => ledger.ack_ok(task, LeaseToken(n[0]), now),
+            "gone" => ledger.acked(task, LeaseToken(n[0]), now),
             "at" => now = Millis(n[0]),
             "kill" => ledger.outage_begins(now),
             "back" => _ = ledger.outage_ends(now),
@@ -154,7 +154,7 @@ fn the_gap_is_counted_from_the_kill() {
 #[test]
 fn payloads_nobody_pushed_are_counted() {
     let mut ledger = play("");
-    let delivery = Delivery { id: TaskId(1), token: Token(1), nth: 1, outages: 0, at: Millis(0) };
+    let delivery = Delivery { id: TaskId(1), token: LeaseToken(1), nth: 1, outages: 0, at: Millis(0) };
     assert_eq!([Some(5), None].map(|number| ledger.delivered(number, delivery)), [None, None]);
     assert_eq!(ledger.report().count(Phantom), 2);
 }

@@ -16,17 +16,17 @@
 //! - Giving the orders: `recovery/salvage.rs` in `z4-service`.
 
 use serde::{Deserialize, Serialize};
-use z4_store::{Staged, View};
-use z4_types::{Fault, Index};
+use z4_store::{ReadView, StagedSnapshot};
+use z4_types::{Index, ReplicaFault};
 
-use super::{Digests, Repair, RepairWork, Replica, StateMachine};
+use super::{Digests, Repair, RepairJob, Replica, StateMachine};
 
 /// A pause ends if its salvage says nothing for so long: 15 seconds.
 const PAUSE_TICKS: u32 = 150;
 
 /// What a salvage wants from a replica. Each order can be repeated, and prolongs the pause.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub enum SalvageOrder {
+pub enum SalvageRequest {
     /// Only answer.
     Look,
     /// Apply the log up to this entry if you can, and no further.
@@ -37,7 +37,7 @@ pub enum SalvageOrder {
     Resume,
 }
 
-/// A replica's answer to a [`SalvageOrder`].
+/// A replica's answer to a [`SalvageRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SalvageStatus {
     /// The applied index. 0 if it has no rows.
@@ -93,12 +93,12 @@ impl Repair {
 
 impl<M: StateMachine> Replica<M> {
     /// Carries out an order of the salvage `id`, if it may. The answer shows whether it has.
-    pub(crate) fn obey_salvage(&mut self, id: u64, order: SalvageOrder) -> SalvageStatus {
+    pub(crate) fn obey_salvage(&mut self, id: u64, order: SalvageRequest) -> SalvageStatus {
         if self.is_lent() {
             return SalvageStatus { is_busy: true, ..self.salvage_status(id) };
         }
 
-        if let (SalvageOrder::PauseAt(target), Some(repair @ Repair { pause: None, .. })) =
+        if let (SalvageRequest::PauseAt(target), Some(repair @ Repair { pause: None, .. })) =
             (order, self.repair())
         {
             repair.pause = Some(Pause { id, target, ticks: 0, is_replacing: false });
@@ -110,14 +110,14 @@ impl<M: StateMachine> Replica<M> {
         if let Some(pause) = self.pause(id).filter(|pause| !pause.is_replacing) {
             pause.ticks = 0;
             match order {
-                SalvageOrder::Look => {}
-                SalvageOrder::PauseAt(target) => pause.target = target,
-                SalvageOrder::Discard => {
+                SalvageRequest::Look => {}
+                SalvageRequest::PauseAt(target) => pause.target = target,
+                SalvageRequest::Discard => {
                     self.store.discard();
                     self.health.effects.wants_checkpoint = true;
                     self.await_salvaged_rows();
                 }
-                SalvageOrder::Resume => self.end_pause(),
+                SalvageRequest::Resume => self.end_pause(),
             }
         }
         self.follow_pause();
@@ -147,25 +147,25 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Returns the rows, if they are paused for the salvage `id` at the entry `applied`. They stay there.
-    pub(crate) fn paused_view(&mut self, id: u64, applied: Index) -> Option<View> {
+    pub(crate) fn paused_view(&mut self, id: u64, applied: Index) -> Option<ReadView> {
         self.pause(id)?.target = applied;
         self.store.view().ok().filter(|view| view.meta().applied == applied)
     }
 
     /// Begins to replace the rows, unless they have changed since the salvage `id` has read them.
-    pub(crate) fn replace_rows(&mut self, id: u64, staged: Staged) -> bool {
+    pub(crate) fn replace_rows(&mut self, id: u64, staged: StagedSnapshot) -> bool {
         let is_current = staged.meta().applied == self.store.meta().applied && !self.installing;
         let Some(pause) = self.pause(id).filter(|pause| is_current && !pause.is_replacing) else {
             return false;
         };
         pause.is_replacing = true;
         pause.target = staged.meta().applied;
-        self.health.effects.work.push(RepairWork::Replace(staged));
+        self.health.effects.work.push(RepairJob::Replace(staged));
         true
     }
 
     /// Goes on with the rows that the base has now. Unlike after a snapshot, the committed entries still count.
-    pub(super) fn salvaged(&mut self) -> Result<(), Fault> {
+    pub(super) fn salvaged(&mut self) -> Result<(), ReplicaFault> {
         self.store.reset_to_base()?;
         self.health.bugs.rewind();
         self.durable = self.store.meta().applied;

@@ -1,9 +1,9 @@
 //! A replica's part in a salvage, also if that is cut off or meets another one (ADR-0042).
 
-use z4_store::Salvage;
+use z4_store::ShardSalvage;
 
 use super::*;
-use crate::SalvageOrder::{Discard, Look, PauseAt, Resume};
+use crate::SalvageRequest::{Discard, Look, PauseAt, Resume};
 
 /// Returns a shard that has lost the same block on all hosts, and is paused for the salvage 1.
 fn paused() -> Shard {
@@ -15,8 +15,8 @@ fn paused() -> Shard {
     shard
 }
 
-fn salvage(host: &mut Host) -> Salvage {
-    Salvage::of(&host.replica.paused_view(1, Index(2)).expect("it is paused")).expect("it is small")
+fn salvage(host: &mut Host) -> ShardSalvage {
+    ShardSalvage::of(&host.replica.paused_view(1, Index(2)).expect("it is paused")).expect("it is small")
 }
 
 #[test]

@@ -6,33 +6,40 @@ use std::sync::Arc;
 use bytes::Bytes;
 use z4_consensus::Membership;
 use z4_env::MemoryDisk;
-use z4_machine::{Apply, At, Outcome, Read};
+use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader};
 use z4_store::{ShardStore, Store};
-use z4_types::{Entry, EntryKind, Fault, HardState, HostId, Index, Millis, ShardId, Term, Time};
-use z4_wal::{Fragment, Remains};
+use z4_types::{
+    EntryKind, HardState, HostId, Index, LogEntry, Millis, ReplicaFault, ShardId, ShardTime, Term,
+};
+use z4_wal::{LogFragment, SalvagedShardLog};
 
-use crate::part::Part;
+use crate::part::FramePart;
 use crate::worker::tests::hosts::NoReadBack;
-use crate::{IncidentKind, Replica, ReplicaConfig, Replicated};
+use crate::{IncidentKind, Replica, ReplicaConfig, ReplicatedMachine};
 
 const SHARD: ShardId = ShardId(1);
 
 /// A machine for entries without commands.
 struct Idle;
 
-impl Apply for Idle {
-    fn apply(&mut self, _: &mut dyn z4_machine::Store, _: &At, _: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Idle {
+    fn apply(
+        &mut self,
+        _: &mut dyn z4_machine::RowStore,
+        _: &LogPosition,
+        _: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         unreachable!("all entries are empty")
     }
-    fn query(&self, _: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         unreachable!("nobody asks")
     }
 }
 
 /// Returns empty entries of term 1.
-pub(super) fn log(indexes: RangeInclusive<u64>) -> Vec<Entry> {
+pub(super) fn log(indexes: RangeInclusive<u64>) -> Vec<LogEntry> {
     indexes
-        .map(|index| Entry {
+        .map(|index| LogEntry {
             index: Index(index),
             term: Term(1),
             kind: EntryKind::Normal,
@@ -51,7 +58,7 @@ fn checkpoint(store: &Store, shard: &mut ShardStore) {
 }
 
 pub(super) struct Host {
-    pub(super) replica: Replica<Replicated>,
+    pub(super) replica: Replica<ReplicatedMachine>,
     pub(super) incidents: Vec<IncidentKind>,
     disk: MemoryDisk,
     pub(super) store: Store,
@@ -59,7 +66,7 @@ pub(super) struct Host {
 
 impl Host {
     /// Opens one of the voters 1 to 3. Its base has [`rows`] as of entry 1.
-    pub(super) fn open(replica: u64, entries: Vec<Entry>, remains: Option<Remains>) -> Self {
+    pub(super) fn open(replica: u64, entries: Vec<LogEntry>, remains: Option<SalvagedShardLog>) -> Self {
         let disk = MemoryDisk::default();
         let store = Store::open(Arc::new(disk.clone()), z4_store::Config::new("/data")).expect("in memory");
         let mut shard = store.shard(SHARD).expect("in memory");
@@ -83,8 +90,8 @@ impl Host {
         disk: MemoryDisk,
         store: Store,
         replica: u64,
-        entries: Vec<Entry>,
-        remains: Option<Remains>,
+        entries: Vec<LogEntry>,
+        remains: Option<SalvagedShardLog>,
     ) -> Self {
         let shard = store.shard(SHARD).expect("in memory");
         let config = ReplicaConfig {
@@ -97,7 +104,7 @@ impl Host {
             read_back: Box::new(NoReadBack),
             remains,
         };
-        let machine = Replicated::open(Box::new(Idle), &shard).expect("nothing is damaged yet");
+        let machine = ReplicatedMachine::open(Box::new(Idle), &shard).expect("nothing is damaged yet");
         let replica = Replica::open(config, shard, machine).expect("the log fits");
         Self { replica, incidents: Vec::new(), disk, store }
     }
@@ -122,7 +129,7 @@ impl Host {
     }
 
     /// Does what a driver would do, and returns what it would send.
-    fn work(&mut self) -> Vec<Part> {
+    fn work(&mut self) -> Vec<FramePart> {
         let replica = &mut self.replica;
         let mut collected = replica.collect();
         if let Some((_, number, after_persist)) = collected.record {
@@ -142,21 +149,21 @@ impl Host {
         }
 
         let from = replica.consensus.replica();
-        let mut parts: Vec<_> = collected.messages.into_iter().map(Part::Message).collect();
+        let mut parts: Vec<_> = collected.messages.into_iter().map(FramePart::Message).collect();
         for (only, what) in effects.messages {
             let receivers = (1..=3).filter(|to| *to != from && only.is_none_or(|only| only == *to));
-            parts.extend(receivers.map(|to| Part::Healing { to, from, what: what.clone() }));
+            parts.extend(receivers.map(|to| FramePart::Healing { to, from, what: what.clone() }));
         }
         parts
     }
 
-    fn hear(&mut self, part: Part) {
+    fn hear(&mut self, part: FramePart) {
         match part {
-            Part::Healing { from, what, .. } => {
+            FramePart::Healing { from, what, .. } => {
                 self.replica.hear_healing(from, &HostId(from.to_string()), what)
             }
             _ if self.replica.ignores(&part) => {}
-            Part::Message(message) if message.snapshot().is_none() => {
+            FramePart::Message(message) if message.snapshot().is_none() => {
                 self.replica.step(message).expect("it goes on")
             }
             _ => {}
@@ -184,9 +191,9 @@ impl Shard {
         let open = |(id, hole): (u64, u64)| {
             let pieces =
                 [log(2..=hole - 1), log(hole + 1..=6)].into_iter().filter(|entries| !entries.is_empty());
-            let fragments = pieces.map(|entries| Fragment { term_before: Term(1), entries }).collect();
+            let fragments = pieces.map(|entries| LogFragment { term_before: Term(1), entries }).collect();
             let hard_state = HardState { term: Term(1), vote: 1, commit: Index(6) };
-            Host::open(id, Vec::new(), Some(Remains { hard_state, fragments, has_end: true }))
+            Host::open(id, Vec::new(), Some(SalvagedShardLog { hard_state, fragments, has_end: true }))
         };
         Self { hosts: (1..).zip(holes).map(open).collect() }
     }

@@ -6,15 +6,16 @@ use std::sync::mpsc::{Receiver, channel};
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use z4_consensus::{Membership, ReadBack};
+use z4_consensus::{LogReader, Membership};
 use z4_env::{Clock, RealDisk};
 use z4_store::Store;
-use z4_types::{Entry, HostId, Index, Millis, RequestId, ShardId, Term};
+use z4_types::{HostId, Index, LogEntry, Millis, RequestId, ShardId, Term};
 use z4_wal::Wal;
 
 use crate::{
-    Answer, Driver, Factory, Input, MachineJob, MachineSetup, Mode, Proposal, Replica, ReplicaConfig,
-    ReplicaStatus, Replicated, Settings, SnapshotWork, Unanswered, Unasked,
+    Driver, DriverSettings, MachineFactory, MachineJob, MachineResponse, MachineSetup, Proposal,
+    ProposalError, ProposalMode, QueryError, Replica, ReplicaConfig, ReplicaStatus, ReplicatedMachine,
+    ShardRequest, SnapshotJob,
 };
 
 pub(super) const SHARD: ShardId = ShardId(1);
@@ -33,8 +34,8 @@ impl Clock for Ticks {
 
 pub(crate) struct NoReadBack;
 
-impl ReadBack for NoReadBack {
-    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<Entry>> {
+impl LogReader for NoReadBack {
+    fn entries(&self, _: ShardId, _: Index, _: Index, _: usize) -> Option<Vec<LogEntry>> {
         None
     }
     fn term(&self, _: ShardId, _: Index) -> Option<Term> {
@@ -43,14 +44,14 @@ impl ReadBack for NoReadBack {
 }
 
 pub(super) struct Host {
-    pub(super) driver: Driver<Replicated>,
+    pub(super) driver: Driver<ReplicatedMachine>,
     wal: Wal,
     /// Whether the jobs are held back.
     pub(super) hangs: bool,
     pub(super) jobs: Vec<MachineJob>,
     /// Whether installing a snapshot takes until this is reset.
     pub(super) installs_slowly: bool,
-    installing: Vec<SnapshotWork>,
+    installing: Vec<SnapshotJob>,
     /// How many snapshots the host has installed since its start.
     pub(super) snapshots: usize,
 }
@@ -63,7 +64,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(factories: [Factory; 3]) -> Self {
+    pub(super) fn new(factories: [MachineFactory; 3]) -> Self {
         let mut this =
             Self { hosts: Vec::new(), clock: Arc::default(), dir: TempDir::new().expect("a directory") };
         this.hosts = factories.into_iter().enumerate().map(|(at, factory)| this.open(at, factory)).collect();
@@ -74,12 +75,12 @@ impl Cluster {
     }
 
     /// Ends a host without a checkpoint, and starts it again.
-    pub(super) fn restart(&mut self, at: usize, factory: Factory) {
+    pub(super) fn restart(&mut self, at: usize, factory: MachineFactory) {
         drop(self.hosts.remove(at));
         self.hosts.insert(at, self.open(at, factory));
     }
 
-    fn open(&self, at: usize, factory: Factory) -> Host {
+    fn open(&self, at: usize, factory: MachineFactory) -> Host {
         let (dir, disk) = (self.dir.path().join(at.to_string()), Arc::new(RealDisk));
         let store = Store::open(disk.clone(), z4_store::Config::new(&dir)).expect("opens");
         let mut rows = store.shard(SHARD).expect("opens");
@@ -100,9 +101,9 @@ impl Cluster {
             forget_from: None,
             read_back: Box::new(NoReadBack),
         };
-        let settings = Settings { checkpoint_age_ns: u64::MAX, ..Settings::default() };
+        let settings = DriverSettings { checkpoint_age_ns: u64::MAX, ..DriverSettings::default() };
         let mut driver = Driver::new(settings, self.clock.clone(), store.clone());
-        let callers = Replicated::threaded(&rows).expect("opens");
+        let callers = ReplicatedMachine::threaded(&rows).expect("opens");
         let setup = MachineSetup { factory, store, dir: dir.join("machine") };
         driver.add(Replica::open(config, rows, callers).expect("opens").threaded(setup, |callers| callers));
         driver.set_routes(SHARD, &(0..3).map(|at| (at + 1, HostId(at.to_string()))).collect());
@@ -162,28 +163,28 @@ impl Cluster {
         at: usize,
         id: u128,
         command: &str,
-    ) -> Receiver<Result<Answer, Unanswered>> {
+    ) -> Receiver<Result<MachineResponse, ProposalError>> {
         let (sender, answer) = channel();
         let (command, reply) = (command.to_owned().into(), Box::new(move |answer| drop(sender.send(answer))));
         let proposal = Proposal {
             command,
             grows: true,
             request: Some(RequestId(id)),
-            mode: Mode::default(),
+            mode: ProposalMode::default(),
             user: 0,
             reply,
         };
-        self.hosts[at].driver.input(Input::Write(SHARD, proposal));
+        self.hosts[at].driver.input(ShardRequest::Write(SHARD, proposal));
         answer
     }
 
-    pub(super) fn propose(&mut self, id: u128, command: &str) -> Answer {
+    pub(super) fn propose(&mut self, id: u128, command: &str) -> MachineResponse {
         let leader = self.leader();
         let answer = self.send(leader, id, command);
         self.until("an answer", |_| answer.try_recv().ok()).expect("is applied")
     }
 
-    pub(super) fn ask(&mut self, at: usize, question: &'static str) -> Result<Bytes, Unasked> {
+    pub(super) fn ask(&mut self, at: usize, question: &'static str) -> Result<Bytes, QueryError> {
         let (sender, answer) = channel();
         let shown = self.hosts[at].driver.applied(SHARD).expect("can be read");
         shown.machine.ask(
@@ -229,7 +230,7 @@ impl Host {
             driver.machine_done(job.run()).expect("the host goes on");
         }
         for work in std::mem::take(&mut self.installing).into_iter().chain(driver.snapshot_work()) {
-            if matches!(work, SnapshotWork::Install(_)) {
+            if matches!(work, SnapshotJob::Install(_)) {
                 if self.installs_slowly {
                     self.installing.push(work);
                     continue;

@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Barrier};
 
 use bytes::Bytes;
-use z4_machine::{Apply, At, Files, InMemory, LongQuery, Outcome, Read, Store, Value};
-use z4_types::{Fault, Index, Time};
+use z4_machine::{
+    ApplyOutcome, FileMachine, InMemoryMachine, LogPosition, LongQuery, RowMachine, RowReader, RowStore,
+    ValueMachine,
+};
+use z4_types::{Index, ReplicaFault, ShardTime};
 
-use crate::Factory;
+use crate::MachineFactory;
 
 /// Makes the stream of a machine with its own files longer than the window of a snapshot.
 const PADDING_BYTES: u64 = 3 << 20;
@@ -31,37 +34,39 @@ struct Count {
     gate: Option<Arc<Barrier>>,
 }
 
-pub(super) const STYLES: [fn(Bug) -> Factory; 3] = [rows, memory, files];
+pub(super) const STYLES: [fn(Bug) -> MachineFactory; 3] = [rows, memory, files];
 
-pub(super) fn rows(bug: Bug) -> Factory {
-    Factory::Rows(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
+pub(super) fn rows(bug: Bug) -> MachineFactory {
+    MachineFactory::Rows(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
 }
 
-pub(super) fn memory(bug: Bug) -> Factory {
-    Factory::Rows(Arc::new(move |_| Box::new(InMemory::new(move || Count { bug, ..Count::default() }))))
+pub(super) fn memory(bug: Bug) -> MachineFactory {
+    MachineFactory::Rows(Arc::new(move |_| {
+        Box::new(InMemoryMachine::new(move || Count { bug, ..Count::default() }))
+    }))
 }
 
 /// Returns a machine in memory that meets the test at `gate` twice: when saving begins, and before it ends.
-pub(super) fn slow_to_save(gate: Arc<Barrier>) -> Factory {
+pub(super) fn slow_to_save(gate: Arc<Barrier>) -> MachineFactory {
     let new = move || Count { gate: Some(Arc::clone(&gate)), ..Count::default() };
-    Factory::Rows(Arc::new(move |_| Box::new(InMemory::new(new.clone()))))
+    MachineFactory::Rows(Arc::new(move |_| Box::new(InMemoryMachine::new(new.clone()))))
 }
 
-pub(super) fn files(bug: Bug) -> Factory {
-    Factory::Files(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
+pub(super) fn files(bug: Bug) -> MachineFactory {
+    MachineFactory::Files(Arc::new(move |_| Box::new(Count { bug, ..Count::default() })))
 }
 
 fn first_number(text: &[u8]) -> u64 {
     String::from_utf8_lossy(text).split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0)
 }
 
-impl Value for Count {
-    fn apply(&mut self, _: &At, command: &Bytes) -> Outcome {
+impl ValueMachine for Count {
+    fn apply(&mut self, _: &LogPosition, command: &Bytes) -> ApplyOutcome {
         self.count += 1;
         assert!(self.bug != Bug::Panics || command != "poison", "poisoned");
-        Outcome::from(self.count.to_string()).with_event(format!("event {}", self.count))
+        ApplyOutcome::from(self.count.to_string()).with_event(format!("event {}", self.count))
     }
-    fn query(&self, _: Time, question: &Bytes) -> Bytes {
+    fn query(&self, _: ShardTime, question: &Bytes) -> Bytes {
         assert!(!question.ends_with(b"poison"), "poisoned");
         self.count.to_string().into()
     }
@@ -77,25 +82,30 @@ impl Value for Count {
     }
 }
 
-impl Apply for Count {
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Count {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         rows.put(b"count", format!("{} {}", self.count + 1, self.digest()).as_bytes());
-        Ok(Value::apply(self, at, command))
+        Ok(ValueMachine::apply(self, at, command))
     }
-    fn query(&self, _: &dyn Read, now: Time, question: &Bytes) -> Result<Bytes, Fault> {
-        Ok(Value::query(self, now, question))
+    fn query(&self, _: &dyn RowReader, now: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
+        Ok(ValueMachine::query(self, now, question))
     }
-    fn long_query(&self, now: Time, question: &Bytes) -> Option<LongQuery> {
+    fn long_query(&self, now: ShardTime, question: &Bytes) -> Option<LongQuery> {
         let (mut copy, question) =
             (Self::default(), question.starts_with(b"long").then(|| question.clone())?);
-        Some(Box::new(move |rows| copy.reload(rows).map(|()| Value::query(&copy, now, &question))))
+        Some(Box::new(move |rows| copy.reload(rows).map(|()| ValueMachine::query(&copy, now, &question))))
     }
-    fn reload(&mut self, rows: &dyn Read) -> Result<(), Fault> {
+    fn reload(&mut self, rows: &dyn RowReader) -> Result<(), ReplicaFault> {
         rows.get(b"count").map(|row| self.count = first_number(&row.unwrap_or_default()))
     }
 }
 
-impl Files for Count {
+impl FileMachine for Count {
     fn open(&mut self, dir: &Path) -> io::Result<Index> {
         self.file = dir.join("count");
         let text = std::fs::read_to_string(&self.file).unwrap_or_default();
@@ -103,11 +113,11 @@ impl Files for Count {
         self.count = first_number(count.as_bytes());
         Ok(Index(first_number(index.as_bytes())))
     }
-    fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome> {
-        Ok(Value::apply(self, at, command))
+    fn apply(&mut self, at: &LogPosition, command: &Bytes) -> io::Result<ApplyOutcome> {
+        Ok(ValueMachine::apply(self, at, command))
     }
-    fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes> {
-        Ok(Value::query(self, now, question))
+    fn query(&self, now: ShardTime, question: &Bytes) -> io::Result<Bytes> {
+        Ok(ValueMachine::query(self, now, question))
     }
     fn sync(&mut self, index: Index) -> io::Result<()> {
         std::fs::write(&self.file, format!("{} {index}", self.count))
@@ -119,7 +129,7 @@ impl Files for Count {
         assert!(!self.file.exists(), "the directory is empty");
         std::fs::write(&self.file, "half")?;
         assert!(self.bug != Bug::Panics, "poisoned");
-        Value::load(self, from)
+        ValueMachine::load(self, from)
     }
     fn digest(&self) -> u64 {
         if let Bug::Differs(number) = self.bug { number } else { 0 }

@@ -33,7 +33,8 @@ fn an_idle_shard_keeps_its_leader_without_ticks_and_answers_without_waiting_for_
         cluster.ticks() >= until
     });
     let seen = Arc::new(AtomicU64::new(0));
-    for input in [Input::Write(SHARD, Name(Bytes::from("b"))), Input::Read(SHARD, count(&seen))] {
+    for input in [ShardRequest::Write(SHARD, Name(Bytes::from("b"))), ShardRequest::Read(SHARD, count(&seen))]
+    {
         cluster.host(leader).driver.input(input);
         (0..4).for_each(|_| cluster.round());
     }
@@ -64,7 +65,7 @@ fn followers_wake_up_if_their_leader_is_gone_although_its_host_is_alive() {
 #[test]
 fn a_write_whose_messages_were_lost_is_sent_again() {
     let (mut cluster, leader, _) = Cluster::hibernating();
-    cluster.host(leader).driver.input(Input::Write(SHARD, Name(Bytes::from("b"))));
+    cluster.host(leader).driver.input(ShardRequest::Write(SHARD, Name(Bytes::from("b"))));
     drop(cluster.host(leader).work());
     cluster.rounds_until("all have it", |cluster| {
         cluster.hosts.values().all(|host| host.applied.load(Relaxed) == 2)

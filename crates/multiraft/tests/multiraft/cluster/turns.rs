@@ -33,7 +33,7 @@ fn with_busy_leader() -> (Cluster, u64) {
 
 fn begin_turn(cluster: &mut Cluster, leader: u64, value: &'static str) {
     cluster.host(leader).is_slow = true;
-    cluster.host(leader).driver.input(Input::Write(SHARD, Name(value.into())));
+    cluster.host(leader).driver.input(ShardRequest::Write(SHARD, Name(value.into())));
     cluster.rounds_until("a turn has begun", |cluster| cluster.hosts[&leader].turn.is_some());
 }
 
@@ -47,8 +47,8 @@ fn a_busy_leader_stays_the_leader_and_serves_what_has_waited() {
     let (mut cluster, leader) = with_busy_leader();
     let seen = [(); 2].map(|()| Arc::new(AtomicU64::new(0)));
     let driver = &mut cluster.host(leader).driver;
-    driver.input(Input::Write(SHARD, Name("second".into())));
-    driver.input(Input::Read(SHARD, count(&seen[0])));
+    driver.input(ShardRequest::Write(SHARD, Name("second".into())));
+    driver.input(ShardRequest::Read(SHARD, count(&seen[0])));
     driver.read_stale(SHARD, count(&seen[1]));
 
     pass_seconds(&mut cluster, 10);

@@ -1,6 +1,8 @@
 //! Generates every command about users and roles, with all options.
 
-use z4_access::{Command as AccessCommand, Password, Quota, Role, Scope, Target, Token, User, Verbs};
+use z4_access::{
+    AccessCommand, GrantTarget, PasswordHash, Quota, Role, RoleScope, StoredToken, User, VerbSet,
+};
 use z4_random::{TestCase, VariantGenerators, variants};
 use z4_types::Millis;
 
@@ -33,11 +35,11 @@ pub(super) const ACCESS: VariantGenerators<AccessCommand, ()> = variants!(Access
     1 WrapKeys => AccessCommand::WrapKeys { keys: case.up_to(2, |case| ((number(case), number(case)), bytes(case))) },
 });
 
-const TARGETS: VariantGenerators<Target, ()> = variants!(Target, |case, none| {
-    2 Queues => Target::Queues(text(case, &["*", "mail/*", "mail", "m*l"])),
-    2 Keys => Target::Keys { key: bytes(case), end: bytes(case) },
-    1 Shards => Target::Shards(text(case, &["*", "locks"])),
-    1 Cluster => Target::Cluster,
+const TARGETS: VariantGenerators<GrantTarget, ()> = variants!(GrantTarget, |case, none| {
+    2 Queues => GrantTarget::Queues(text(case, &["*", "mail/*", "mail", "m*l"])),
+    2 Keys => GrantTarget::Keys { key: bytes(case), end: bytes(case) },
+    1 Shards => GrantTarget::Shards(text(case, &["*", "locks"])),
+    1 Cluster => GrantTarget::Cluster,
 });
 
 fn user(case: &mut TestCase) -> String {
@@ -52,18 +54,18 @@ fn bytes(case: &mut TestCase) -> Vec<u8> {
     case.up_to(2, |case| case.pick(&[b'a', 0, 255]))
 }
 
-fn scope(case: &mut TestCase) -> Scope {
-    Scope { targets: case.up_to(2, |case| TARGETS.draw(case, &())) }
+fn scope(case: &mut TestCase) -> RoleScope {
+    RoleScope { targets: case.up_to(2, |case| TARGETS.draw(case, &())) }
 }
 
-fn grant(case: &mut TestCase) -> (Target, Verbs) {
+fn grant(case: &mut TestCase) -> (GrantTarget, VerbSet) {
     let target = TARGETS.draw(case, &());
-    let verbs = case.maybe(3, |case| Verbs(number(case) as u32)).unwrap_or(target.realm().verbs());
+    let verbs = case.maybe(3, |case| VerbSet(number(case) as u32)).unwrap_or(target.realm().verbs());
     (target, verbs)
 }
 
-fn token(case: &mut TestCase) -> Token {
-    Token {
+fn token(case: &mut TestCase) -> StoredToken {
+    StoredToken {
         sha256: vec![case.pick(&[1, 2, 3]); case.weighted(&[(10, 32), (1, 3), (1, 0)])],
         sha1: bytes(case),
         created_at: Millis(number(case)),
@@ -72,8 +74,8 @@ fn token(case: &mut TestCase) -> Token {
     }
 }
 
-fn password(case: &mut TestCase) -> Password {
-    Password { salt: bytes(case), iterations: number(case) as u32, token: token(case) }
+fn password(case: &mut TestCase) -> PasswordHash {
+    PasswordHash { salt: bytes(case), iterations: number(case) as u32, token: token(case) }
 }
 
 fn quota(case: &mut TestCase) -> Quota {

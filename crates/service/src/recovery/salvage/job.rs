@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep, timeout};
-use z4_host::{SalvageOrder, SalvageStatus};
+use z4_host::{SalvageRequest, SalvageStatus};
 use z4_types::values::things;
-use z4_types::{Failure, HostId, Index, Kind, Losses, hex};
+use z4_types::{ErrorKind, Failure, HostId, Index, SalvageLosses, hex};
 
 use super::steps::{FILL, Keys, MEND, OPEN, ORDER, READ, REPLACE, STAGE, interrupted};
 use super::{Request, SalvageReport, larger_cure};
@@ -62,7 +62,7 @@ pub(super) async fn run(service: &Service, request: &Request) -> Result<SalvageR
         failure = job.keep_alive() => Err(failure),
         () = sleep(JOB_TIMEOUT) => Err(refusal("the salvage has not ended in an hour; look for a disk that hangs")),
     };
-    drop(job.order_all(SalvageOrder::Resume).await);
+    drop(job.order_all(SalvageRequest::Resume).await);
     ended
 }
 
@@ -100,7 +100,7 @@ impl<'a> Job<'a> {
 
         // A preview has all that it needs, so the shard can go on.
         if self.request.confirm.is_none() {
-            self.order_all(SalvageOrder::Resume).await?;
+            self.order_all(SalvageRequest::Resume).await?;
         }
         let losses = self.mend(&chosen, &apart).await?;
         let report = SalvageReport { fingerprint: fingerprint(&gaps, &losses), losses };
@@ -120,21 +120,22 @@ impl<'a> Job<'a> {
         // A leader may have begun a snapshot before it knew of its damage. The receiver gives up after a while.
         let deadline = Instant::now() + TURN_TIMEOUT;
         let is_busy = |replica: &Replica<'_>| replica.status.is_busy;
-        while self.order_all(SalvageOrder::Look).await?.iter().any(is_busy) && Instant::now() < deadline {
+        while self.order_all(SalvageRequest::Look).await?.iter().any(is_busy) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
 
-        let mut replicas = self.damaged(SalvageOrder::Look).await?;
+        let mut replicas = self.damaged(SalvageRequest::Look).await?;
         while !replicas.iter().all(|replica| replica.status.is_paused) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            replicas = self.damaged(SalvageOrder::PauseAt(Index(0))).await?;
+            replicas = self.damaged(SalvageRequest::PauseAt(Index(0))).await?;
         }
 
         // Nothing is answered any more, so this includes every write that was.
         let target = replicas.iter().map(|replica| replica.status.commit).max().unwrap_or_default();
         let mut deadline = Instant::now() + ARRIVAL_TIMEOUT;
         loop {
-            let before = std::mem::replace(&mut replicas, self.damaged(SalvageOrder::PauseAt(target)).await?);
+            let before =
+                std::mem::replace(&mut replicas, self.damaged(SalvageRequest::PauseAt(target)).await?);
             if !replicas.iter().all(|replica| replica.status.is_paused) {
                 return Err(interrupted().into());
             }
@@ -149,7 +150,7 @@ impl<'a> Job<'a> {
     }
 
     /// Gives an order to all replicas, and returns those that have rows. Refuses unless all of these are damaged.
-    async fn damaged(&self, order: SalvageOrder) -> Result<Vec<Replica<'a>>, Failure> {
+    async fn damaged(&self, order: SalvageRequest) -> Result<Vec<Replica<'a>>, Failure> {
         let name = self.name;
         let mut replicas = self.order_all(order).await?;
         replicas.retain(|Replica { status, .. }| status.applied > Index(0) || status.is_busy);
@@ -186,7 +187,7 @@ impl<'a> Job<'a> {
         Ok(gaps)
     }
 
-    async fn mend(&self, chosen: &Replica<'_>, apart: &[&Replica<'_>]) -> Result<Losses, Failure> {
+    async fn mend(&self, chosen: &Replica<'_>, apart: &[&Replica<'_>]) -> Result<SalvageLosses, Failure> {
         let waiting = chosen.status.stuck_entries;
         let mut losses = self.on(chosen.host, &MEND, (self.request.id, waiting > 0)).await?;
         if waiting > 0 {
@@ -210,7 +211,7 @@ impl<'a> Job<'a> {
     async fn replace(&self, chosen: &Replica<'_>, others: &[Replica<'_>]) -> Result<(), Failure> {
         self.on(chosen.host, &STAGE, self.request.id).await?;
         for other in others {
-            self.order(other.host, SalvageOrder::Discard).await?;
+            self.order(other.host, SalvageRequest::Discard).await?;
         }
         for Replica { host, .. } in others {
             let no_checkpoint = |_| {
@@ -218,20 +219,20 @@ impl<'a> Job<'a> {
                     "host {host} cannot write a checkpoint; free its disk, and give the same command again"
                 ))
             };
-            timeout(DISCARD_TIMEOUT, self.until(host, SalvageOrder::Discard, |status| status.is_discarded))
+            timeout(DISCARD_TIMEOUT, self.until(host, SalvageRequest::Discard, |status| status.is_discarded))
                 .await
                 .map_err(no_checkpoint)??;
         }
 
         self.on(chosen.host, &REPLACE, self.request.id).await?;
-        self.until(chosen.host, SalvageOrder::Look, |status| !status.is_damaged).await
+        self.until(chosen.host, SalvageRequest::Look, |status| !status.is_damaged).await
     }
 
     /// Repeats an order to a paused replica until it `is_done`.
     async fn until(
         &self,
         host: &HostId,
-        order: SalvageOrder,
+        order: SalvageRequest,
         is_done: fn(&SalvageStatus) -> bool,
     ) -> Result<(), Failure> {
         loop {
@@ -247,18 +248,18 @@ impl<'a> Job<'a> {
     async fn keep_alive(&self) -> Failure {
         loop {
             sleep(10 * POLL_INTERVAL).await;
-            if let Err(failure) = self.order_all(SalvageOrder::Look).await {
+            if let Err(failure) = self.order_all(SalvageRequest::Look).await {
                 return failure;
             }
         }
     }
 
-    async fn order_all(&self, order: SalvageOrder) -> Result<Vec<Replica<'a>>, Failure> {
+    async fn order_all(&self, order: SalvageRequest) -> Result<Vec<Replica<'a>>, Failure> {
         let answers = join_all(Vec::from_iter(self.hosts.iter().map(|host| self.order(host, order)))).await;
         self.hosts.iter().zip(answers).map(|(host, status)| Ok(Replica { host, status: status? })).collect()
     }
 
-    async fn order(&self, host: &HostId, order: SalvageOrder) -> Result<SalvageStatus, Failure> {
+    async fn order(&self, host: &HostId, order: SalvageRequest) -> Result<SalvageStatus, Failure> {
         let answer = timeout(ORDER_TIMEOUT, self.on(host, &ORDER, (self.request.id, order))).await;
         answer.ok().and_then(Result::ok).ok_or_else(|| silent(host))
     }
@@ -273,9 +274,9 @@ impl<'a> Job<'a> {
 
         // A client would repeat a temporary error, and only get the result of this job again.
         answer.map_err(|error| match error.kind() {
-            Kind::Conflict => error.into(),
-            Kind::Unavailable | Kind::OutcomeUnknown => silent(host),
-            Kind::Corrupt | Kind::Internal => self.incurable(&error.to_string()),
+            ErrorKind::Conflict => error.into(),
+            ErrorKind::Unavailable | ErrorKind::OutcomeUnknown => silent(host),
+            ErrorKind::Corrupt | ErrorKind::Internal => self.incurable(&error.to_string()),
             _ => refusal(format!(
                 "the salvage has failed on host {host}; give the same command again ({error})"
             )),
@@ -292,7 +293,7 @@ impl<'a> Job<'a> {
 }
 
 /// Sums up what is lost, in a form that also tells a reader of the audit trail how much it was.
-fn fingerprint(gaps: &[Keys], losses: &Losses) -> String {
+fn fingerprint(gaps: &[Keys], losses: &SalvageLosses) -> String {
     // The other losses lie within the gaps too, but their list changes while the shard is in use.
     let gone = losses
         .named

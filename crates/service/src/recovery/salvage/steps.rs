@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use z4_host::{Error, Fault, Handle, Salvage, SalvageOrder, SalvageStatus, SalvagedRows, Staged};
+use z4_host::{
+    Error, Handle, ReplicaFault, SalvageRequest, SalvageStatus, SalvagedRows, ShardSalvage, StagedSnapshot,
+};
 use z4_tasks::Surroundings;
 use z4_tasks::command::Command;
-use z4_types::{Index, Losses, Renewal, ShardId, ShardKind};
+use z4_types::{CounterFloor, Index, SalvageLosses, ShardId, ShardKind};
 
 use crate::Service;
 use crate::recovery::{blocking, refusal};
@@ -27,12 +29,12 @@ type Page = (Keys, Vec<(Vec<u8>, Vec<u8>)>);
 /// The rows of a replica: first in memory, and then mended on the disk.
 #[derive(Default)]
 pub(super) struct Work {
-    rows: Mutex<Option<Salvage>>,
-    staged: Mutex<Option<Staged>>,
+    rows: Mutex<Option<ShardSalvage>>,
+    staged: Mutex<Option<StagedSnapshot>>,
     is_needed: Notify,
 }
 
-pub(super) static ORDER: Step<(u64, SalvageOrder), SalvageStatus> =
+pub(super) static ORDER: Step<(u64, SalvageRequest), SalvageStatus> =
     Step::new("salvage.order", |here, (id, order)| {
         let shard = here.shard;
         if let Ok(work) = work(here, id) {
@@ -62,11 +64,12 @@ pub(super) static FILL: Step<(u64, Page, Vec<Keys>), Vec<Keys>> =
     });
 
 /// Lets the state machine mend the rows in memory. The flag says whether entries are waiting for them.
-pub(super) static MEND: Step<(u64, bool), Losses> = Step::new("salvage.mend", |here, (id, are_waiting)| {
-    let handle = here.service.handle().clone();
-    let shard = here.shard;
-    Box::pin(with_rows(here, id, move |salvage| mend(&handle, shard, salvage, are_waiting)))
-});
+pub(super) static MEND: Step<(u64, bool), SalvageLosses> =
+    Step::new("salvage.mend", |here, (id, are_waiting)| {
+        let handle = here.service.handle().clone();
+        let shard = here.shard;
+        Box::pin(with_rows(here, id, move |salvage| mend(&handle, shard, salvage, are_waiting)))
+    });
 
 pub(super) static STAGE: Step<u64, ()> = Step::new("salvage.stage", |here, id| {
     let handle = here.service.handle().clone();
@@ -115,7 +118,7 @@ async fn open(here: Here<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Erro
     blocking(move || {
         // The rows of the preview must not double the memory.
         drop(earlier.and_then(|(_, work)| work.rows.lock().take()));
-        let salvage = Salvage::of(&view).map_err(Fault::from)?;
+        let salvage = ShardSalvage::of(&view).map_err(ReplicaFault::from)?;
         Ok(work.rows.lock().insert(salvage).gaps().to_vec())
     })
     .await
@@ -124,19 +127,24 @@ async fn open(here: Here<'_>, id: u64, applied: Index) -> Result<Vec<Keys>, Erro
 async fn expire(service: Service, work: Arc<Work>) {
     while tokio::time::timeout(IDLE_MAX, work.is_needed.notified()).await.is_ok() {}
     service.0.jobs.salvages.work.lock().retain(|_, (_, other)| !Arc::ptr_eq(other, &work));
-    tokio::task::spawn_blocking(move || work.staged.lock().take().map(Staged::discard));
+    tokio::task::spawn_blocking(move || work.staged.lock().take().map(StagedSnapshot::discard));
 }
 
-fn mend(handle: &Handle, shard: ShardId, salvage: &mut Salvage, are_waiting: bool) -> Result<Losses, Fault> {
+fn mend(
+    handle: &Handle,
+    shard: ShardId,
+    salvage: &mut ShardSalvage,
+    are_waiting: bool,
+) -> Result<SalvageLosses, ReplicaFault> {
     let registry = handle.registry();
-    let floor = Renewal::floor_at(handle.wall(), registry.policies.floor);
-    let known = registry.shard(shard).ok_or_else(|| Fault::corrupt("the shard was deleted"))?;
+    let floor = CounterFloor::floor_at(handle.wall(), registry.policies.floor);
+    let known = registry.shard(shard).ok_or_else(|| ReplicaFault::corrupt("the shard was deleted"))?;
     if known.kind != ShardKind::TASKS {
         return z4_kv::salvage(&mut SalvagedRows::of_machine(salvage), floor, are_waiting);
     }
 
     let Ok(Command::SetPolicies(policies)) = z4_task_shard::policies::command(&registry) else {
-        return Err(Fault::corrupt("the policies of the cluster cannot be read"));
+        return Err(ReplicaFault::corrupt("the policies of the cluster cannot be read"));
     };
     let buckets = registry.buckets.of(shard).collect();
     let last_move = registry.buckets.current_move().is_none().then(|| registry.settling_move());
@@ -151,7 +159,7 @@ fn work(here: Here<'_>, id: u64) -> Result<Arc<Work>, Error> {
 async fn with_rows<T: Send + 'static>(
     here: Here<'_>,
     id: u64,
-    run: impl FnOnce(&mut Salvage) -> Result<T, Fault> + Send + 'static,
+    run: impl FnOnce(&mut ShardSalvage) -> Result<T, ReplicaFault> + Send + 'static,
 ) -> Result<T, Error> {
     let work = work(here, id)?;
     blocking(move || Ok(run(work.rows.lock().as_mut().ok_or_else(interrupted)?)?)).await

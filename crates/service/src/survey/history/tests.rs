@@ -113,7 +113,7 @@ fn a_copied_history_goes_on_when_its_new_replica_has_caught_up() {
         postcard::from_bytes(&postcard::to_allocvec(&theirs).expect("writes")).expect("reads");
     assert_eq!(
         (ours.known(Millis(12_000)), ours.known(Millis(99_000))),
-        (Duration(12_000), Duration(10_000))
+        (DurationMs(12_000), DurationMs(10_000))
     );
     assert_eq!(ours.record(&at(15, 3, 20), PLENTY), Recorded::Behind);
     assert_eq!(ours.record(&at(20, 9, 60), PLENTY), Recorded::Continued);

@@ -17,13 +17,14 @@
 use std::ops::ControlFlow;
 
 use tokio::time::Instant;
-use z4_access::Names;
-use z4_filter::{Field, Fields, Filter, Required};
+use z4_access::NameSet;
+use z4_filter::{Field, Filter, RequiredValues, TaskFields};
 use z4_host::Error;
 use z4_tasks::{
-    Details, ListFilter, QueueInfo, QueueStats, Read, Scan, ScanPage, ScanPosition, ScannedTask, TaskInfo,
+    Details, ListFilter, QueueInfo, QueueStats, RowReader, Scan, ScanPage, ScanPosition, ScannedTask,
+    TaskInfo,
 };
-use z4_types::{BucketId, Fault, Millis, Priority, QueueName, TaskId, TaskState, TaskStates};
+use z4_types::{BucketId, Millis, Priority, QueueName, ReplicaFault, TaskId, TaskState, TaskStates};
 
 use super::{Found, Part, Place, Room};
 use crate::tasks::filters;
@@ -35,7 +36,7 @@ const BATCH_FIRST: usize = 256;
 const BATCH_MAX: usize = 4_096;
 
 /// Searches the buckets of `part`.
-pub(super) fn search(rows: &dyn Read, part: &Part, now: Millis) -> Result<Found, Error> {
+pub(super) fn search(rows: &dyn RowReader, part: &Part, now: Millis) -> Result<Found, Error> {
     let filter = filters::parse(&part.filter, now)?;
     let needs = filter.bounds().needs();
     let identifying = [Field::Id, Field::Key, Field::Metadata, Field::Label, Field::Payload, Field::Type];
@@ -52,7 +53,7 @@ pub(super) fn search(rows: &dyn Read, part: &Part, now: Millis) -> Result<Found,
         needs_details: needs.state() || needs.body() || needs.has(Field::Priority),
         with_id: required.id.map(|id| z4_tasks::get(rows, id)).transpose()?.flatten(),
         required,
-        names: Names::from_iter(part.names.clone()),
+        names: NameSet::from_iter(part.names.clone()),
         room: part.room,
         until: Instant::now() + part.room.time,
         has_advanced: false,
@@ -68,15 +69,15 @@ pub(super) fn search(rows: &dyn Read, part: &Part, now: Millis) -> Result<Found,
 }
 
 struct Search<'a> {
-    rows: &'a dyn Read,
+    rows: &'a dyn RowReader,
     filter: &'a Filter,
     bounds: ListFilter,
-    required: Required<'a>,
+    required: RequiredValues<'a>,
     /// The task whose id the filter requires, if it exists.
     with_id: Option<TaskInfo>,
     /// Whether the filter uses anything that the indexes do not know.
     needs_details: bool,
-    names: Names,
+    names: NameSet,
     room: Room,
     until: Instant,
     has_advanced: bool,
@@ -85,7 +86,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Searches the rest of a bucket. If it has to stop before the end, it returns where.
-    fn bucket(&mut self, bucket: BucketId, from: Place) -> Result<ControlFlow<Place>, Fault> {
+    fn bucket(&mut self, bucket: BucketId, from: Place) -> Result<ControlFlow<Place>, ReplicaFault> {
         let mut first = from.queue.clone();
         loop {
             let wanted = |name: &str| self.names.contains(name.as_bytes());
@@ -107,7 +108,7 @@ impl Search<'_> {
         &mut self,
         queue: &QueueInfo,
         mut after: Option<(Millis, TaskId)>,
-    ) -> Result<ControlFlow<Option<(Millis, TaskId)>>, Fault> {
+    ) -> Result<ControlFlow<Option<(Millis, TaskId)>>, ReplicaFault> {
         if self.must_stop() {
             return Ok(ControlFlow::Break(after));
         }
@@ -162,7 +163,7 @@ impl Search<'_> {
     }
 
     /// Returns the tasks of a queue that can be looked up, and the states of those that have to be scanned.
-    fn look_up(&self, queue: &QueueInfo) -> Result<(Vec<ScannedTask>, TaskStates), Fault> {
+    fn look_up(&self, queue: &QueueInfo) -> Result<(Vec<ScannedTask>, TaskStates), ReplicaFault> {
         let states = self.bounds.states.and(occupied(&queue.stats));
         if self.required.id.is_some() {
             let task = self.with_id.iter().filter(|task| task.queue == queue.name);
@@ -176,7 +177,12 @@ impl Search<'_> {
     }
 
     /// Tests the first few of `tasks`, and keeps those that match. Returns how many are done: at least one.
-    fn test(&mut self, scan: &Scan<'_>, queue: &QueueName, tasks: &[ScannedTask]) -> Result<usize, Fault> {
+    fn test(
+        &mut self,
+        scan: &Scan<'_>,
+        queue: &QueueName,
+        tasks: &[ScannedTask],
+    ) -> Result<usize, ReplicaFault> {
         let (filter, mut matching) = (self.filter, Vec::new());
         let tested = if self.needs_details {
             scan.read(tasks, &self.required.metadata, |at, details| {
@@ -188,7 +194,8 @@ impl Search<'_> {
         };
         matching.sort_unstable();
         for at in matching {
-            let lost = || Fault::corrupt(format!("an index of queue {queue} has a task without a body row"));
+            let lost =
+                || ReplicaFault::corrupt(format!("an index of queue {queue} has a task without a body row"));
             let task = z4_tasks::get(self.rows, tasks[at].id)?.ok_or_else(lost)?;
             self.room.take(&task);
             self.found.push(task);
@@ -228,7 +235,7 @@ impl<'a> Scanned<'a> {
     }
 }
 
-impl Fields for Scanned<'_> {
+impl TaskFields for Scanned<'_> {
     fn id(&self) -> TaskId {
         self.0.id
     }

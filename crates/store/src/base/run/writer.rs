@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use z4_compress::Compressor;
 
-use super::{Place, Run, Summary, bound, seed, size};
+use super::{BlockLocation, Run, RunSummary, bound, seed, size};
 use crate::Error;
 use crate::base::block::{self, BlockBuilder, Value};
-use crate::base::files::{Output, RunFile};
+use crate::base::files::{RunFile, RunFileWriter};
 use crate::base::filter;
 
 /// The keys and values of a block have at most this many bytes, unless a single row is longer. It is one page of the
@@ -21,16 +21,16 @@ const LARGE_ROWS_MAX: usize = 8;
 /// Such a leaf gets this many times the usual size, because rows have more in common with others than in themselves.
 const COMPRESSED_BLOCKS: usize = 4;
 
-/// A run that is being written. Only one at a time may use an [`Output`].
+/// A run that is being written. Only one at a time may use a [`RunFileWriter`].
 #[derive(Default)]
 pub(in crate::base) struct RunWriter {
     /// Where the run begins. `None` until it has a row.
     start: Option<(Arc<RunFile>, u64)>,
-    summary: Summary,
+    summary: RunSummary,
     block: BlockBuilder,
     block_bytes: usize,
     /// The last key and the place of each block of the level that is being written.
-    level: Vec<(Vec<u8>, Place)>,
+    level: Vec<(Vec<u8>, BlockLocation)>,
     hashes: Vec<u64>,
     /// `None` if the base may not be compressed.
     compressor: Option<Compressor>,
@@ -40,7 +40,7 @@ impl RunWriter {
     /// Adds a row or a tombstone. Keys must ascend.
     pub(in crate::base) fn push(
         &mut self,
-        output: &mut Output<'_>,
+        output: &mut RunFileWriter<'_>,
         key: &[u8],
         value: Value<'_>,
     ) -> Result<(), Error> {
@@ -78,7 +78,7 @@ impl RunWriter {
     /// Writes the rest of the run, and starts a new one. Returns `None` if it has no rows.
     pub(in crate::base) fn finish(
         &mut self,
-        output: &mut Output<'_>,
+        output: &mut RunFileWriter<'_>,
         garbage: u64,
     ) -> Result<Option<Arc<Run>>, Error> {
         let Some((file, offset)) = self.start.clone() else { return Ok(None) };
@@ -106,7 +106,7 @@ impl RunWriter {
                 self.end_block(output)?;
             }
         }
-        let summary = Summary { garbage, ..std::mem::take(self).summary };
+        let summary = RunSummary { garbage, ..std::mem::take(self).summary };
         Ok(Some(Run::new(summary, file, offset)))
     }
 
@@ -120,7 +120,7 @@ impl RunWriter {
         self.block_bytes * if will_compress { COMPRESSED_BLOCKS } else { 1 }
     }
 
-    fn end_block(&mut self, output: &mut Output<'_>) -> Result<(), Error> {
+    fn end_block(&mut self, output: &mut RunFileWriter<'_>) -> Result<(), Error> {
         let (key, offset, before) = (self.block.last_key().to_vec(), self.summary.bytes, output.buffer.len());
         let seed = seed(self.summary.number, offset);
         let has_large_rows = self.has_large_rows();
@@ -131,7 +131,7 @@ impl RunWriter {
 
         let length = u32::try_from(output.buffer.len() - before).expect("a row is far shorter than 4 GiB");
         self.summary.bytes += u64::from(length);
-        self.level.push((key, Place { offset, length }));
+        self.level.push((key, BlockLocation { offset, length }));
         z4_env::share_cpu();
         output.spill()
     }

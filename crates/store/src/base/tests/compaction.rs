@@ -1,7 +1,7 @@
 //! Each rule of the compaction planner, just below and at its threshold. The runs have sizes, but no rows.
 
 use super::*;
-use crate::base::run::{Run, Summary};
+use crate::base::run::{Run, RunSummary};
 
 /// The least free space with which the disk is not nearly full, and one byte less.
 const ROOMY: u64 = 32 * SECTION;
@@ -20,8 +20,13 @@ fn manifest(sections: &[&str]) -> Manifest {
         let (size, garbage) = rest.split_once('-').unwrap_or((rest, "0"));
         let size: u64 = number(size);
         let file = directory.open(directory.next_number(), size.max(number(file_bytes))).expect("in memory");
-        let summary =
-            Summary { size, bytes: size, garbage: number(garbage), first: key.into(), ..Summary::default() };
+        let summary = RunSummary {
+            size,
+            bytes: size,
+            garbage: number(garbage),
+            first: key.into(),
+            ..RunSummary::default()
+        };
         let run = Run::new(summary, file, 0);
         if word.starts_with('!') {
             run.mark(Error::corrupt(&run.file.path, "a bit has flipped"));
@@ -33,7 +38,7 @@ fn manifest(sections: &[&str]) -> Manifest {
         let (key, runs) = line.split_once(' ').expect("a key and runs");
         Section { start: key.into(), runs: runs.split(' ').map(|word| run(key, word)).collect() }
     });
-    let stored = Stored { sections: sections.collect(), ..Stored::default() };
+    let stored = StoredShard { sections: sections.collect(), ..StoredShard::default() };
     Manifest::new([(ShardId(1), Arc::new(stored))].into())
 }
 

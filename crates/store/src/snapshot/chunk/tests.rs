@@ -6,12 +6,12 @@ use super::*;
 use crate::snapshot::stream::Stream;
 
 fn first() -> StreamInfo {
-    let meta = Meta {
+    let meta = ShardMeta {
         applied: Index(0x0102),
         term: Term(3),
         digest: 0xA1B2_C3D4_E5F6_0718,
         conf: vec![7, 8],
-        ..Meta::default()
+        ..ShardMeta::default()
     };
     StreamInfo { meta, bytes_about: 9 }
 }
@@ -55,7 +55,7 @@ fn a_chunk_has_its_golden_bytes_and_reads_back() {
     assert_eq!(chunk.first, Some(first()));
     assert_eq!(chunk.rows().collect::<Vec<_>>(), [(&b"a"[..], &b"one"[..]), (b"b", b"")]);
     assert_eq!(chunk.totals, Some((2, chunk.after().hash)));
-    assert_eq!(ChunkHead::peek(&bytes), Some(chunk.head));
+    assert_eq!(ChunkHeader::peek(&bytes), Some(chunk.head));
     assert!(Stream::new(ShardId(5), chunk.head.stream).accept(&chunk).unwrap().complete);
 }
 
@@ -75,10 +75,10 @@ fn every_changed_bit_and_every_cut_is_refused() {
     for at in 0..good.len() * 8 {
         let mut bad = good.clone();
         bad[at / 8] ^= 1 << (at % 8);
-        assert!(matches!(Chunk::decode(&bad), Err(Refusal::Damaged(_))), "bit {at}");
+        assert!(matches!(Chunk::decode(&bad), Err(ChunkRefusal::Damaged(_))), "bit {at}");
     }
     for length in 0..good.len() {
-        assert!(matches!(Chunk::decode(&good[..length]), Err(Refusal::Damaged(_))), "cut at {length}");
+        assert!(matches!(Chunk::decode(&good[..length]), Err(ChunkRefusal::Damaged(_))), "cut at {length}");
     }
     let longer = [&good[..], &[0]].concat();
     assert!(Chunk::decode(&longer).is_err());
@@ -97,14 +97,14 @@ fn changed(change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 #[test]
 fn a_newer_version_is_told_apart_from_damage() {
-    assert_eq!(Chunk::decode(&changed(|bytes| bytes[8] = 2)).unwrap_err(), Refusal::Newer(2));
-    assert!(matches!(Chunk::decode(&changed(|bytes| bytes[8] = 0)).unwrap_err(), Refusal::Damaged(_)));
+    assert_eq!(Chunk::decode(&changed(|bytes| bytes[8] = 2)).unwrap_err(), ChunkRefusal::Newer(2));
+    assert!(matches!(Chunk::decode(&changed(|bytes| bytes[8] = 0)).unwrap_err(), ChunkRefusal::Damaged(_)));
 }
 
 #[test]
 fn whatever_a_sender_writes_with_a_good_checksum_does_not_panic_and_never_passes_as_another_stream() {
     let good = one();
-    let stream = Stream::new(ShardId(5), ChunkHead::peek(&good).unwrap().stream);
+    let stream = Stream::new(ShardId(5), ChunkHeader::peek(&good).unwrap().stream);
     for at in 8..good.len() {
         for value in [0, 1, 2, 0x7F, 0xFF, good[at] ^ 1] {
             let bytes = changed(|bytes| bytes[at] = value);

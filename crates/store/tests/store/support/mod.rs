@@ -14,7 +14,7 @@ pub(crate) fn lose_power(disk: &MemoryDisk) {
 
 /// Returns all rows of a shard.
 pub(crate) fn rows(
-    scan: impl FnOnce(&[u8], &[u8], &mut z4_store::Visit<'_>) -> Result<(), z4_store::Error>,
+    scan: impl FnOnce(&[u8], &[u8], &mut z4_store::RowVisitor<'_>) -> Result<(), z4_store::Error>,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, z4_store::Error> {
     let mut rows = BTreeMap::new();
     let mut last: Option<Vec<u8>> = None;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use z4_env::{MemoryDisk, Rng, SeededRng};
-use z4_store::{Config, Frozen, Meta, ShardStore, SnapshotReader, Staged, Store};
+use z4_store::{Config, FrozenChanges, ShardMeta, ShardStore, SnapshotReader, StagedSnapshot, Store};
 use z4_types::{ShardId, Term};
 
 use super::rows;
 
 pub(crate) type Map = BTreeMap<Vec<u8>, Vec<u8>>;
-pub(crate) type State = BTreeMap<ShardId, (Meta, Map)>;
+pub(crate) type State = BTreeMap<ShardId, (ShardMeta, Map)>;
 
 pub(crate) const SHARD: ShardId = ShardId(2);
 /// Length of the longest values, bytes. A few of them fill a chunk of a snapshot.
@@ -70,7 +70,7 @@ impl Replica {
     }
 
     pub(crate) fn checkpoint(&mut self, store: &Store) {
-        let frozen: Vec<Frozen> = self.store.freeze().into_iter().collect();
+        let frozen: Vec<FrozenChanges> = self.store.freeze().into_iter().collect();
         self.store.installed(&store.checkpoint(&frozen).unwrap());
     }
 }
@@ -90,7 +90,7 @@ pub(crate) fn filled(seed: u64, longest: usize) -> (MemoryDisk, State) {
     (disk, state)
 }
 
-pub(crate) fn stage_all(store: &Store, reader: &mut SnapshotReader) -> Staged {
+pub(crate) fn stage_all(store: &Store, reader: &mut SnapshotReader) -> StagedSnapshot {
     let mut staging = store.stage(SHARD, reader.stream()).unwrap();
     while let Some(chunk) = reader.next_chunk().unwrap() {
         staging.append(&chunk).unwrap();

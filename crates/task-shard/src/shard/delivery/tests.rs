@@ -22,7 +22,7 @@ fn consumers(credits: &[u32]) -> Consumers {
     let mut all = nobody();
     for (n, credit) in credits.iter().enumerate() {
         let id = ConsumerId(n as u64);
-        all.open(id, queue(), format!("c{n}"), Duration(1_000), Terms::default(), Box::new(Nobody));
+        all.open(id, queue(), format!("c{n}"), DurationMs(1_000), Terms::default(), Box::new(Nobody));
         all.credit(id, *credit, 1 << 20);
     }
     all
@@ -87,7 +87,7 @@ fn one_entry_leases_a_limited_number_of_tasks_and_all_queues_take_turns() {
     let mut all = nobody();
     for n in 0..8 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
+        all.open(ConsumerId(n), name, "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 10_000, 1 << 20);
     }
     let first = leases(&mut all, 10_000);
@@ -122,7 +122,7 @@ fn queues_in_which_nothing_happens_are_not_checked() {
     let mut all = nobody();
     for n in 0..1_000 {
         let name = QueueName::new(&format!("q{n}")).expect("valid");
-        all.open(ConsumerId(n), name, "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
+        all.open(ConsumerId(n), name, "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 10, 1 << 20);
     }
     let looked_at = |all: &mut Consumers, now: u64, next_due: Option<u64>| {
@@ -148,7 +148,7 @@ fn queues_in_which_nothing_happens_are_not_checked() {
 fn rings_do_not_grow_with_consumers_that_come_and_go() {
     let mut all = consumers(&[5]);
     for n in 1..1_000 {
-        all.open(ConsumerId(n), queue(), "c".into(), Duration(1_000), Terms::default(), Box::new(Nobody));
+        all.open(ConsumerId(n), queue(), "c".into(), DurationMs(1_000), Terms::default(), Box::new(Nobody));
         all.credit(ConsumerId(n), 1, 1);
         all.close(ConsumerId(n));
     }

@@ -9,12 +9,12 @@
 //!
 //! Sources: ADR-0036.
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 /// The time between two rounds. Longer rounds would save more CPU time, but make tasks later.
-const ROUND: Duration = Duration(2);
+const ROUND: DurationMs = DurationMs(2);
 /// How long the rounds are suspended after a queue was disturbed.
-const QUIET: Duration = Duration(10);
+const QUIET: DurationMs = DurationMs(10);
 /// A round asks no more consumers once it has leases for this many tasks.
 pub(super) const ROUND_TASKS: u64 = 256;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use z4_tasks::command::Command;
 use z4_types::limits::LEASE_TASKS_MAX;
-use z4_types::{Duration, QueueName};
+use z4_types::{DurationMs, QueueName};
 
 use super::{Asked, ConsumerId, ConsumerInfo, Deliver, Line, LineId, Terms};
 use z4_host::Budget;
@@ -12,7 +12,7 @@ use z4_host::Budget;
 pub(crate) struct Waiting {
     pub(super) line: LineId,
     pub(super) name: String,
-    lease: Duration,
+    lease: DurationMs,
     pub(super) terms: Terms,
     /// For a consumer that wants a single delivery: whether its lease is proposed, or has found tasks.
     asked: bool,
@@ -34,7 +34,7 @@ impl Waiting {
     pub(super) fn new(
         line: LineId,
         name: String,
-        lease: Duration,
+        lease: DurationMs,
         terms: Terms,
         outbox: Arc<Budget>,
         sink: Box<dyn Deliver>,

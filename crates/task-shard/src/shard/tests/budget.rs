@@ -1,6 +1,6 @@
 //! What the leader does with commands that were over the work budget of their entry.
 
-use z4_types::{ClusterVersion, Token};
+use z4_types::{ClusterVersion, LeaseToken};
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn callers_are_told_to_retry_and_the_leader_repeats_its_own_settlements() {
     rig.write(Write::Close { consumer });
 
     // Each of these acks reads the body of the task that is still waiting.
-    let stale = Settlement::new(z4_types::TaskId(leased.id.0 + 1), Token(0), Verdict::Ack);
+    let stale = Settlement::new(z4_types::TaskId(leased.id.0 + 1), LeaseToken(0), Verdict::Ack);
     let push = Command::Create { queue: mail.clone(), request: None, tasks: vec![task(0)] };
     let (sender, answers) = channel();
     for command in [Command::Settle(vec![stale; 200]), push] {

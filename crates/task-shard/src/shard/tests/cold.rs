@@ -1,7 +1,7 @@
 //! On a cold disk, building an entry reads nothing, because that runs on the thread of all shards.
 
 use z4_env::MemoryDisk;
-use z4_env::disk::Op;
+use z4_env::disk::DiskOp;
 
 use super::*;
 
@@ -32,8 +32,8 @@ fn cancels_are_probed_in_a_turn_and_a_later_one_waits_for_the_next_turn() {
     cancel(&mut rig);
     assert!(!rig.shard.must_read_ahead(&rig.store), "new commands do not starve the earlier ones");
 
-    let reads = disk.counters().op(Op::Read);
+    let reads = disk.counters().op(DiskOp::Read);
     assert!(rig.pack());
-    assert_eq!(disk.counters().op(Op::Read), reads);
+    assert_eq!(disk.counters().op(DiskOp::Read), reads);
     assert!(rig.shard.must_read_ahead(&rig.store));
 }

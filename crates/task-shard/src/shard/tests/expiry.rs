@@ -5,8 +5,8 @@ use z4_types::limits::{CONSUMER_ABSENCE_MS, OUTAGE_GRACE_MS, TIME_LIMIT_SLACK_MS
 
 use super::*;
 
-const GRACE: Duration = Duration(OUTAGE_GRACE_MS);
-const MOMENT: Duration = Duration(1);
+const GRACE: DurationMs = DurationMs(OUTAGE_GRACE_MS);
+const MOMENT: DurationMs = DurationMs(1);
 
 fn managed(owner: u64) -> Terms {
     Terms { owner: Owner(owner), is_managed: true, ..Terms::default() }
@@ -20,13 +20,13 @@ impl Rig {
     /// Lets time pass, with a turn for the leader in each second.
     fn serve_for(&mut self, ms: u64) {
         for _ in 0..ms / 1_000 {
-            self.pass(Duration(1_000));
+            self.pass(DurationMs(1_000));
         }
-        self.pass(Duration(ms % 1_000));
+        self.pass(DurationMs(ms % 1_000));
     }
 
     /// A replica that has followed the log becomes the leader, after a time without one.
-    fn fail_over(&mut self, outage: Duration) {
+    fn fail_over(&mut self, outage: DurationMs) {
         self.shard.follow();
         self.now = self.now + outage;
         self.shard.lead();
@@ -34,7 +34,7 @@ impl Rig {
     }
 
     /// Checks that the leases last for exactly this much longer.
-    fn leases_end_after(&mut self, span: Duration) {
+    fn leases_end_after(&mut self, span: DurationMs) {
         let before = self.leased();
         self.serve_for(span.0 - 1);
         assert_eq!(self.leased(), before);
@@ -53,7 +53,7 @@ fn the_leases_of_a_managed_consumer_last_as_long_as_it_is_connected() {
     assert_eq!(rig.leased(), 1, "a consumer that is not managed must extend its leases");
     (0..5).for_each(|_| rig.pass(LEASE));
     rig.leave(consumer, Departure::Broken);
-    rig.leases_end_after(Duration(CONSUMER_ABSENCE_MS));
+    rig.leases_end_after(DurationMs(CONSUMER_ABSENCE_MS));
     assert_eq!(rig.counts(), [(0, 2), (1, 2)], "the first task was only interrupted");
 }
 
@@ -115,7 +115,7 @@ fn a_holder_that_stays_away_gets_ten_seconds_of_service_from_all_leaders_togethe
     rig.fail_over(LEASE);
     rig.serve_for(6_000);
     rig.fail_over(LEASE);
-    rig.leases_end_after(Duration(4_000));
+    rig.leases_end_after(DurationMs(4_000));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn leases_expire_on_a_host_that_stalls_again_and_again() {
     for _ in 0..3 {
         rig.shard.stalled();
         rig.rest();
-        rig.pass(Duration(4_000));
+        rig.pass(DurationMs(4_000));
     }
     assert_eq!(rig.leased(), 0);
 }
@@ -152,12 +152,12 @@ fn a_bucket_that_arrives_gives_more_time_only_to_its_own_leases() {
     rig.create("news", 2, &task(10));
     let _news = rig.consume("news", 2, 100);
     let _mail = rig.get(Terms::default(), 1);
-    rig.pass(Duration(LEASE.0 - 1));
+    rig.pass(DurationMs(LEASE.0 - 1));
     rig.start_moving("news");
     rig.freeze_and_thaw();
     rig.pass(MOMENT);
     assert_eq!(rig.leased(), 2);
-    rig.leases_end_after(Duration(GRACE.0 - 1));
+    rig.leases_end_after(DurationMs(GRACE.0 - 1));
 }
 
 /// A consumer that only reports its recalls.
@@ -176,7 +176,7 @@ impl Deliver for Told {
 #[test]
 fn a_time_limit_ends_the_lease_of_a_connected_consumer_and_that_is_told() {
     let mut rig = Rig::new(48 << 20);
-    let limit = Duration(LEASE.0 * 3 / 2);
+    let limit = DurationMs(LEASE.0 * 3 / 2);
     rig.create("mail", 1, &NewTask { time_limit: Some(limit), ..task(10) });
     let (consumer, (sender, told)) = (ConsumerId(0), channel());
     let (queue, sink) = (QueueName::new("mail").expect("valid"), Box::new(Told(sender)));
@@ -184,7 +184,7 @@ fn a_time_limit_ends_the_lease_of_a_connected_consumer_and_that_is_told() {
     rig.write(Write::Credit { consumer, tasks: 1, bytes: 100 });
     rig.rest();
     rig.pass(LEASE);
-    rig.leases_end_after(Duration(limit.0 - LEASE.0 + TIME_LIMIT_SLACK_MS));
+    rig.leases_end_after(DurationMs(limit.0 - LEASE.0 + TIME_LIMIT_SLACK_MS));
     let Ok(Recall::Revoked(leases)) = told.try_recv() else { panic!("it was not told") };
     assert!(matches!(leases[..], [(_, Revocation::TimeLimit)]), "{leases:?}");
 }

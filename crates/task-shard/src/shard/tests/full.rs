@@ -27,7 +27,7 @@ impl Rig {
         let patch = SchedulePatch {
             cron: Some("@every 1s".into()),
             overlap: Some(Overlap::Allow),
-            catch_up: Some(Duration(3_000)),
+            catch_up: Some(DurationMs(3_000)),
             ..SchedulePatch::default()
         };
         let change =
@@ -45,15 +45,15 @@ impl Rig {
 fn schedules_do_not_fire_while_the_disk_is_full() {
     let mut rig = Rig::new(1 << 20);
     rig.schedule().expect("there is room");
-    rig.now = rig.now + Duration(2_000);
+    rig.now = rig.now + DurationMs(2_000);
     rig.rest();
     assert_eq!(rig.waiting(), 2);
-    rig.shard.admit(Admission::FreeingOnly);
-    rig.now = rig.now + Duration(10_000);
+    rig.shard.admit(WriteAdmission::FreeingOnly);
+    rig.now = rig.now + DurationMs(10_000);
     // This must end: a request that waits for space must not be tried again and again.
     rig.rest();
     assert_eq!(rig.waiting(), 2, "no slot creates a task");
-    rig.shard.admit(Admission::All);
+    rig.shard.admit(WriteAdmission::All);
     rig.rest();
     assert_eq!(rig.waiting(), 6, "when there is space again, the slots within the catch-up window fire");
 }
@@ -63,7 +63,7 @@ fn on_a_full_disk_only_requests_that_free_space_are_accepted() {
     let mut rig = Rig::new(1 << 20);
     rig.create("mail", 10, &task(10));
     rig.schedule().expect("there is room");
-    rig.shard.admit(Admission::FreeingOnly);
+    rig.shard.admit(WriteAdmission::FreeingOnly);
     let run = RunSchedule { queue: mail(), name: "tick".into(), request: None };
     assert_eq!(rig.manage(&Command::RunSchedule(run)), Err(Error::DiskFull));
     assert_eq!(rig.schedule(), Err(Error::DiskFull));
@@ -94,7 +94,7 @@ fn when_the_reserve_is_used_up_results_are_refused_but_plain_acks_are_not() {
     let (_, reader) = rig.consume("mail", 100, 1 << 20);
     rig.rest();
     let tasks: Vec<_> = reader.try_iter().flatten().collect();
-    rig.shard.admit(Admission::BareOnly);
+    rig.shard.admit(WriteAdmission::BareOnly);
     let with = |result: &'static [u8]| Verdict::AckWith { result: result.into() };
     let long = Verdict::Nack { delay: None, slow_group: None, reason: "é".repeat(500) };
     let settlements = tasks.iter().zip([with(b"much"), with(b""), long]);

@@ -7,8 +7,8 @@ use super::*;
 use crate::mover::Mover;
 
 /// A moment less than the time that a consumer has to come back.
-const ALMOST: Duration = Duration(CONSUMER_ABSENCE_MS - 1);
-const LONG: Duration = Duration(2 * CONSUMER_ABSENCE_MS);
+const ALMOST: DurationMs = DurationMs(CONSUMER_ABSENCE_MS - 1);
+const LONG: DurationMs = DurationMs(2 * CONSUMER_ABSENCE_MS);
 const ALICE: Owner = Owner(7);
 const BOB: Owner = Owner(8);
 
@@ -70,7 +70,7 @@ impl Rig {
         }
     }
 
-    pub(super) fn pass(&mut self, span: Duration) {
+    pub(super) fn pass(&mut self, span: DurationMs) {
         self.now = self.now + span;
         self.rest();
     }
@@ -103,8 +103,8 @@ fn a_lost_consumer_has_two_seconds_to_return_before_its_tasks_have_failed() {
     rig.pass(ALMOST);
     assert_eq!(rig.counts(), []);
     let deadline = rig.shard.deadline(&rig.store, rig.now.into()).expect("tells");
-    assert_eq!(deadline, Some(rig.now + Duration(1)), "nobody else would wake the shard");
-    rig.pass(Duration(1));
+    assert_eq!(deadline, Some(rig.now + DurationMs(1)), "nobody else would wake the shard");
+    rig.pass(DurationMs(1));
     assert_eq!(rig.counts(), [(1, 2), (1, 2)]);
 }
 
@@ -197,7 +197,7 @@ fn many_leases_are_released_in_several_commands() {
     let (consumer, _reader, _) = rig.get(as_who(BOB), 5_000);
     rig.leave(consumer, Departure::Goodbye);
     // The next pass starts after a short pause, because the first one has checked many leases.
-    rig.pass(Duration(20));
+    rig.pass(DurationMs(20));
     assert_eq!(rig.shard.machine().totals().leased, 0);
 }
 

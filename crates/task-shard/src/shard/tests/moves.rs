@@ -37,7 +37,7 @@ fn producers_go_on_if_the_next_chunk_is_not_asked_for() {
     let mut rig = sending();
     race(&mut rig, 0);
     assert!(!rig.shard.pending.is_empty());
-    rig.now = rig.now + Duration(250);
+    rig.now = rig.now + DurationMs(250);
     rig.create("mail", 1_000, &task(10_000));
     rig.rest();
     assert!(rig.shard.pending.is_empty());

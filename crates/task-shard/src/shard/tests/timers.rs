@@ -6,7 +6,7 @@ use super::*;
 fn ticking() -> (Rig, Receiver<Vec<Delivery>>) {
     let mut rig = Rig::new(48 << 20);
     for ms in 1..=200 {
-        rig.create("mail", 5, &NewTask { due: Due::After(Duration(ms)), ..task(10) });
+        rig.create("mail", 5, &NewTask { due: Due::After(DurationMs(ms)), ..task(10) });
     }
     let (_, reader) = rig.consume("mail", 10_000, 16 << 20);
     rig.rest();
@@ -17,7 +17,7 @@ fn ticking() -> (Rig, Receiver<Vec<Delivery>>) {
 fn work(rig: &mut Rig, reader: &Receiver<Vec<Delivery>>, ms: u64) -> (usize, u64) {
     let (mut count, first) = (0, rig.next_index);
     for _ in 0..ms {
-        rig.now = rig.now + Duration(1);
+        rig.now = rig.now + DurationMs(1);
         rig.rest();
         for tasks in reader.try_iter() {
             count += tasks.len();

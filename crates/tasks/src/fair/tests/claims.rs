@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::world::World;
 use crate::Rate;
@@ -127,7 +127,7 @@ fn new_groups_without_end_do_not_starve_an_old_one() {
     let mut served = 0;
     for round in 0..100 {
         world.push(&format!("new{round}"), 5, world.now.0);
-        world.now = world.now + Duration(10_000);
+        world.now = world.now + DurationMs(10_000);
         world.forget();
         let lease = world.lease(1).pop().expect("tasks wait");
         served += usize::from(lease.group == "zz");
@@ -160,7 +160,7 @@ fn priority_comes_before_fairness() {
 #[test]
 fn waiting_makes_urgent() {
     let mut world = World::new();
-    world.ageing = Some(Duration(1_000));
+    world.ageing = Some(DurationMs(1_000));
     world.retune();
     let old = world.push("low", 3, 1_000);
     for second in 1..=4_u64 {
@@ -349,7 +349,7 @@ fn damaged_rows_are_refused() {
     assert!(rebuilds(&world).is_err(), "one name twice");
 }
 
-fn rebuilds(world: &World) -> Result<(), crate::Fault> {
+fn rebuilds(world: &World) -> Result<(), crate::ReplicaFault> {
     let rows = world.rows.iter().map(|(number, row)| (Number(*number), &**row));
     let limits = |_: &str| std::sync::Arc::new(GroupLimits::default());
     crate::fair::Groups::rebuild(None, 0, rows, limits, world.now)?;

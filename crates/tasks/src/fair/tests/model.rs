@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 use super::world::{Lease, World};
 use crate::Rate;
@@ -266,7 +266,7 @@ fn step(model: &mut Model, worlds: &mut [World; 2], leases: &mut Vec<Lease>, op:
         Op::Ageing { span } => {
             model.ageing = span;
             for world in worlds {
-                world.ageing = span.map(Duration);
+                world.ageing = span.map(DurationMs);
                 world.retune();
             }
         }

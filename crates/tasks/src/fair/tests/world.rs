@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use z4_types::Duration;
+use z4_types::DurationMs;
 
 use crate::clock::Elapsed;
 use crate::fair::{Choice, GroupLimits, Groups, Limits, Number, ReadAhead};
@@ -27,7 +27,7 @@ pub(super) struct World {
     /// The group rows in storage.
     pub(super) rows: BTreeMap<u32, Vec<u8>>,
     pub(super) limits: BTreeMap<String, GroupLimits>,
-    pub(super) ageing: Option<Duration>,
+    pub(super) ageing: Option<DurationMs>,
     pub(super) now: Elapsed,
     /// How many times leases have scanned the stored tasks.
     pub(super) scans: usize,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::{GroupLine, scan};
 use crate::rows::Scheduled;
 use crate::rows::head::Point;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// How many tasks are read in advance for one line, and for the groups of a whole shard. Each takes 48 bytes.
 const LINE_TASKS_MAX: usize = 12;
@@ -53,12 +53,12 @@ impl Fronts {
     /// Appends up to `count` waiting tasks to `rows`, starting at `from`, which is not before the first of the line.
     pub(crate) fn read(
         &mut self,
-        store: &dyn Read,
+        store: &dyn RowReader,
         line: GroupLine,
         from: Point,
         count: usize,
         rows: &mut Vec<(Point, Scheduled)>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         if let Some(known) = self.lines.get(&line).and_then(|front| rest(front, from).get(..count)) {
             rows.extend_from_slice(known);
             // A lease asks for one more than it takes, unless this is the last task of the line.

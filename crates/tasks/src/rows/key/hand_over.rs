@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use z4_types::{BucketId, QueueName, TaskId};
 
 use super::{by_queue, span, take};
-use crate::codec::{Malformed, Stored as _};
+use crate::codec::{MalformedBytes, Stored as _};
 use crate::workflow::hand_over::{RowId, Source};
 
 /// The callbacks that a batch can have.
@@ -52,7 +52,7 @@ pub(crate) fn next_target(id: RowId) -> Vec<u8> {
 }
 
 /// Reads a key that was created by [`outgoing`].
-pub(crate) fn read_outgoing(key: &[u8]) -> Result<RowId, Malformed> {
+pub(crate) fn read_outgoing(key: &[u8]) -> Result<RowId, MalformedBytes> {
     Ok(RowId { tag: u128::from_be_bytes(take(key, 1)?), number: u64::from_be_bytes(take(key, 17)?) })
 }
 

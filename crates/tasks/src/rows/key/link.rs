@@ -3,7 +3,7 @@
 use z4_types::{BucketId, TaskId};
 
 use super::{by_queue, read_by_queue};
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 
 /// The range of keys with the notices of all buckets.
 pub(crate) const NOTICES: [[u8; 1]; 2] = [*b"o", *b"p"];
@@ -14,7 +14,7 @@ pub(crate) fn linked_edge(bucket: BucketId, predecessor: TaskId, dependent: Task
 }
 
 /// Reads the predecessor and the dependent in a key that was created by [`linked_edge`].
-pub(crate) fn read_linked_edge(key: &[u8]) -> Result<(TaskId, TaskId), Malformed> {
+pub(crate) fn read_linked_edge(key: &[u8]) -> Result<(TaskId, TaskId), MalformedBytes> {
     Ok((read_by_queue(key, 3)?, read_by_queue(key, 19)?))
 }
 

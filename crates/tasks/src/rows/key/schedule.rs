@@ -3,7 +3,7 @@
 use z4_types::{BucketId, Millis, TaskId};
 
 use super::{by_queue, read_by_queue, take};
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 
 /// Why a schedule creates a task at a certain time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ pub(crate) fn schedules_of(queue: u32) -> [Vec<u8>; 2] {
 }
 
 /// Reads the queue and the name in the key of a schedule's definition.
-pub(crate) fn read_schedule_of(key: &[u8]) -> Result<(u32, &str), Malformed> {
+pub(crate) fn read_schedule_of(key: &[u8]) -> Result<(u32, &str), MalformedBytes> {
     Ok((u32::from_be_bytes(take(key, 1)?), text(key, 5)?))
 }
 
@@ -46,14 +46,14 @@ pub(crate) fn history(queue: u32, name: &str, number: u64) -> Vec<u8> {
 
 /// Reads the queue number, the name of the schedule and the number of the record in a key of its history. The
 /// number is `None` if the key is that of the schedule's progress row.
-pub(crate) fn read_history(key: &[u8]) -> Result<(u32, &str, Option<u64>), Malformed> {
+pub(crate) fn read_history(key: &[u8]) -> Result<(u32, &str, Option<u64>), MalformedBytes> {
     let queue = u32::from_be_bytes(take(key, 1)?);
     let end = 6 + usize::from(take::<1>(key, 5)?[0]);
-    let name = key.get(..end).ok_or(Malformed("history key"))?;
+    let name = key.get(..end).ok_or(MalformedBytes("history key"))?;
     let number = match key.len() - end {
         0 => None,
         8 => Some(u64::from_be_bytes(take(key, end)?)),
-        _ => return Err(Malformed("history key")),
+        _ => return Err(MalformedBytes("history key")),
     };
     Ok((queue, text(name, 6)?, number))
 }
@@ -74,11 +74,11 @@ pub(crate) fn slots_from(bucket: BucketId, at: Millis) -> [u8; 11] {
 
 /// Reads the parts of a key that was created by [`slot`]: time, queue number, why the schedule creates a task at
 /// this time, and the name of the schedule.
-pub(crate) fn read_slot(key: &[u8]) -> Result<(Millis, u32, Waits, &str), Malformed> {
+pub(crate) fn read_slot(key: &[u8]) -> Result<(Millis, u32, Waits, &str), MalformedBytes> {
     let waits = match take::<1>(key, 15)? {
         [0] => Waits::Released,
         [1] => Waits::Next,
-        _ => return Err(Malformed("unknown kind of slot")),
+        _ => return Err(MalformedBytes("unknown kind of slot")),
     };
     let at = Millis(u64::from_be_bytes(take(key, 3)?));
     Ok((at, u32::from_be_bytes(take(key, 11)?), waits, text(key, 16)?))
@@ -92,13 +92,13 @@ pub(crate) fn watch(id: TaskId) -> [u8; 17] {
 }
 
 /// Reads the id of the task in a key that was created by [`watch`].
-pub(crate) fn read_watch(key: &[u8]) -> Result<TaskId, Malformed> {
+pub(crate) fn read_watch(key: &[u8]) -> Result<TaskId, MalformedBytes> {
     read_by_queue(key, 1)
 }
 
-fn text(key: &[u8], from: usize) -> Result<&str, Malformed> {
-    let bytes = key.get(from..).ok_or(Malformed("key is too short"))?;
-    std::str::from_utf8(bytes).map_err(|_| Malformed("schedule name"))
+fn text(key: &[u8], from: usize) -> Result<&str, MalformedBytes> {
+    let bytes = key.get(from..).ok_or(MalformedBytes("key is too short"))?;
+    std::str::from_utf8(bytes).map_err(|_| MalformedBytes("schedule name"))
 }
 
 #[cfg(test)]

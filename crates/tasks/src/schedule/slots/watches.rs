@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use z4_machine::ReadExt as _;
 use z4_types::{BucketId, TaskId};
 
-use crate::codec::Malformed;
+use crate::codec::MalformedBytes;
 use crate::rows::head::Head;
 use crate::rows::key;
-use crate::{Fault, Read};
+use crate::{ReplicaFault, RowReader};
 
 /// What is kept in memory about the schedules of a bucket.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(crate) struct Slots {
 
 impl Slots {
     /// Reads which tasks the schedules of a bucket wait for.
-    pub(crate) fn open(bucket: BucketId, store: &dyn Read) -> Result<Self, Fault> {
+    pub(crate) fn open(bucket: BucketId, store: &dyn RowReader) -> Result<Self, ReplicaFault> {
         let mut watched = BTreeMap::new();
         let [from, to] = key::span(b'i', bucket);
         store.try_scan(&from, &to, |key, value| {
@@ -35,6 +35,6 @@ impl Slots {
 }
 
 /// Reads the stored name of the schedule that waits for a task.
-pub(crate) fn read_watch(value: &[u8]) -> Result<&str, Malformed> {
-    std::str::from_utf8(value).map_err(|_| Malformed("name of a schedule in a watch row"))
+pub(crate) fn read_watch(value: &[u8]) -> Result<&str, MalformedBytes> {
+    std::str::from_utf8(value).map_err(|_| MalformedBytes("name of a schedule in a watch row"))
 }

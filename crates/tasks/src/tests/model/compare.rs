@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, TaskStates, Time};
+use z4_types::{DurationMs, Millis, QueueName, ShardTime, TaskId, TaskState, TaskStates};
 
 use super::steps::queue;
 use super::{Model, State, Task};
@@ -122,7 +122,7 @@ fn compare_due(
         let end_of_step = (model.now + minutes * 60_000) / 10_000 * 10_000 + 9_999;
         prop_assert_eq!(count, up_to(end_of_step) - counts.due);
     }
-    let periods = crate::Periods::new(Millis(model.now) - Duration(10_000), Duration(10_000), 3);
+    let periods = crate::Periods::new(Millis(model.now) - DurationMs(10_000), DurationMs(10_000), 3);
     let coming = crate::coming_due(store, queue, periods, Millis(model.now)).expect("reads").expect("exists");
     let before = |period| {
         due.iter().filter(|at| (model.now + 1..periods.start_of(period).0).contains(at)).count() as u64
@@ -152,11 +152,11 @@ fn serves_when_it_says(
             in_runs: false,
             max: 1,
             max_bytes,
-            ttl: Duration(0),
+            ttl: DurationMs(0),
         };
         let wall = Millis(at);
         let elapsed = Millis(at.saturating_add_signed(-machine.time().ahead_ms()));
-        let mut entry = EntryBuilder::new(Time { wall, elapsed });
+        let mut entry = EntryBuilder::new(ShardTime { wall, elapsed });
         entry.push(&lease);
         machine.apply(&mut store, &entry.finish()).expect("applies");
         let after = machine.stats(&queue);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::TestCaseError;
 use z4_types::limits::LEASE_TASKS_MAX;
-use z4_types::{Millis, QueueName, TaskId, TaskState, Token};
+use z4_types::{LeaseToken, Millis, QueueName, TaskId, TaskState};
 
 use super::{Model, State, Task};
 use crate::outcome::Leased;
@@ -181,7 +181,7 @@ impl Model {
             ensure!(n == 0 || bytes <= max_bytes, "more bytes than asked for");
             ensure!((n as u32) < max.min(LEASE_TASKS_MAX), "more tasks than asked for");
             self.token += 1;
-            ensure!(pick.token == Token(self.token), "token {} of {}", pick.token, self.token);
+            ensure!(pick.token == LeaseToken(self.token), "token {} of {}", pick.token, self.token);
             let task = &mut self.tasks[place];
             task.deliveries += 1;
             task.late_token = None;

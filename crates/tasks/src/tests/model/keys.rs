@@ -1,6 +1,6 @@
 //! Task keys in the model: to find out who has a key, it looks at every task.
 
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, labels};
+use z4_types::{DurationMs, Millis, QueueName, TaskId, TaskState, labels};
 
 use super::{Model, State, Task, due_at};
 use crate::command::{Key, NewTask, OnConflict, OnFailure, Target, Which};
@@ -89,8 +89,8 @@ impl Model {
                     conflict: KeyConflict::TakenWhileDead,
                 });
             }
-            Some((_, Some(until))) => Duration(until - self.now),
-            None => Duration(0),
+            Some((_, Some(until))) => DurationMs(until - self.now),
+            None => DurationMs(0),
         };
         self.windows.remove(&(queue.clone(), name.clone()));
 

@@ -5,14 +5,14 @@
 //! the rows.
 
 use proptest::prelude::*;
-use z4_types::{ClusterVersion, Duration, Millis, QueueName, Time};
+use z4_types::{ClusterVersion, DurationMs, Millis, QueueName, ShardTime};
 
 use super::super::strict::StrictStore;
 use super::steps::{Step, command, step, time_step};
 use crate::command::{Command, NewTask};
 use crate::containment::meter::MeteredStore;
 use crate::outcome::Outcome;
-use crate::{EntryBuilder, Machine, Owner, Policies, Read};
+use crate::{EntryBuilder, Machine, Owner, Policies, RowReader};
 
 /// Returns a command for a queue in another bucket than those of the model.
 fn elsewhere(number: u8) -> Command {
@@ -29,7 +29,7 @@ fn elsewhere(number: u8) -> Command {
             in_runs: false,
             max: 1,
             max_bytes: u64::MAX,
-            ttl: Duration(100),
+            ttl: DurationMs(100),
         },
         _ => Command::Advance { limit: 3 },
     }
@@ -53,7 +53,7 @@ proptest! {
         for (step, wall, other, reopens) in steps {
             now = (now + wall).max(0);
             passed += wall.max(0).unsigned_abs();
-            let mut entry = EntryBuilder::new(Time { wall: Millis(now.unsigned_abs()), elapsed: Millis(passed) });
+            let mut entry = EntryBuilder::new(ShardTime { wall: Millis(now.unsigned_abs()), elapsed: Millis(passed) });
             if let Some(recent_bytes) = recent_bytes {
                 entry = entry.with_version(if is_newest { ClusterVersion::NEWEST } else { ClusterVersion::SECOND });
                 entry.push(&Command::SetPolicies(Policies { recent_bytes, ..long_open.policies().clone() }));

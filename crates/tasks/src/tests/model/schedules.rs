@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 use super::super::strict::StrictStore;
 use super::steps::{new_task, queue};
@@ -71,8 +71,8 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
             start: None,
             end: None,
             overlap,
-            catch_up: Duration(1_000),
-            jitter: Duration(0),
+            catch_up: DurationMs(1_000),
+            jitter: DurationMs(0),
             template,
         })
     });
@@ -318,7 +318,7 @@ impl Model {
                     self.cancel(open).expect("it is open");
                 }
                 let mut task = NewTask { due: Due::At(due), ..one.schedule.template.clone() };
-                task.ttl = task.ttl.map(|ttl| Duration(ttl.0 + due.since(Millis(self.now)).0));
+                task.ttl = task.ttl.map(|ttl| DurationMs(ttl.0 + due.since(Millis(self.now)).0));
                 task.metadata.push(("z4.schedule".into(), key.1.clone()));
                 task.metadata.push(("z4.slot".into(), slot.rfc3339()));
                 match self.create(&key.0, None, &[task], &[]).remove(0) {

@@ -2,7 +2,9 @@
 
 use proptest::prelude::*;
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{BucketId, Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskStates, Token};
+use z4_types::{
+    BucketId, DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, TaskId, TaskStates,
+};
 
 use super::{GRAIN, schedules};
 use crate::command::{
@@ -62,7 +64,7 @@ fn key() -> impl Strategy<Value = Key> {
         |(name, on_conflict, window)| Key {
             name,
             on_conflict,
-            window: Duration(window * GRAIN),
+            window: DurationMs(window * GRAIN),
             max_wait: None,
         },
     )
@@ -74,10 +76,10 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
     let due = prop_oneof![
         3 => Just(Due::Now),
         1 => (0..60u64).prop_map(|at| Due::At(Millis(at * GRAIN))),
-        1 => (0..10u64).prop_map(|delay| Due::After(Duration(delay * GRAIN))),
+        1 => (0..10u64).prop_map(|delay| Due::After(DurationMs(delay * GRAIN))),
     ];
     let retry =
-        Retry { initial: Duration(50), cap: Duration(400), multiplier_percent: 200, jitter_percent: 50 };
+        Retry { initial: DurationMs(50), cap: DurationMs(400), multiplier_percent: 200, jitter_percent: 50 };
     (
         due,
         prop_oneof![Just(None), Just(Some(Priority(1))), Just(Some(Priority(128)))],
@@ -104,7 +106,7 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
                     priority,
                     max_attempts,
                     retry,
-                    ttl: ttl.map(Duration),
+                    ttl: ttl.map(DurationMs),
                     request: request.map(RequestId),
                     group: group.map(group_name),
                     key: key.map(Box::new),
@@ -120,9 +122,10 @@ pub(super) fn new_task() -> BoxedStrategy<NewTask> {
 }
 
 fn settings() -> impl Strategy<Value = Settings> {
-    let span = |most: u64| proptest::option::weighted(0.3, (1..most).prop_map(|span| Duration(span * GRAIN)));
+    let span =
+        |most: u64| proptest::option::weighted(0.3, (1..most).prop_map(|span| DurationMs(span * GRAIN)));
     let retention = (0..30u64, proptest::option::of(1..4u64))
-        .prop_map(|(age, count)| Retention { age: Duration(age * GRAIN), count });
+        .prop_map(|(age, count)| Retention { age: DurationMs(age * GRAIN), count });
     (
         span(20),
         proptest::option::weighted(0.3, 1..4u32),
@@ -166,7 +169,7 @@ fn settings() -> impl Strategy<Value = Settings> {
         )
 }
 
-type Limits = (Option<u32>, Option<Rate>, Option<Duration>, GroupSettings);
+type Limits = (Option<u32>, Option<Rate>, Option<DurationMs>, GroupSettings);
 
 fn rate() -> impl Strategy<Value = Option<Rate>> {
     let rate = (1..4u64, 1..4u32).prop_map(|(n, burst)| Rate { billionths: n * n * 1_700_000_000, burst });
@@ -180,7 +183,7 @@ fn group_settings() -> impl Strategy<Value = GroupSettings> {
 }
 
 fn limits() -> impl Strategy<Value = Limits> {
-    let ageing = proptest::option::weighted(0.2, (1..5u64).prop_map(|span| Duration(span * 100)));
+    let ageing = proptest::option::weighted(0.2, (1..5u64).prop_map(|span| DurationMs(span * 100)));
     (proptest::option::weighted(0.3, 1..5u32), rate(), ageing, group_settings())
 }
 
@@ -226,18 +229,18 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         2 => Just(Verdict::Ack),
         1 => Just(Verdict::AckWith { result: "r".into() }),
         1 => Just(Verdict::NackDead { reason: "no".into() }),
-        1 => (0..12u64).prop_map(|ttl| Verdict::ExtendWith { ttl: Duration(ttl * GRAIN), progress: "p".into() }),
+        1 => (0..12u64).prop_map(|ttl| Verdict::ExtendWith { ttl: DurationMs(ttl * GRAIN), progress: "p".into() }),
         2 => (
-            proptest::option::of((0..6u64).prop_map(|delay| Duration(delay * GRAIN))),
-            proptest::option::weighted(0.3, (0..9u64).prop_map(|span| Duration(span * GRAIN))),
+            proptest::option::of((0..6u64).prop_map(|delay| DurationMs(delay * GRAIN))),
+            proptest::option::weighted(0.3, (0..9u64).prop_map(|span| DurationMs(span * GRAIN))),
         )
             .prop_map(|(delay, slow_group)| Verdict::Nack { delay, slow_group, reason: "why".into() }),
         2 => prop_oneof![Just(0u64), 0..6u64].prop_map(|delay| match delay {
             4 => Verdict::Unsent,
             5 => Verdict::Lost,
-            delay => Verdict::Release { delay: Duration(delay * GRAIN) },
+            delay => Verdict::Release { delay: DurationMs(delay * GRAIN) },
         }),
-        1 => (0..12u64).prop_map(|ttl| Verdict::Extend { ttl: Duration(ttl * GRAIN) }),
+        1 => (0..12u64).prop_map(|ttl| Verdict::Extend { ttl: DurationMs(ttl * GRAIN) }),
     ];
     let settlement = (any::<u8>(), proptest::option::weighted(0.1, any::<u8>()), verdict);
     prop_oneof![
@@ -284,7 +287,7 @@ fn after_those(new: &NewTask, id: impl Fn(u8) -> TaskId) -> NewTask {
 
 /// Returns the command for a random step. Numbers in the step stand for task ids and lease tokens that were used
 /// before, counted from the newest one.
-pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -> Option<Command> {
+pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, LeaseToken)]) -> Option<Command> {
     let nobody = TaskId::new(Millis(0), 1, 999_999);
     let id = |n: u8| ids.get(ids.len().saturating_sub(1 + usize::from(n) % 12)).copied().unwrap_or(nobody);
     let target = |named: &Named, etag: Option<u64>| match named {
@@ -305,14 +308,14 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
             in_runs: false,
             max: *max,
             max_bytes: *max_bytes,
-            ttl: Duration(*ttl),
+            ttl: DurationMs(*ttl),
         },
         Step::Settle(settlements) => Command::Settle(
             settlements
                 .iter()
                 .map(|(lease, wrong, verdict)| {
                     let latest = tokens.len().saturating_sub(1 + usize::from(*lease) % 8);
-                    let (leased, token) = tokens.get(latest).copied().unwrap_or((nobody, Token(7)));
+                    let (leased, token) = tokens.get(latest).copied().unwrap_or((nobody, LeaseToken(7)));
                     let (id, token) = wrong.map_or((leased, token), |n| (id(n), token));
                     Settlement::new(id, token, verdict.clone())
                 })
@@ -346,7 +349,7 @@ pub(super) fn command(step: &Step, ids: &[TaskId], tokens: &[(TaskId, Token)]) -
         }),
         Step::CancelIf(named, etag) => Command::CancelIf(vec![target(named, (*etag < 2).then_some(*etag))]),
         Step::Redrive(tasks) => {
-            let tasks = tasks.iter().map(|(n, etag, delay)| (target(n, *etag), Duration(delay * GRAIN)));
+            let tasks = tasks.iter().map(|(n, etag, delay)| (target(n, *etag), DurationMs(delay * GRAIN)));
             Command::Redrive(tasks.collect())
         }
         Step::Update(n, etag, new, fields) => {

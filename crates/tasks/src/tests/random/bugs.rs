@@ -15,7 +15,7 @@ use z4_types::CaughtFault;
 use super::super::strict::{StrictStore, Write};
 use crate::command::Command;
 use crate::rows::key;
-use crate::{LinkStep, Machine, Read as _, Store as _};
+use crate::{LinkStep, Machine, RowReader as _, RowStore as _};
 
 /// The goal that some injected panic was contained.
 pub(super) const CONTAINED: &str = "a contained panic";

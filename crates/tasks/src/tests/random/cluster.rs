@@ -7,7 +7,8 @@ use z4_machine::bug_log::WorkScope;
 use z4_random::TestCase;
 use z4_types::limits::{RECENT_BYTES_MAX, TASK_SHARDS_DEFAULT};
 use z4_types::{
-    BucketId, ClusterVersion, Duration, Millis, QueueName, Renewal, TaskId, TaskStates, Time, Token,
+    BucketId, ClusterVersion, CounterFloor, DurationMs, LeaseToken, Millis, QueueName, ShardTime, TaskId,
+    TaskStates,
 };
 
 use super::super::strict::StrictStore;
@@ -21,8 +22,8 @@ use crate::containment::budget::WORK_SCALE;
 use crate::containment::meter::MeteredStore;
 use crate::outcome::{Outcome, Settled};
 use crate::{
-    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies, Read as _,
-    TaskInfo, TaskLine,
+    EntryBuilder, EntryCompressor, LinkAnswer, LinkStep, ListFilter, Machine, Notice, Policies,
+    RowReader as _, TaskInfo, TaskLine,
 };
 
 /// The room for recent tasks that a new server gives to each shard.
@@ -63,7 +64,7 @@ pub(super) struct Seen {
     pub(super) ids: Vec<TaskId>,
     pub(super) batches: Vec<TaskId>,
     /// The latest lease token of each task.
-    pub(super) tokens: BTreeMap<TaskId, Token>,
+    pub(super) tokens: BTreeMap<TaskId, LeaseToken>,
     pub(super) acked: BTreeSet<TaskId>,
     pub(super) configured_groups: BTreeSet<String>,
     pub(super) handled_notices: Vec<Notice>,
@@ -85,7 +86,7 @@ pub(super) struct Shard {
     pub(super) leader: Replica,
     /// Restarts often, and has a cold disk whenever the leader has a warm one.
     follower: Replica,
-    time: Time,
+    time: ShardTime,
 }
 
 pub(super) struct Replica {
@@ -103,7 +104,7 @@ impl Shard {
     pub(super) fn new(wall: Millis, elapsed: Millis) -> Self {
         let mut follower = Replica::open(StrictStore::default());
         follower.store.inverts_coldness = true;
-        Self { leader: Replica::open(StrictStore::default()), follower, time: Time { wall, elapsed } }
+        Self { leader: Replica::open(StrictStore::default()), follower, time: ShardTime { wall, elapsed } }
     }
 
     /// Turns off the store assertions that these commands may legitimately violate.
@@ -220,17 +221,17 @@ impl<'c> Cluster<'c> {
     pub(super) fn pass_time(&mut self) {
         let durations =
             [(6, 1_000), (4, 1), (4, 100), (4, 30_000), (2, 700_000), (1, 90_000_000), (1, 700_000_000)];
-        let duration = Duration(self.case.weighted(&durations));
+        let duration = DurationMs(self.case.weighted(&durations));
         self.wait(duration);
         if self.case.one_in(3) {
             self.propose(vec![Command::Advance { limit: 1_000 }]);
         }
     }
 
-    pub(super) fn wait(&mut self, duration: Duration) {
+    pub(super) fn wait(&mut self, duration: DurationMs) {
         self.case.log(|| format!("wait {duration}"));
         for Shard { time, .. } in &mut self.shards {
-            *time = Time { wall: time.wall + duration, elapsed: time.elapsed + duration };
+            *time = ShardTime { wall: time.wall + duration, elapsed: time.elapsed + duration };
         }
     }
 
@@ -267,8 +268,8 @@ impl<'c> Cluster<'c> {
 
     /// Applies the entry with which a rescue or a restore begins.
     pub(super) fn renew(&mut self) {
-        let floor = Renewal::floor_at(self.now(), self.shards[0].leader.machine.policies().floor);
-        let renewal = Renewal { floor, is_restore: self.case.one_in(8) };
+        let floor = CounterFloor::floor_at(self.now(), self.shards[0].leader.machine.policies().floor);
+        let renewal = CounterFloor { floor, is_restore: self.case.one_in(8) };
         self.case.log(|| format!("{renewal:?}"));
         for replica in self.shards.iter_mut().flat_map(|shard| [&mut shard.leader, &mut shard.follower]) {
             replica.machine.renew(&mut replica.store, renewal).expect("renews");

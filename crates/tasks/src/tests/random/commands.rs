@@ -1,7 +1,7 @@
 //! Generators for commands. Each returns `None` where a door would refuse the request.
 
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, QueueName, TaskState, TaskStates, Token, labels};
+use z4_types::{DurationMs, LeaseToken, QueueName, TaskState, TaskStates, labels};
 
 use super::cluster::{Cluster, RECENT_BYTES_DEFAULT};
 use super::kinds::{self, CommandKind, VerdictKind};
@@ -35,7 +35,7 @@ impl Cluster<'_> {
             CommandKind::CreateIf => {
                 let tasks = self.pushed_tasks(&queue)?;
                 let etag = self.etag(queue_etag).unwrap_or(queue_etag);
-                let request_window = self.duration().min(Duration(REQUEST_WINDOW_MS));
+                let request_window = self.duration().min(DurationMs(REQUEST_WINDOW_MS));
                 Command::CreateIf(queue, Condition { etag, request_window }, tasks)
             }
             CommandKind::Import => self.import(queue)?,
@@ -201,7 +201,7 @@ impl Cluster<'_> {
             });
             let token = this.seen.tokens.get(&id).copied().filter(|_| !this.case.one_in(30));
             let report = this.maybe(4, Self::report).unwrap_or_default();
-            Settlement { id, token: token.unwrap_or(Token(0)), verdict: this.verdict(), report }
+            Settlement { id, token: token.unwrap_or(LeaseToken(0)), verdict: this.verdict(), report }
         });
         settlements.retain(|settlement| settlement.check().is_ok());
         settlements
@@ -244,7 +244,7 @@ impl Cluster<'_> {
         }
     }
 
-    fn delay(&mut self) -> Duration {
+    fn delay(&mut self) -> DurationMs {
         self.maybe(2, Self::duration).unwrap_or_default()
     }
 

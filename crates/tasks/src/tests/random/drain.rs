@@ -1,6 +1,6 @@
 //! The end of each case: with all limits lifted and workers that ack everything, no work may be left.
 
-use z4_types::{Duration, QueueName, TaskState, TaskStates};
+use z4_types::{DurationMs, QueueName, TaskState, TaskStates};
 
 use super::cluster::{Cluster, buckets};
 use super::values::{NAMES, QUEUES};
@@ -8,7 +8,7 @@ use crate::command::{Command, Pause, Purge, SetGroup, SetMode, SetQueue, Settlem
 use crate::containment::budget::WORK_SCALE;
 use crate::outcome::{Outcome, Refusal};
 use crate::rows::key;
-use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch, Read as _};
+use crate::{BatchStep, Fields, GroupFields, GroupPatch, Owner, Patch, RowReader as _};
 
 /// The drain fails after this many rounds in a row in which no task ends.
 const IDLE_ROUNDS_MAX: u32 = 8;
@@ -106,7 +106,7 @@ impl Cluster<'_> {
 
     /// Takes each task one step towards its ack.
     fn work(&mut self) {
-        self.wait(Duration(1));
+        self.wait(DurationMs(1));
         self.run_background_jobs();
 
         let mut commands = Vec::new();
@@ -117,7 +117,7 @@ impl Cluster<'_> {
                     Command::Settle(vec![Settlement::new(task.id, lease.token, Verdict::Ack)])
                 }
                 (TaskState::Waiting, _) => Command::RunNow(vec![target]),
-                (TaskState::Dead, _) => Command::Redrive(vec![(target, Duration(0))]),
+                (TaskState::Dead, _) => Command::Redrive(vec![(target, DurationMs(0))]),
                 _ => continue,
             });
         }
@@ -130,7 +130,7 @@ impl Cluster<'_> {
             in_runs: false,
             max: 1_000,
             max_bytes: u64::MAX,
-            ttl: Duration(0),
+            ttl: DurationMs(0),
         }));
 
         // The task that has taken a dead task's key may itself be waiting for that task. Do what the refusal advises.

@@ -13,7 +13,7 @@ use crate::workflow::dependencies::{blockers_of, final_end, is_awaited};
 
 use crate::rows::key;
 use crate::workflow::outgoing::moving_to;
-use crate::{Read as _, TaskInfo, task_of};
+use crate::{RowReader as _, TaskInfo, task_of};
 
 /// A task with its ties to others.
 pub(super) struct StoredTask {

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use z4_types::{BucketId, Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskState, labels};
+use z4_types::{BucketId, DurationMs, Millis, Priority, QueueName, RequestId, TaskId, TaskState, labels};
 
 use super::cluster::Cluster;
 use super::kinds::{self, DueKind, WhichKind};
@@ -75,8 +75,8 @@ impl Cluster<'_> {
         self.case.weighted(&[(20, 1), (14, 2), (10, 5), (6, 1_000), (1, 0), (1, u32::MAX)])
     }
 
-    pub(super) fn duration(&mut self) -> Duration {
-        Duration(self.case.weighted(&[
+    pub(super) fn duration(&mut self) -> DurationMs {
+        DurationMs(self.case.weighted(&[
             (20, 1_000),
             (6, 0),
             (2, 1),

@@ -1,7 +1,7 @@
 //! Translates the lines of a script to commands.
 
 use bytes::Bytes;
-use z4_types::{Duration, Millis, Priority, QueueName, RequestId, TaskId, TaskStates, Token};
+use z4_types::{DurationMs, LeaseToken, Millis, Priority, QueueName, RequestId, TaskId, TaskStates};
 
 use super::line::Line;
 use super::{Runner, numbers, states};
@@ -30,8 +30,8 @@ impl Runner {
         if let Some(command) = self.of_schedule(line) {
             return command;
         }
-        let ttl = Duration(line.number("ttl").unwrap_or(1_000));
-        let delay = line.number("delay").map(Duration);
+        let ttl = DurationMs(line.number("ttl").unwrap_or(1_000));
+        let delay = line.number("delay").map(DurationMs);
         let reason = line.values.get("reason").copied().unwrap_or("").to_owned();
         let verdict = match line.verb {
             "push" => return self.push(line),
@@ -77,7 +77,7 @@ impl Runner {
                 }));
             }
             "ack" => Verdict::Ack,
-            "nack" => Verdict::Nack { delay, slow_group: line.number("slow").map(Duration), reason },
+            "nack" => Verdict::Nack { delay, slow_group: line.number("slow").map(DurationMs), reason },
             "release" => Verdict::Release { delay: delay.unwrap_or_default() },
             "ackif" => Verdict::AckIfLeased,
             "withhold" => Verdict::Withhold { span: ttl },
@@ -94,7 +94,8 @@ impl Runner {
         };
         let settlement = |word: &&str| {
             let id = self.id(word);
-            let token = line.number("token").map(Token).or(self.tokens.get(&id).copied()).unwrap_or_default();
+            let token =
+                line.number("token").map(LeaseToken).or(self.tokens.get(&id).copied()).unwrap_or_default();
             Settlement { id, token, verdict: verdict.clone(), report: line.report() }
         };
         Some(Command::Settle(line.about.iter().map(settlement).collect()))
@@ -113,7 +114,7 @@ impl Runner {
         Some(match line.verb {
             "run" => Command::RunNow(targets),
             "redrive" => {
-                let delay = Duration(line.number("delay").unwrap_or(0));
+                let delay = DurationMs(line.number("delay").unwrap_or(0));
                 Command::Redrive(targets.into_iter().map(|target| (target, delay)).collect())
             }
             "cancelif" => Command::CancelIf(targets),
@@ -121,7 +122,7 @@ impl Runner {
             _ => {
                 let due = match (line.number("at"), line.number("after"), line.number("now")) {
                     (Some(at), ..) => Some(Due::At(Millis(at))),
-                    (_, Some(delay), _) => Some(Due::After(Duration(delay))),
+                    (_, Some(delay), _) => Some(Due::After(DurationMs(delay))),
                     (.., Some(_)) => Some(Due::Now),
                     _ => None,
                 };
@@ -152,13 +153,13 @@ impl Runner {
             Some(&"coalesce") => OnConflict::Coalesce,
             Some(other) => panic!("no conflict {other}"),
         };
-        let window = Duration(line.number("window").unwrap_or(0));
+        let window = DurationMs(line.number("window").unwrap_or(0));
         let key = |name: &&str| {
             Box::new(Key {
                 name: (*name).to_owned(),
                 on_conflict,
                 window,
-                max_wait: line.number("maxwait").map(Duration),
+                max_wait: line.number("maxwait").map(DurationMs),
             })
         };
         let several = requests.len().max(keys.len()).max(1) as u64;
@@ -174,7 +175,7 @@ impl Runner {
         let retry = line.retry();
         let due = match (line.number("at"), line.number("after")) {
             (Some(at), None) => Due::At(Millis(at)),
-            (None, Some(delay)) => Due::After(Duration(delay)),
+            (None, Some(delay)) => Due::After(DurationMs(delay)),
             _ => Due::Now,
         };
         let elsewhere = QueueName::new("elsewhere").expect("valid");
@@ -197,9 +198,9 @@ impl Runner {
             priority: line.number("prio").map(|priority| Priority(priority as u8)),
             max_attempts: line.number("max").map(|max| max as u32),
             retry,
-            ttl: line.number("ttl").map(Duration),
-            time_limit: line.number("timelimit").map(Duration),
-            keep: line.number("keep").map(Duration),
+            ttl: line.number("ttl").map(DurationMs),
+            time_limit: line.number("timelimit").map(DurationMs),
+            keep: line.number("keep").map(DurationMs),
             request: requests.get(n as usize).map(|text| RequestId(text.parse().expect("a number"))),
             group: line.values.get("group").map(|group| (*group).to_owned()),
             key: keys.get(n as usize).map(key),

@@ -1,6 +1,6 @@
 //! The lines of scripts that look at the work: `forecast`, `failures`, `attempts` and `newest`.
 
-use z4_types::{Duration, Millis};
+use z4_types::{DurationMs, Millis};
 
 use super::Runner;
 use super::line::Line;
@@ -52,7 +52,7 @@ impl Runner {
     pub(super) fn forecast(&mut self, line: &Line<'_>) {
         let [from, period, count] =
             ["from", "period", "count"].map(|key| line.number(key).expect("is given"));
-        let periods = Periods::new(Millis(from), Duration(period), count as u32);
+        let periods = Periods::new(Millis(from), DurationMs(period), count as u32);
         match coming_due(&self.store, &line.queue(), periods, Millis(self.clock)).expect("reads") {
             Some(ComingDue { due, periods, later, .. }) => {
                 self.say(format_args!("due={due} {periods:?} later={later}"))

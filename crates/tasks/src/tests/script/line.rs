@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use z4_types::{Duration, Priority, QueueName};
+use z4_types::{DurationMs, Priority, QueueName};
 
 use crate::command::Retry;
 use crate::{Breaker, Rate, Retention, Settings};
@@ -45,8 +45,8 @@ impl<'l> Line<'l> {
 
     pub(super) fn retry(&self) -> Option<Retry> {
         self.numbers("retry").map(|parts| Retry {
-            initial: Duration(parts[0]),
-            cap: Duration(parts[1]),
+            initial: DurationMs(parts[0]),
+            cap: DurationMs(parts[1]),
             multiplier_percent: parts[2] as u32,
             jitter_percent: parts[3] as u8,
         })
@@ -59,7 +59,7 @@ impl<'l> Line<'l> {
     }
 
     pub(super) fn settings(&self) -> Settings {
-        let span = |key| self.number(key).map(Duration);
+        let span = |key| self.number(key).map(DurationMs);
         let small = |key| self.number(key).map(|number| number as u32);
         let rate = |key| {
             self.numbers(key).map(|parts| Rate { billionths: parts[0] * 1_000_000, burst: parts[1] as u32 })
@@ -74,7 +74,7 @@ impl<'l> Line<'l> {
                 .map(|texts| texts.split(',').map(str::to_owned).collect()),
             retention: self
                 .numbers("keep")
-                .map(|parts| Retention { age: Duration(parts[0]), count: parts.get(1).copied() }),
+                .map(|parts| Retention { age: DurationMs(parts[0]), count: parts.get(1).copied() }),
             ttl: span("ttl"),
             priority: self.number("prio").map(|priority| Priority(priority as u8)),
             max_backlog: self.number("backlog"),
@@ -91,8 +91,8 @@ impl<'l> Line<'l> {
             breaker: self.numbers("breaker").map(|parts| Breaker {
                 deliveries: parts[0] as u32,
                 failure_percent: parts[1] as u8,
-                window: Duration(parts[2]),
-                cool_down: Duration(parts[3]),
+                window: DurationMs(parts[2]),
+                cool_down: DurationMs(parts[3]),
             }),
             events: self.number("events"),
             retroactive: self.number("retroactive").map(|is_on| is_on == 1),

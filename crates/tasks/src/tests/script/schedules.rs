@@ -16,7 +16,7 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use z4_types::{Duration, Millis, Priority, RequestId};
+use z4_types::{DurationMs, Millis, Priority, RequestId};
 
 use super::Runner;
 use super::line::Line;
@@ -195,7 +195,7 @@ impl Runner {
 
 fn described(line: &Line<'_>) -> Schedule {
     let text = |key: &str| line.values.get(key).map(|text| text.replace('_', " "));
-    let span = |key| line.number(key).map(Duration);
+    let span = |key| line.number(key).map(DurationMs);
     let payload = match line.values.get("payload") {
         Some(text) => Bytes::copy_from_slice(text.as_bytes()),
         None => vec![b'.'; line.number("size").unwrap_or(0) as usize].into(),
@@ -212,7 +212,7 @@ fn described(line: &Line<'_>) -> Schedule {
             Some(&"cancel") => Overlap::CancelPrevious,
             _ => Overlap::Skip,
         },
-        catch_up: span("catchup").unwrap_or(Duration(60_000)),
+        catch_up: span("catchup").unwrap_or(DurationMs(60_000)),
         jitter: span("jitter").unwrap_or_default(),
         template: NewTask {
             payload,

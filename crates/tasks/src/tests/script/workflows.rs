@@ -52,7 +52,7 @@ impl Runner {
                 let Some(Command::Create { queue, tasks, .. }) = self.push(line) else {
                     panic!("the task is not valid")
                 };
-                let request_window = z4_types::Duration(line.number("within").unwrap_or(0));
+                let request_window = z4_types::DurationMs(line.number("within").unwrap_or(0));
                 Command::CreateIf(
                     queue,
                     Condition { etag: line.number("etag").unwrap_or(0), request_window },

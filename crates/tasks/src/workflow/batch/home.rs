@@ -13,7 +13,7 @@ use crate::reads::queue_number;
 use crate::request_ids::EarlierRequest;
 use crate::rows::key::{self, Callback, Scope};
 use crate::rows::stored_texts::StoredText;
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// Among how many of a queue's oldest batches the survey looks for one that is not closed.
 const SURVEYED_BATCHES_MAX: usize = 256;
@@ -22,7 +22,7 @@ const SURVEYED_BATCHES_MAX: usize = 256;
 ///
 /// # Errors
 /// If storage fails.
-pub fn batch(store: &dyn Read, id: TaskId) -> Result<Option<Batch>, Fault> {
+pub fn batch(store: &dyn RowReader, id: TaskId) -> Result<Option<Batch>, ReplicaFault> {
     match Batch::load(store, &key::batch(id))? {
         None => Batch::load(store, &key::finished_batch(id)),
         unfinished => Ok(unfinished),
@@ -35,12 +35,12 @@ pub fn batch(store: &dyn Read, id: TaskId) -> Result<Option<Batch>, Fault> {
 /// # Errors
 /// If storage fails.
 pub fn batches(
-    store: &dyn Read,
+    store: &dyn RowReader,
     queue: &QueueName,
     are_finished: bool,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Batch>, Fault> {
+) -> Result<Vec<Batch>, ReplicaFault> {
     let Some(number) = queue_number(store, queue)? else { return Ok(Vec::new()) };
 
     // A batch is archived some time after it has finished, and its callback may look for it before that.
@@ -66,25 +66,25 @@ pub fn batches(
 /// # Errors
 /// If storage fails.
 pub fn batches_in(
-    store: &dyn Read,
+    store: &dyn RowReader,
     bucket: BucketId,
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Batch>, Fault> {
+) -> Result<Vec<Batch>, ReplicaFault> {
     page(store, key::span(b'c', bucket).map(Vec::from), after, limit)
 }
 
-pub(crate) fn oldest_unclosed(store: &dyn Read, queue: u32) -> Result<Option<TaskId>, Fault> {
+pub(crate) fn oldest_unclosed(store: &dyn RowReader, queue: u32) -> Result<Option<TaskId>, ReplicaFault> {
     let oldest = page(store, key::of_queue(b'c', queue), None, SURVEYED_BATCHES_MAX)?;
     Ok(oldest.iter().find(|batch| !batch.is_closed).map(|batch| batch.id))
 }
 
 fn page(
-    store: &dyn Read,
+    store: &dyn RowReader,
     [from, to]: [Vec<u8>; 2],
     after: Option<TaskId>,
     limit: usize,
-) -> Result<Vec<Batch>, Fault> {
+) -> Result<Vec<Batch>, ReplicaFault> {
     let behind = after.map(|id| [key::of_task(from[0], id), vec![0]].concat());
     let rows = Batch::scan(store, &behind.unwrap_or_default().max(from), &to, limit)?;
     Ok(rows.into_iter().map(|(_, batch)| batch).collect())
@@ -93,9 +93,9 @@ fn page(
 impl Bucket {
     pub(crate) fn open_batch(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         open: OpenBatch,
-    ) -> Result<Result<TaskId, Refusal>, Fault> {
+    ) -> Result<Result<TaskId, Refusal>, ReplicaFault> {
         let stale =
             match open.request.map(|request| self.recall(store, Scope::Opened, request)).transpose()? {
                 Some(EarlierRequest::Answered(answer)) => {
@@ -103,7 +103,7 @@ impl Bucket {
                         .ids
                         .first()
                         .map(|id| Ok(*id))
-                        .ok_or_else(|| Fault::corrupt("an answer has no batch"));
+                        .ok_or_else(|| ReplicaFault::corrupt("an answer has no batch"));
                 }
                 Some(EarlierRequest::TooOld(at)) => Some(at),
                 _ => None,
@@ -162,10 +162,10 @@ impl Bucket {
 
     pub(crate) fn batch_step(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         step: BatchStep,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         match step {
             BatchStep::OpenPart(_) => self.open_part(store, id).map(Ok),
             BatchStep::Sweep { number, cancels, .. } => self.sweep(store, id, number, cancels).map(Ok),
@@ -178,10 +178,10 @@ impl Bucket {
 
     fn change_batch(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         id: TaskId,
         step: BatchStep,
-    ) -> Result<Result<(), Refusal>, Fault> {
+    ) -> Result<Result<(), Refusal>, ReplicaFault> {
         let Some(mut batch) = batch(store, id)? else { return Ok(Err(Refusal::BatchNotFound(id))) };
         match step {
             // The caller's `OpenPart` may have brought back a dropped part, which would accept its push.
@@ -219,10 +219,10 @@ impl Bucket {
 
     fn end_batch(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         batch: &mut Batch,
         counts: BatchCounts,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         batch.has_ended = true;
         let mut due = Vec::from_iter(FollowUp::take(store, &key::callback(batch.id, Callback::End))?);
 
@@ -250,7 +250,7 @@ impl Bucket {
         Ok(())
     }
 
-    fn archive(&mut self, store: &mut dyn Store, id: TaskId) -> Result<(), Fault> {
+    fn archive(&mut self, store: &mut dyn RowStore, id: TaskId) -> Result<(), ReplicaFault> {
         let Some(batch) = Batch::load(store, &key::batch(id))?.filter(|batch| batch.finished.is_some())
         else {
             return Ok(());
@@ -267,10 +267,10 @@ impl Bucket {
     /// Deletes the finished batches of a queue, apart from the newest `kept`.
     pub(crate) fn trim_finished_batches(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         queue: u32,
         kept: u64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let too_many = self.queue(queue)?.stats.finished_batches.saturating_sub(kept);
         for batch in page(store, key::of_queue(b'j', queue), None, too_many as usize)? {
             store.delete(&key::finished_batch(batch.id));

@@ -3,7 +3,7 @@
 //! Each open or dead task of a batch has a small row that names the batch. So an ack need not read the task's labels,
 //! and changing them changes nothing here. In a queue without such rows, the end of a task costs one comparison.
 
-use z4_types::{BucketId, ClusterVersion, Duration, TaskId, TaskState};
+use z4_types::{BucketId, ClusterVersion, DurationMs, TaskId, TaskState};
 
 use super::{BatchCounts, Part};
 use crate::bucket::Bucket;
@@ -11,7 +11,7 @@ use crate::codec::Stored as _;
 use crate::command::Target;
 use crate::queue::decrease;
 use crate::rows::{Meta, key};
-use crate::{Fault, Read, Store};
+use crate::{ReplicaFault, RowReader, RowStore};
 
 /// At how many tasks a step of a sweep looks. This takes a few milliseconds.
 const SWEPT_PER_STEP: usize = 1_000;
@@ -20,7 +20,11 @@ const SWEPT_PER_STEP: usize = 1_000;
 ///
 /// # Errors
 /// If storage fails.
-pub fn batch_part(store: &dyn Read, bucket: BucketId, batch: TaskId) -> Result<Option<Part>, Fault> {
+pub fn batch_part(
+    store: &dyn RowReader,
+    bucket: BucketId,
+    batch: TaskId,
+) -> Result<Option<Part>, ReplicaFault> {
     Part::load(store, &key::part(bucket, batch))
 }
 
@@ -36,7 +40,7 @@ impl BatchCounts {
 }
 
 impl Bucket {
-    pub(super) fn open_part(&mut self, store: &mut dyn Store, batch: TaskId) -> Result<(), Fault> {
+    pub(super) fn open_part(&mut self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
         if batch_part(store, self.id, batch)?.is_none() {
             Part::default().save(store, &key::part(self.id, batch));
             // The bucket may have no queue yet. It has rows now, so its counters must be stored.
@@ -45,7 +49,12 @@ impl Bucket {
         Ok(())
     }
 
-    pub(super) fn seal_part(&self, store: &mut dyn Store, batch: TaskId, revision: u64) -> Result<(), Fault> {
+    pub(super) fn seal_part(
+        &self,
+        store: &mut dyn RowStore,
+        batch: TaskId,
+        revision: u64,
+    ) -> Result<(), ReplicaFault> {
         if let Some(part) = batch_part(store, self.id, batch)?.filter(|part| part.revision == revision) {
             Part { is_sealed: true, ..part }.save(store, &key::part(self.id, batch));
         }
@@ -53,7 +62,7 @@ impl Bucket {
     }
 
     /// Deletes some rows of the part's cancelled members, and the part itself when none is left.
-    pub(super) fn drop_part(&self, store: &mut dyn Store, batch: TaskId) -> Result<(), Fault> {
+    pub(super) fn drop_part(&self, store: &mut dyn RowStore, batch: TaskId) -> Result<(), ReplicaFault> {
         let Some(part) = batch_part(store, self.id, batch)? else { return Ok(()) };
 
         // The rows are sorted by queue, so that quotas count them. We seek to the batch in each queue that has any.
@@ -79,28 +88,28 @@ impl Bucket {
     }
 
     /// Returns whether a batch would wait for a task that is pushed or imported now.
-    pub(crate) fn accepts_members(&self, store: &dyn Read, batch: TaskId) -> Result<bool, Fault> {
+    pub(crate) fn accepts_members(&self, store: &dyn RowReader, batch: TaskId) -> Result<bool, ReplicaFault> {
         Ok(batch_part(store, self.id, batch)?.is_some_and(|part| !part.is_sealed && !part.is_cancelled))
     }
 
     /// Returns whether a batch counts this task as cancelled, and deletes that record.
     pub(crate) fn take_cancelled_member(
         &self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         batch: TaskId,
         task: TaskId,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ReplicaFault> {
         Ok(<()>::take(store, &key::cancelled_member(task.queue(), batch, task))?.is_some())
     }
 
     /// Counts a new task in its batch, unless that has finished. One that `is_back` was counted as cancelled.
     pub(crate) fn join_batch(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         task: TaskId,
         batch: TaskId,
         is_back: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some(found) = self.find(store, task)?.filter(|found| !found.state.phase().is_finished()) else {
             return Ok(());
         };
@@ -125,7 +134,11 @@ impl Bucket {
 
     /// Returns the batch of an open or dead task.
     #[inline]
-    pub(crate) fn batch_of(&self, store: &dyn Read, task: TaskId) -> Result<Option<TaskId>, Fault> {
+    pub(crate) fn batch_of(
+        &self,
+        store: &dyn RowReader,
+        task: TaskId,
+    ) -> Result<Option<TaskId>, ReplicaFault> {
         if self.queue(task.queue())?.stats.in_batches == 0 {
             return Ok(None);
         }
@@ -136,11 +149,11 @@ impl Bucket {
     #[inline]
     pub(crate) fn count_in_batch(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         task: TaskId,
         from: TaskState,
         to: TaskState,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some(batch) = self.batch_of(store, task)? else { return Ok(()) };
         let part = self.count_in_part(store, batch, |counts| {
             *counts.of_state(from) = counts.of_state(from).saturating_sub(1);
@@ -164,10 +177,10 @@ impl Bucket {
     /// Changes the counts of a part, if it exists, and returns it.
     pub(crate) fn count_in_part(
         &self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         batch: TaskId,
         change: impl FnOnce(&mut BatchCounts),
-    ) -> Result<Option<Part>, Fault> {
+    ) -> Result<Option<Part>, ReplicaFault> {
         let Some(mut part) = batch_part(store, self.id, batch)? else { return Ok(None) };
         change(&mut part.counts);
         part.revision += 1;
@@ -177,11 +190,11 @@ impl Bucket {
 
     pub(super) fn sweep(
         &mut self,
-        store: &mut dyn Store,
+        store: &mut dyn RowStore,
         batch: TaskId,
         number: u64,
         cancels: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReplicaFault> {
         let Some(mut part) = batch_part(store, self.id, batch)? else { return Ok(()) };
         let [start, end] = key::span(b'g', self.id);
         let from = match part.sweep_from {
@@ -206,7 +219,7 @@ impl Bucket {
             if part.is_cancelled {
                 bucket.cancel_if(store, &task).map(drop)
             } else {
-                bucket.redrive(store, &task, Duration(0)).map(drop)
+                bucket.redrive(store, &task, DurationMs(0)).map(drop)
             }
         })?;
 

@@ -10,17 +10,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_types::limits::ENTRY_BYTES_TARGET;
-use z4_types::{BucketId, Duration, Millis, PlantedBug, QueueName};
+use z4_types::{BucketId, DurationMs, Millis, PlantedBug, QueueName};
 
 use super::{Offer, RowId, Source, SourceRow};
 use crate::outcome::{Refusal, Taken};
 
 /// How long a queue gets no offer after it was full or has not answered.
-const BACK_OFF: Duration = Duration(250);
+const BACK_OFF: DurationMs = DurationMs(250);
 /// When such a queue is forgotten, because it has no rows any more.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+const FORGOTTEN_AFTER: DurationMs = DurationMs::from_secs(10);
 /// How long a quarantined row is left out of offers. Each offer writes it to the log again.
-const PARKED_FOR: Duration = Duration::from_secs(10);
+const PARKED_FOR: DurationMs = DurationMs::from_secs(10);
 /// The queue must join each batch before an offer is sent, and that must fit into the offer's timeout.
 const BATCHES_PER_OFFER: usize = 64;
 

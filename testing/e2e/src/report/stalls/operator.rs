@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use z4_client::{Client, Kind};
+use z4_client::{Client, ErrorKind};
 use z4_testkit::Servers;
 
 use crate::report::PROBE;
@@ -36,9 +36,9 @@ pub(super) async fn works_beside(
     let hasty = Client::builder([&address]).timeout(CALL_TIMEOUT).build()?;
     let answer = hasty.transfer_leader(shard, sick).await;
     ensure!(
-        answer
-            .as_ref()
-            .is_err_and(|error| error.kind() == Kind::Unavailable && error.message().contains("impaired")),
+        answer.as_ref().is_err_and(
+            |error| error.kind() == ErrorKind::Unavailable && error.message().contains("impaired")
+        ),
         "a hand-over to the impaired host ends with {answer:?}"
     );
 

@@ -1,9 +1,9 @@
 //! The state machine of the counter shard: a sum to which numbers are added, at once or after some time.
 
 use bytes::{Buf as _, Bytes};
-use z4_host::Fault;
-use z4_machine::{Alarm, Apply, At, Lead, Outcome, Read, Store};
-use z4_types::{Duration, Millis, Time};
+use z4_host::ReplicaFault;
+use z4_machine::{ApplyOutcome, LeaderTime, LogPosition, RowMachine, RowReader, RowStore, ScheduledCommand};
+use z4_types::{DurationMs, Millis, ShardTime};
 
 /// The name of the shard, and of the kind of its state machine.
 pub const KIND: &str = "counter";
@@ -26,7 +26,7 @@ pub struct Counter;
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Command {
     /// Adds a number after some time, or at once if the time is zero.
-    Add(u64, Duration),
+    Add(u64, DurationMs),
     /// Adds the delayed numbers that are due.
     AddDue,
 }
@@ -45,19 +45,24 @@ impl Command {
     fn decode(mut command: &[u8]) -> Self {
         match (command.get_u64_le(), command.get_u64_le()) {
             (0, _) => Self::AddDue,
-            (amount, delay) => Self::Add(amount, Duration(delay)),
+            (amount, delay) => Self::Add(amount, DurationMs(delay)),
         }
     }
 }
 
 /// Applies the counter's commands. The answer to a command is the sum after it. If the sum changes, the event
 /// contains the old and the new one.
-impl Apply for Counter {
-    fn apply(&mut self, rows: &mut dyn Store, at: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Counter {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        at: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let before = number(rows, SUM)?;
         let mut sum = before;
         match Command::decode(command) {
-            Command::Add(amount, Duration(0)) => sum += amount,
+            Command::Add(amount, DurationMs(0)) => sum += amount,
             Command::Add(amount, delay) => {
                 let number = number(rows, NEXT)?;
                 rows.put(NEXT, &(number + 1).to_le_bytes());
@@ -66,7 +71,7 @@ impl Apply for Counter {
             }
             Command::AddDue => {
                 let mut due = Vec::new();
-                rows.scan(&[LATER], Some(&due_key(at.time.elapsed + Duration(1))), &mut |key, amount| {
+                rows.scan(&[LATER], Some(&due_key(at.time.elapsed + DurationMs(1))), &mut |key, amount| {
                     sum += u64::from_le_bytes(amount.try_into().expect("eight bytes"));
                     due.push(key.to_vec());
                     due.len() < DUE_MAX
@@ -74,7 +79,7 @@ impl Apply for Counter {
                 due.iter().for_each(|key| rows.delete(key));
             }
         }
-        let outcome = Outcome::from(sum.to_le_bytes().to_vec());
+        let outcome = ApplyOutcome::from(sum.to_le_bytes().to_vec());
         if sum == before {
             return Ok(outcome);
         }
@@ -82,17 +87,17 @@ impl Apply for Counter {
         Ok(outcome.with_event([before.to_le_bytes(), sum.to_le_bytes()].concat()))
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(number(rows, SUM)?.to_le_bytes().to_vec().into())
     }
 
-    fn alarm(&self, rows: &dyn Read, _: &Lead) -> Result<Option<Alarm>, Fault> {
+    fn alarm(&self, rows: &dyn RowReader, _: &LeaderTime) -> Result<Option<ScheduledCommand>, ReplicaFault> {
         let mut first = None;
         rows.scan(&[LATER], Some(&[LATER + 1]), &mut |key, _| {
             first = Some(Millis((&key[1..]).get_u64()));
             false
         })?;
-        Ok(first.map(|at| Alarm { at, command: Command::AddDue.encode(), grows: false }))
+        Ok(first.map(|at| ScheduledCommand { at, command: Command::AddDue.encode(), grows: false }))
     }
 }
 
@@ -102,6 +107,6 @@ fn due_key(due: Millis) -> [u8; 9] {
     key
 }
 
-fn number(rows: &dyn Read, key: &[u8]) -> Result<u64, Fault> {
+fn number(rows: &dyn RowReader, key: &[u8]) -> Result<u64, ReplicaFault> {
     Ok(rows.get(key)?.map_or(0, |row| u64::from_le_bytes((*row).try_into().expect("eight bytes"))))
 }

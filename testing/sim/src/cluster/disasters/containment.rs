@@ -15,7 +15,7 @@ use z4_task_shard::{TaskProposal, TaskShard, Write};
 use z4_tasks::command::{Command, NewTask, Settlement, Verdict};
 use z4_tasks::outcome::{Outcome as Answer, Pick, Refusal};
 use z4_tasks::{Owner, QueueStats};
-use z4_types::{BucketId, Duration, QueueName, TaskId};
+use z4_types::{BucketId, DurationMs, QueueName, TaskId};
 
 use super::{Disasters, Run, TASKS};
 use crate::checks::{Checked, Violation, ensure};
@@ -125,7 +125,7 @@ impl Run {
 
     /// Creates tasks and a dependent, leases the tasks, and acks half of them. All others run into their TTL.
     fn start_work(&mut self, queue: &QueueName, count: usize) -> Checked {
-        let task = NewTask { ttl: Some(Duration(8_000)), ..NewTask::default() };
+        let task = NewTask { ttl: Some(DurationMs(8_000)), ..NewTask::default() };
         let after = ids(&self.call(&push(queue, vec![task.clone(); count]))?);
         drop(self.call(&push(queue, vec![NewTask { after, ..task }]))?);
 
@@ -361,7 +361,7 @@ fn lease(queue: &QueueName) -> Command {
         in_runs: false,
         max: 100,
         max_bytes: u64::MAX,
-        ttl: Duration(2_000),
+        ttl: DurationMs(2_000),
     }
 }
 

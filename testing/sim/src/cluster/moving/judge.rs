@@ -12,12 +12,12 @@ use z4_registry::Registry;
 use z4_tasks::command::{Command, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_tasks::{
-    ListFilter, Machine, MemoryStore, MoveState, MoveStep, Offer, Phase, Read, Source, Step, Taken,
+    ListFilter, Machine, MemoryStore, MoveState, MoveStep, Offer, Phase, RowReader, Source, Step, Taken,
     decode_entry,
 };
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{
-    BucketId, BucketSet, Entry, Millis, QueueName, RequestId, ShardId, TaskId, TaskStates, Token,
+    BucketId, BucketSet, LeaseToken, LogEntry, Millis, QueueName, RequestId, ShardId, TaskId, TaskStates,
 };
 
 use super::promises::Promises;
@@ -33,7 +33,7 @@ pub(super) struct Judge {
     /// The tasks that each request has created, and the wall time at which it has.
     requests: BTreeMap<RequestId, (Vec<TaskId>, Millis)>,
     /// The tasks that are not acked yet, with their leases.
-    open: BTreeMap<TaskId, Option<Token>>,
+    open: BTreeMap<TaskId, Option<LeaseToken>>,
     acked: BTreeSet<TaskId>,
     /// The tasks that each task waits for.
     after: BTreeMap<TaskId, Vec<TaskId>>,
@@ -71,15 +71,15 @@ impl Judge {
         self.promises.kept.contains(&id) && self.shards.values().any(|(machine, _)| target(machine).is_some())
     }
 
-    pub(super) fn leases(&self, bucket: BucketId) -> impl Iterator<Item = (TaskId, Token)> {
+    pub(super) fn leases(&self, bucket: BucketId) -> impl Iterator<Item = (TaskId, LeaseToken)> {
         self.open
             .iter()
             .filter(move |(id, _)| id.bucket() == bucket)
             .filter_map(|(id, lease)| Some((*id, (*lease)?)))
     }
 
-    pub(super) fn apply(&mut self, shard: ShardId, entry: &Entry, reached: &mut Reached) -> Checked {
-        let broken = |fault: z4_tasks::Fault| Violation::new("STATE", fault.what);
+    pub(super) fn apply(&mut self, shard: ShardId, entry: &LogEntry, reached: &mut Reached) -> Checked {
+        let broken = |fault: z4_tasks::ReplicaFault| Violation::new("STATE", fault.what);
         let new = || {
             (Machine::open(&MemoryStore::new()).expect("an empty store is a new shard"), MemoryStore::new())
         };

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use z4_env::Rng;
-use z4_multiraft::Input;
+use z4_multiraft::ShardRequest;
 use z4_registry::{Command, Move};
 use z4_task_shard::{MoveAction, MoveResult, Mover};
 use z4_tasks::{MoveStep, Step};
@@ -152,7 +152,7 @@ impl Request {
             MoveAction::Source(step) | MoveAction::Target(step) => {
                 let write =
                     Mover::proposal(step, Box::new(move |state| answer(state.ok().map(MoveResult::State))));
-                driver.input(Input::Write(shard, write));
+                driver.input(ShardRequest::Write(shard, write));
             }
             MoveAction::Registry(command) => world.nodes[at].ask(
                 Command::Buckets(command),

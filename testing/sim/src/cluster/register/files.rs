@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use z4_env::{Disk as _, MemoryDisk, OpenMode};
-use z4_machine::{At, Files, Outcome, Value};
-use z4_types::{Index, Time};
+use z4_machine::{ApplyOutcome, FileMachine, LogPosition, ValueMachine};
+use z4_types::{Index, ShardTime};
 
 /// Keeps a value in one file, after the index of its last sync.
 pub(super) struct InFile<V> {
@@ -16,7 +16,7 @@ pub(super) struct InFile<V> {
     pub(super) dir: PathBuf,
 }
 
-impl<V: Value> Files for InFile<V> {
+impl<V: ValueMachine> FileMachine for InFile<V> {
     fn open(&mut self, dir: &Path) -> io::Result<Index> {
         self.dir = dir.into();
         if !self.disk.exists(&dir.join("value"))? {
@@ -30,11 +30,11 @@ impl<V: Value> Files for InFile<V> {
         Ok(Index(u64::from_le_bytes(*index)))
     }
 
-    fn apply(&mut self, at: &At, command: &Bytes) -> io::Result<Outcome> {
+    fn apply(&mut self, at: &LogPosition, command: &Bytes) -> io::Result<ApplyOutcome> {
         Ok(self.value.apply(at, command))
     }
 
-    fn query(&self, now: Time, question: &Bytes) -> io::Result<Bytes> {
+    fn query(&self, now: ShardTime, question: &Bytes) -> io::Result<Bytes> {
         Ok(self.value.query(now, question))
     }
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::{Buf as _, Bytes};
 use z4_env::MemoryDisk;
-use z4_host::{Fault, Machines};
-use z4_machine::{Apply, At, InMemory, Outcome, Read, Store, Value};
-use z4_types::Time;
+use z4_host::{Machines, ReplicaFault};
+use z4_machine::{ApplyOutcome, InMemoryMachine, LogPosition, RowMachine, RowReader, RowStore, ValueMachine};
+use z4_types::ShardTime;
 
 use super::files::InFile;
 use crate::linearizability::Call;
@@ -44,7 +44,7 @@ pub(crate) fn add_to(
     } else if in_memory {
         machines.with(KIND, move |_| {
             let defect = defect.clone();
-            InMemory::new(move || InVariable(defect.clone(), 0))
+            InMemoryMachine::new(move || InVariable(defect.clone(), 0))
         })
     } else {
         machines.with(KIND, move |_| InRows(defect.clone()))
@@ -72,8 +72,13 @@ impl Defect {
     }
 }
 
-impl Apply for InRows {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for InRows {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         let found = value_in(rows)?;
         rows.put(ROW, &value_after(found, command).to_le_bytes());
         // The panic comes after the change, which must then be undone.
@@ -81,20 +86,20 @@ impl Apply for InRows {
         Ok(found.to_le_bytes().to_vec().into())
     }
 
-    fn query(&self, rows: &dyn Read, _: Time, _: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, rows: &dyn RowReader, _: ShardTime, _: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(value_in(rows)?.to_le_bytes().to_vec().into())
     }
 }
 
-impl Value for InVariable {
-    fn apply(&mut self, _: &At, command: &Bytes) -> Outcome {
+impl ValueMachine for InVariable {
+    fn apply(&mut self, _: &LogPosition, command: &Bytes) -> ApplyOutcome {
         let found = self.1;
         self.1 = value_after(found, command);
         self.0.strike();
         found.to_le_bytes().to_vec().into()
     }
 
-    fn query(&self, _: Time, _: &Bytes) -> Bytes {
+    fn query(&self, _: ShardTime, _: &Bytes) -> Bytes {
         self.1.to_le_bytes().to_vec().into()
     }
 
@@ -110,7 +115,7 @@ impl Value for InVariable {
     }
 }
 
-fn value_in(rows: &dyn Read) -> Result<u64, Fault> {
+fn value_in(rows: &dyn RowReader) -> Result<u64, ReplicaFault> {
     Ok(rows.get(ROW)?.map_or(0, |row| (&row[..]).get_u64_le()))
 }
 

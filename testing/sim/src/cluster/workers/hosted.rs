@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use z4_env::{Rng as _, SeededRng};
 use z4_task_shard::Delivery;
 use z4_tasks::command::Verdict;
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
 use z4_worker::{READY_WAIT_MAX, Rules, Stop};
 
@@ -61,7 +61,7 @@ impl HostedWorker {
                 is_draining: false,
             },
             handlers: queues.chunks(queues_of_each).map(<[_]>::to_vec).collect(),
-            lease: Duration(choose(rng, &[(1_000, 1), (5_000, 1)])),
+            lease: DurationMs(choose(rng, &[(1_000, 1), (5_000, 1)])),
         };
         Self {
             opening,
@@ -98,7 +98,7 @@ impl HostedWorker {
                 }
                 State::Finished(verdict) => {
                     world.reached.reach("outcome repeated at another host");
-                    stream.say(Said::Finished(*id, verdict.clone(), Duration(0)));
+                    stream.say(Said::Finished(*id, verdict.clone(), DurationMs(0)));
                 }
             }
         }
@@ -162,7 +162,7 @@ impl HostedWorker {
 
             let said = if run.told.is_some() || since + READY_WAIT_MAX <= now {
                 run.state = State::Finished(Verdict::Unsent);
-                Said::Finished(*id, Verdict::Unsent, Duration(0))
+                Said::Finished(*id, Verdict::Unsent, DurationMs(0))
             } else if has_place && self.busy_until <= now {
                 truth.begun(run.ticket.id)?;
                 *taken += 1;

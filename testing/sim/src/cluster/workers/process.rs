@@ -7,7 +7,7 @@ use z4_host::{Error, Reply};
 use z4_task_shard::{Deliver, Delivery, Recall};
 use z4_tasks::command::Verdict;
 use z4_tasks::outcome::Outcome;
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 use z4_worker::LaneId;
 
 use super::World;
@@ -15,9 +15,9 @@ use super::truth::{Nature, Truth};
 use crate::checks::Checked;
 
 /// How long a client needs to give up a host that does not answer.
-pub(super) const SILENCE: Duration = Duration(4_000);
+pub(super) const SILENCE: DurationMs = DurationMs(4_000);
 /// How long a worker needs to start again.
-pub(super) const RESTART: Duration = Duration(500);
+pub(super) const RESTART: DurationMs = DurationMs(500);
 
 /// The process of a worker.
 pub(super) trait Process {

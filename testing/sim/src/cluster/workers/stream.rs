@@ -11,7 +11,7 @@ use z4_task_shard::{
 };
 use z4_tasks::Owner;
 use z4_tasks::command::{Command, Report, Verdict};
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 use z4_worker::dispatch::{
     Dispatcher, Ending, Finished, HandlerId, HandlerRules, Instruction, LaneKey, Request, RunId, Setback,
     Ticket,
@@ -26,9 +26,9 @@ use crate::checks::Checked;
 use crate::client::CREDIT_BYTES;
 
 /// How long a host needs to notice that another one is silent.
-const HOST_SILENCE: Duration = Duration(2_000);
+const HOST_SILENCE: DurationMs = DurationMs(2_000);
 /// How long a host goes on storing outcomes after a stream has ended.
-const LEAVE_WAIT: Duration = Duration(1_000);
+const LEAVE_WAIT: DurationMs = DurationMs(1_000);
 
 /// What a worker says about itself.
 #[derive(Clone)]
@@ -39,13 +39,13 @@ pub(super) struct Opening {
     pub(super) rules: HandlerRules,
     /// The queues of each handler.
     pub(super) handlers: Vec<Vec<QueueName>>,
-    pub(super) lease: Duration,
+    pub(super) lease: DurationMs,
 }
 
 /// What a worker says about a run.
 pub(super) enum Said {
     Begun(RunId),
-    Finished(RunId, Verdict, Duration),
+    Finished(RunId, Verdict, DurationMs),
 }
 
 /// One life of a host.

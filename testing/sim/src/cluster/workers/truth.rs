@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use z4_tasks::TaskInfo;
-use z4_types::{Duration, TaskId, TaskState};
+use z4_types::{DurationMs, TaskId, TaskState};
 
 use crate::checks::{Checked, ensure};
 use crate::report::Reached;
@@ -31,9 +31,9 @@ pub(super) enum Nature {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Job {
     pub(super) nature: Nature,
-    pub(super) takes: Duration,
+    pub(super) takes: DurationMs,
     pub(super) attempts: u32,
-    pub(super) limit: Option<Duration>,
+    pub(super) limit: Option<DurationMs>,
 }
 
 #[derive(Debug)]

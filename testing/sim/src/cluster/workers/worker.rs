@@ -11,7 +11,7 @@ use z4_task_shard::{ConsumerId, Delivery, Recall, TaskProposal, Terms, Write, ar
 use z4_tasks::command::{Command, Settlement, Verdict};
 use z4_tasks::outcome::{Outcome, Refusal};
 use z4_tasks::{Owner, Revocation};
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 use z4_worker::{Action, LaneId, Lease, Pool, Rules, Share, Stop};
 
 use super::World;
@@ -55,7 +55,7 @@ pub(super) struct Worker {
     number: u64,
     queues: Vec<QueueName>,
     concurrency: u32,
-    lease: Duration,
+    lease: DurationMs,
     /// Until this time the worker does nothing: it is starting, or a handler keeps it from running.
     busy_until: Millis,
     /// When it last read its mail. Tasks may have been waiting since then.
@@ -89,7 +89,7 @@ impl Life {
 impl Worker {
     pub(super) fn new(number: u64, queues: &[QueueName], rng: &mut SeededRng) -> Self {
         let concurrency = choose(rng, &[(1, 1), (4, 1), (16, 1)]);
-        let lease = Duration(choose(rng, &[(1_000, 1), (5_000, 1)]));
+        let lease = DurationMs(choose(rng, &[(1_000, 1), (5_000, 1)]));
         let life = Life::new(format!("{number}"), concurrency, queues.len());
         Self {
             number,
@@ -250,7 +250,8 @@ impl Worker {
             world.note(format_args!("worker {} gets {pick:?} {:?}", self.number, body.care));
             truth.counted(pick.id, pick.failures)?;
             let lease = Lease { id: pick.id, lane, token: pick.token };
-            let first = if pick.has_time_limit { z4_worker::BEGUN_AFTER } else { Duration(self.lease.0 / 2) };
+            let first =
+                if pick.has_time_limit { z4_worker::BEGUN_AFTER } else { DurationMs(self.lease.0 / 2) };
             self.life.held.insert(lease);
             self.life.extensions.insert(lease, world.now_ms() + first);
             match (pick.interruptions, body.care) {
@@ -348,7 +349,7 @@ impl Worker {
         let Some(link) = life.link.as_mut().filter(|link| link.in_flight == 0) else { return };
         life.extensions.retain(|lease, _| life.held.contains(lease));
         for (lease, at) in life.extensions.iter_mut().filter(|(_, at)| **at <= now) {
-            *at = now + Duration(self.lease.0 / 2);
+            *at = now + DurationMs(self.lease.0 / 2);
             if life.outbox.iter().all(|(other, _)| other != lease) {
                 life.outbox.push((*lease, Verdict::Extend { ttl: self.lease }));
             }

@@ -7,7 +7,7 @@ use z4_task_shard::{ScheduleChange, SchedulePause};
 use z4_tasks::command::{Command, NewTask, RunSchedule, SetMode};
 use z4_tasks::{Overlap, ScheduleInfo, SchedulePatch, TemplateField};
 use z4_types::limits::{CATCH_UP_MS_MAX, CATCH_UP_MS_MIN};
-use z4_types::{Duration, Millis, QueueName};
+use z4_types::{DurationMs, Millis, QueueName};
 
 use super::{Action, Generator};
 use crate::full_api::clients::request;
@@ -92,7 +92,7 @@ impl Generator<'_> {
             });
             let most = 1 + self.rng.below(20);
             let catch_up = (period * most).clamp(CATCH_UP_MS_MIN, CATCH_UP_MS_MAX);
-            patch.catch_up = Some(Duration(catch_up));
+            patch.catch_up = Some(DurationMs(catch_up));
         }
         if self.rng.chance(1, 6) {
             let start = Millis(now.0 + self.rng.below(4 * period));
@@ -107,7 +107,7 @@ impl Generator<'_> {
             patch.overlap = Some(all[self.rng.below(5) as usize % all.len()]);
         }
         if self.rng.chance(1, 4) {
-            patch.jitter = Some(Duration(self.rng.below(period)));
+            patch.jitter = Some(DurationMs(self.rng.below(period)));
         }
         if is_new || self.rng.chance(1, 4) {
             patch.template = Some(Box::new(self.template(tag)));
@@ -121,7 +121,7 @@ impl Generator<'_> {
         payload.resize(payload.len() + self.rng.below(100) as usize, tag as u8);
         let mut task = NewTask { payload: Bytes::from(payload), ..NewTask::empty() };
         task.group = self.group();
-        task.ttl = self.rng.chance(1, 4).then(|| Duration(1 + self.rng.below(600_000)));
+        task.ttl = self.rng.chance(1, 4).then(|| DurationMs(1 + self.rng.below(600_000)));
         task.max_attempts = self.rng.chance(1, 3).then(|| 1 + self.rng.below(4) as u32);
         task.metadata = vec![("call".into(), tag.to_string())];
         task

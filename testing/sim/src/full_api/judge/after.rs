@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use z4_tasks::command::{NewTask, OnFailure};
 use z4_tasks::outcome::Refusal;
-use z4_tasks::{EventKind, Machine, Read, Why};
+use z4_tasks::{EventKind, Machine, RowReader, Why};
 use z4_types::limits::REQUEST_WINDOW_MS;
 use z4_types::{BucketId, Millis, QueueName, TaskId};
 
@@ -85,7 +85,9 @@ impl Judge {
                 continue;
             };
             match (known.state, is_done(known.state)) {
-                (State::Waiting | State::Blocked | State::Leased { .. }, _) => drop(waits.on.insert(*before)),
+                (State::Waiting | State::Blocked | State::Leased { .. }, _) => {
+                    waits.on.insert(*before);
+                }
                 // The end of a task that is not stored is remembered for a limited time.
                 _ if known.ended_at.is_some_and(|at| self.elapsed.since(at).0 >= REQUEST_WINDOW_MS) => {}
                 (state, Some(false)) => ensure!(
@@ -276,7 +278,7 @@ impl Judge {
     }
 
     /// Reads from the rows which tasks a blocked task waits for.
-    pub(super) fn adopt_waits(&mut self, machine: &Machine, rows: &dyn Read, id: TaskId) {
+    pub(super) fn adopt_waits(&mut self, machine: &Machine, rows: &dyn RowReader, id: TaskId) {
         // We ask as if it were 1970. Otherwise an expired TTL would be given as the reason.
         let why = z4_tasks::explain(rows, machine, id, Millis(0).into()).expect("rows in memory can be read");
         let Some(Why::Blocked { first, .. }) = why else { return };

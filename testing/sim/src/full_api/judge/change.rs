@@ -4,8 +4,8 @@ use z4_tasks::command::{
     Due, Pause as PauseCommand, Purge, SetGroup, SetMode, SetQueue, Target, UpdateTask, Which,
 };
 use z4_tasks::outcome::{Purged, QueueSet, Refusal, Updated};
-use z4_tasks::{EventKind, GroupSettings, Policies, Read};
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, TaskStates};
+use z4_tasks::{EventKind, GroupSettings, Policies, RowReader};
+use z4_types::{DurationMs, Millis, QueueName, TaskId, TaskState, TaskStates};
 
 use super::keys::Named;
 use super::state::{LateAck, Pause, Queue, State, after, due_of, row, state_of};
@@ -84,7 +84,7 @@ impl Judge {
     pub(super) fn redriven(
         &mut self,
         target: &Target,
-        delay: Duration,
+        delay: DurationMs,
         answer: &Result<Millis, Refusal>,
         reached: &mut Reached,
     ) -> Checked {
@@ -526,7 +526,7 @@ impl Judge {
 
     pub(super) fn purged(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         purge: &Purge,
         answer: &Result<Purged, Refusal>,
         reached: &mut Reached,

@@ -5,7 +5,7 @@ use z4_tasks::EventKind;
 use z4_tasks::command::{Due, NewTask};
 use z4_tasks::outcome::{Made, Refusal};
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 use super::state::{KeyStatus, LateAck, Queue, State, Task, due_of};
 use super::{Judge, PREFIX};
@@ -101,7 +101,7 @@ impl Judge {
         let (waits, sure) = self.waits_of(id, &self.behind_holder(name, task))?;
         let queue = self.used(name);
         let effective = &queue.effective;
-        let of_queue = effective.ttl.map(|ttl| now + Duration(due.since(now).0.saturating_add(ttl.0)));
+        let of_queue = effective.ttl.map(|ttl| now + DurationMs(due.since(now).0.saturating_add(ttl.0)));
         let made = Task {
             queue: name.clone(),
             tag: read_tag(&task.payload).expect("the client wrote it"),

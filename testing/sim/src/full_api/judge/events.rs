@@ -1,6 +1,6 @@
 //! Events: if a queue keeps events, they tell everything that happens to its tasks, and nothing else.
 
-use z4_tasks::{EventFilter, Events, Read, Start};
+use z4_tasks::{EventFilter, Events, RowReader, Start};
 use z4_types::QueueName;
 
 use super::Judge;
@@ -14,7 +14,7 @@ impl Judge {
     /// Compares the new events of a queue with what happened in the current log entry.
     pub(super) fn compare_events(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         name: &QueueName,
         reached: &mut Reached,
     ) -> Checked {

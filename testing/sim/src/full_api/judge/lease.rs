@@ -4,7 +4,7 @@
 use z4_tasks::EventKind;
 use z4_tasks::outcome::{Leased, Pick};
 use z4_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN, LEASE_TASKS_MAX};
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 use super::Judge;
 use super::state::{LateAck, Pause, Queue, State, Task};
@@ -17,7 +17,7 @@ impl Judge {
         name: &QueueName,
         max: u32,
         max_bytes: u64,
-        ttl: Duration,
+        ttl: DurationMs,
         leased: &Leased,
         reached: &mut Reached,
     ) -> Checked {
@@ -36,7 +36,7 @@ impl Judge {
         let now = self.now;
         let Some(queue) = self.queue(name) else { return Ok(()) };
         let ttl = if ttl.0 == 0 { queue.effective.lease_duration } else { ttl };
-        let until = now + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
+        let until = now + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
         ensure!(leased.until == until, "P3", "a lease ends at {} but must end at {until}", leased.until);
         match queue.pause {
             Pause::Asked => {

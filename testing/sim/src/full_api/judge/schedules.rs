@@ -11,7 +11,7 @@
 
 use z4_tasks::command::{PauseSchedule, SetMode, SetSchedule};
 use z4_tasks::outcome::{Refusal, ScheduleSet};
-use z4_tasks::{Machine, Overlap, Paused, Read, Schedule, ScheduleCounts, ScheduleInfo, SlotFate};
+use z4_tasks::{Machine, Overlap, Paused, RowReader, Schedule, ScheduleCounts, ScheduleInfo, SlotFate};
 use z4_types::limits::SCHEDULE_HISTORY_MAX;
 use z4_types::{Millis, QueueName, TaskId};
 
@@ -340,7 +340,7 @@ impl Judge {
     }
 
     /// Compares the schedules that the current log entry has changed or used with the rows.
-    pub(super) fn compare_schedules(&mut self, machine: &Machine, rows: &dyn Read) -> Checked {
+    pub(super) fn compare_schedules(&mut self, machine: &Machine, rows: &dyn RowReader) -> Checked {
         self.adopt_released(machine, rows);
         for (queue, name) in std::mem::take(&mut self.touched_schedules) {
             let found = z4_tasks::schedule(rows, &queue, &name).expect("rows in memory can be read");
@@ -384,7 +384,7 @@ impl Judge {
 
     /// Reads from the rows which schedules can create their postponed task now. Does this only for schedules where it
     /// is uncertain.
-    fn adopt_released(&mut self, machine: &Machine, rows: &dyn Read) {
+    fn adopt_released(&mut self, machine: &Machine, rows: &dyn RowReader) {
         let all = self.queues.values_mut().flat_map(|queue| queue.schedules.values_mut());
         for one in all.filter(|one| one.unsure) {
             one.unsure = false;

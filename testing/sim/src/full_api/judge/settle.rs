@@ -5,7 +5,7 @@ use z4_tasks::EventKind;
 use z4_tasks::command::{Settlement, Verdict};
 use z4_tasks::outcome::{Refusal, Settled};
 use z4_types::limits::{CONSUMER_ABSENCE_MS, LEASE_MS_MAX, LEASE_MS_MIN, SLOW_GROUP_MS_MAX};
-use z4_types::{Duration, Millis, TaskId};
+use z4_types::{DurationMs, Millis, TaskId};
 
 use super::Judge;
 use super::state::{LateAck, Pause, Queue, State, after};
@@ -194,7 +194,7 @@ impl Judge {
             (Verdict::Extend { ttl } | Verdict::ExtendWith { ttl, .. }, Settled::Extended(until)) => {
                 let of_queue = self.queue_of(id).effective.lease_duration;
                 let ttl = if ttl.0 == 0 { of_queue } else { *ttl };
-                let wanted = now + Duration(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
+                let wanted = now + DurationMs(ttl.0.clamp(LEASE_MS_MIN, LEASE_MS_MAX));
                 ensure!(
                     until == wanted,
                     "P3",
@@ -206,7 +206,7 @@ impl Judge {
                 }
             }
             (Verdict::Spare { ttl }, Settled::Extended(until)) => {
-                let wanted = (now + Duration(ttl.0.max(LEASE_MS_MIN))).max(leased_until.unwrap_or(now));
+                let wanted = (now + DurationMs(ttl.0.max(LEASE_MS_MIN))).max(leased_until.unwrap_or(now));
                 ensure!(
                     until == wanted,
                     "P3",
@@ -262,7 +262,7 @@ impl Judge {
 
     fn slow(&mut self, one: &Settlement, reached: &mut Reached) {
         if let Verdict::Nack { slow_group: Some(span), .. } = &one.verdict {
-            self.rest_group(one.id, after(self.now, Duration(span.0.min(SLOW_GROUP_MS_MAX))));
+            self.rest_group(one.id, after(self.now, DurationMs(span.0.min(SLOW_GROUP_MS_MAX))));
             reached.reach("group slowed");
         }
     }

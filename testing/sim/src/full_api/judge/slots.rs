@@ -14,10 +14,10 @@
 
 use z4_tasks::command::{Due, Fire, Firing, NewTask, RunSchedule};
 use z4_tasks::outcome::{Fired, Refusal, ScheduleRun};
-use z4_tasks::{EventKind, LastRun, Overlap, Read, Schedule, SlotFate};
+use z4_tasks::{EventKind, LastRun, Overlap, RowReader, Schedule, SlotFate};
 use z4_types::labels::{SCHEDULE, SLOT};
 use z4_types::limits::REQUEST_WINDOW_MS;
-use z4_types::{Duration, Millis, QueueName, TaskId};
+use z4_types::{DurationMs, Millis, QueueName, TaskId};
 
 use super::schedules::Scheduled;
 use super::state::{State, row};
@@ -85,7 +85,7 @@ impl Judge {
 
     pub(super) fn fired(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         fire: &Fire,
         fired: Fired,
         reached: &mut Reached,
@@ -208,7 +208,7 @@ impl Judge {
 
     pub(super) fn schedule_run(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         run: &RunSchedule,
         answer: &Result<ScheduleRun, Refusal>,
         reached: &mut Reached,
@@ -258,7 +258,13 @@ impl Judge {
     }
 
     /// Checks that a schedule followed its overlap policy when it should create a task.
-    fn happens(&mut self, rows: &dyn Read, at: &At<'_>, became: &Became, reached: &mut Reached) -> Checked {
+    fn happens(
+        &mut self,
+        rows: &dyn RowReader,
+        at: &At<'_>,
+        became: &Became,
+        reached: &mut Reached,
+    ) -> Checked {
         let &At { queue, name, slot, by_hand, .. } = at;
         let info = &self.scheduled(queue, name).expect("its caller looked at it").info;
         let (overlap, remembers, template) =
@@ -360,7 +366,7 @@ impl Judge {
     /// Checks the task that a schedule has created. Its labels must name the schedule and the time.
     fn made_by(
         &mut self,
-        rows: &dyn Read,
+        rows: &dyn RowReader,
         at: &At<'_>,
         template: &NewTask,
         id: TaskId,
@@ -377,7 +383,7 @@ impl Judge {
             "SLOT",
             "slot {slot} of {name} made task {id}, whose id has another creation time"
         );
-        let ttl = template.ttl.map(|ttl| Duration(ttl.0 + due.since(self.now).0));
+        let ttl = template.ttl.map(|ttl| DurationMs(ttl.0 + due.since(self.now).0));
         let task = NewTask { due: Due::At(due), ttl, ..template.clone() };
         self.insert(queue, &task, id, due, reached)?;
         if let Some(info) = row(rows, id) {

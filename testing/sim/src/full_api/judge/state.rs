@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use z4_tasks::command::Due;
-use z4_tasks::{Effective, GroupSettings, Policies, Position, QueueStats, Rate, Read, Settings, TaskInfo};
-use z4_types::{Duration, Millis, QueueName, TaskId, TaskState, Token};
+use z4_tasks::{
+    Effective, GroupSettings, Policies, Position, QueueStats, Rate, RowReader, Settings, TaskInfo,
+};
+use z4_types::{DurationMs, LeaseToken, Millis, QueueName, TaskId, TaskState};
 
 use super::after::Waits;
 use super::schedules::Scheduled;
@@ -24,7 +26,7 @@ pub enum State {
     /// A consumer has leased the task.
     Leased {
         /// The token of the lease.
-        token: Token,
+        token: LeaseToken,
         /// When the lease ends.
         until: Millis,
     },
@@ -52,7 +54,7 @@ pub struct Task {
     /// The group of the task, if it has one.
     pub group: Option<String>,
     /// The key of the task, and how long after its end nobody else can use this key.
-    pub key: Option<(String, Duration)>,
+    pub key: Option<(String, DurationMs)>,
     /// Whether the task still has its key.
     pub key_status: KeyStatus,
     /// The priority of the task.
@@ -96,7 +98,7 @@ pub enum LateAck {
     /// None does.
     None,
     /// The ack with this token.
-    Of(Token),
+    Of(LeaseToken),
     /// That is uncertain.
     Unsure,
 }
@@ -289,7 +291,7 @@ pub fn due_of(due: Due, now: Millis) -> Millis {
 
 /// Returns the time `span` after `at`, but at most the latest time that can be written as a date.
 #[must_use]
-pub fn after(at: Millis, span: Duration) -> Millis {
+pub fn after(at: Millis, span: DurationMs) -> Millis {
     (at + span).min(Millis::MAX_NAMEABLE)
 }
 
@@ -298,7 +300,7 @@ pub fn after(at: Millis, span: Duration) -> Millis {
 /// # Panics
 /// If the rows are damaged, which [`z4_tasks::Machine::check`] would have found.
 #[must_use]
-pub fn row(rows: &dyn Read, id: TaskId) -> Option<TaskInfo> {
+pub fn row(rows: &dyn RowReader, id: TaskId) -> Option<TaskInfo> {
     z4_tasks::get(rows, id).expect("rows in memory can be read")
 }
 

@@ -76,10 +76,10 @@ impl Walk {
     async fn create_user(&self, name: &str) -> anyhow::Result<[(&'static str, String); 2]> {
         let token = self.doors.add_user(name, User::default()).await;
         self.admin.grant_role(name, UserRole { role: "viewer".into(), scope: Vec::new() }).await?;
-        let target = z4_access::Target::Keys { key: format!("{name}/1").into(), end: Vec::new() };
+        let target = z4_access::GrantTarget::Keys { key: format!("{name}/1").into(), end: Vec::new() };
         let role =
             z4_access::Role { grants: [(target, [z4_access::Verb::Read].into_iter().collect())].into() };
-        let create = z4_access::Command::CreateRole { name: name.into(), role };
+        let create = z4_access::AccessCommand::CreateRole { name: name.into(), role };
         self.doors.service.session(Caller::SecretHolder).call().users().change(create).await?;
         let id = self.doors.service.handle().registry().access.users[name].tokens[0].id();
         Ok([("PASSWORD", token), ("TOKEN", id)])

@@ -6,12 +6,12 @@ use prost::Message;
 use z4_port::{Link, protocol};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::work_request::finished::Outcome;
-use z4_proto::v1::{self, StopReason, work_reply, work_request};
+use z4_proto::v1::{self, work_reply, work_request};
 use z4_service::{Consuming, Delivery, Handler, Sources};
 use z4_task_shard::Origin;
 use z4_tasks::command::{Report, Verdict};
 use z4_types::limits::CONSUMER_CREDIT_TASKS_MAX;
-use z4_types::{Duration, Failure, Millis, QueueName, TaskId, Token, reason};
+use z4_types::{DurationMs, Failure, LeaseToken, Millis, QueueName, TaskId, reason};
 use z4_worker::dispatch::{HandlerId, HandlerRules, Instruction, RunId, Ticket};
 use z4_worker::{Rules, Share, Stop};
 
@@ -143,22 +143,22 @@ pub(super) fn ticket(bytes: &[u8], now: Millis) -> Result<Ticket, Failure> {
         handler: HandlerId(ticket.handler),
         queue: QueueName::new(&ticket.queue).map_err(|_| damaged())?,
         id: TaskId(u128::from(ticket.id_high) << 64 | u128::from(ticket.id_low)),
-        token: Token(ticket.token),
+        token: LeaseToken(ticket.token),
         payload_hash: ticket.payload_hash,
         has_time_limit: ticket.has_time_limit,
         was_alone: ticket.was_alone,
-        time_limit: ticket.time_limit_ms.map(|limit| Duration(limit.saturating_sub(used.0))),
+        time_limit: ticket.time_limit_ms.map(|limit| DurationMs(limit.saturating_sub(used.0))),
     })
 }
 
 /// Returns what a handler knows after a `Stop` with this reason.
-pub(super) fn told(reason: StopReason) -> Option<Stop> {
+pub(super) fn told(reason: v1::StopReason) -> Option<Stop> {
     match reason {
-        StopReason::Unspecified | StopReason::Paused => None,
-        StopReason::Cancelled => Some(Stop::Cancelled),
-        StopReason::Expired => Some(Stop::Expired),
-        StopReason::TimeLimit | StopReason::Abandoned => Some(Stop::TimeLimit),
-        StopReason::LeaseLost => Some(Stop::LeaseLost),
+        v1::StopReason::Unspecified | v1::StopReason::Paused => None,
+        v1::StopReason::Cancelled => Some(Stop::Cancelled),
+        v1::StopReason::Expired => Some(Stop::Expired),
+        v1::StopReason::TimeLimit | v1::StopReason::Abandoned => Some(Stop::TimeLimit),
+        v1::StopReason::LeaseLost => Some(Stop::LeaseLost),
     }
 }
 
@@ -195,7 +195,7 @@ pub(super) fn add(
     now: Millis,
     failure_of: impl FnOnce(HandlerId) -> Option<Failure>,
 ) -> usize {
-    let stop = |run: RunId, reason: StopReason| work_reply::Stop { run: run.0, reason: reason.into() };
+    let stop = |run: RunId, reason: v1::StopReason| work_reply::Stop { run: run.0, reason: reason.into() };
     let mut bytes = INSTRUCTION_BYTES;
     match instruction {
         Instruction::Ready(handler) => reply.ready.push(handler.0),
@@ -205,8 +205,8 @@ pub(super) fn add(
             reply.begin.push(begin);
         }
         Instruction::Stop(run, why) => reply.stop.push(stop(run, stop_reason(why))),
-        Instruction::Paused(run) => reply.stop.push(stop(run, StopReason::Paused)),
-        Instruction::Abandon(run) => reply.stop.push(stop(run, StopReason::Abandoned)),
+        Instruction::Paused(run) => reply.stop.push(stop(run, v1::StopReason::Paused)),
+        Instruction::Abandon(run) => reply.stop.push(stop(run, v1::StopReason::Abandoned)),
         Instruction::Confirmed(run) => reply.confirmed.push(run.0),
         Instruction::Lost(run) => reply.lost.push(run.0),
         Instruction::Ended(handler) => {
@@ -244,12 +244,12 @@ fn begin(run: RunId, ticket: &Ticket, task: Delivery, now: Millis) -> work_reply
     }
 }
 
-fn stop_reason(stop: Stop) -> StopReason {
+fn stop_reason(stop: Stop) -> v1::StopReason {
     match stop {
-        Stop::Cancelled => StopReason::Cancelled,
-        Stop::Expired => StopReason::Expired,
-        Stop::TimeLimit => StopReason::TimeLimit,
-        _ => StopReason::LeaseLost,
+        Stop::Cancelled => v1::StopReason::Cancelled,
+        Stop::Expired => v1::StopReason::Expired,
+        Stop::TimeLimit => v1::StopReason::TimeLimit,
+        _ => v1::StopReason::LeaseLost,
     }
 }
 
@@ -264,9 +264,9 @@ mod tests {
             ("3801", true, false, None),
             ("4001", false, true, None),
             // A limit of 9 ms for a run that began 4 ms ago, long ago, or by a clock that is ahead.
-            ("48095060", false, false, Some(Duration(5))),
-            ("48095001", false, false, Some(Duration(0))),
-            ("48095070", false, false, Some(Duration(9))),
+            ("48095060", false, false, Some(DurationMs(5))),
+            ("48095001", false, false, Some(DurationMs(0))),
+            ("48095070", false, false, Some(DurationMs(9))),
         ];
         for (ending, has_time_limit, was_alone, time_limit) in endings {
             let bytes = z4_types::unhex(&format!("{fields}{ending}")).expect("is hexadecimal");
@@ -274,7 +274,7 @@ mod tests {
                 handler: HandlerId(1),
                 queue: QueueName::new("a").expect("is valid"),
                 id: TaskId((2 << 64) + 3),
-                token: Token(4),
+                token: LeaseToken(4),
                 payload_hash: 5,
                 has_time_limit,
                 time_limit,

@@ -12,7 +12,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1::pull_request::{Credit, Drain, Message, Open, Settle};
 use z4_proto::v1::{self, events_client::EventsClient, tasks_client::TasksClient};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::{Duration, Failure, Kind};
+use z4_types::{DurationMs, ErrorKind, Failure};
 
 use super::machines::{Cluster, NAMES};
 use super::split::{moving_queues, settled};
@@ -26,7 +26,7 @@ pub(super) async fn connect(cluster: &Cluster, at: usize) -> Channel {
 
 /// Opens a stream at the leader and sends `messages`. Its leases outlast the stream and the test.
 async fn pull(cluster: &Cluster, queue: &str, messages: Vec<Message>) -> Stream {
-    let lease_duration = Some(pb_duration(Duration::from_secs(3_600)));
+    let lease_duration = Some(pb_duration(DurationMs::from_secs(3_600)));
     let open = Open { queue: queue.into(), keep_leases: true, lease_duration, ..Open::default() };
     let (sender, requests) = mpsc::channel(8);
     for message in std::iter::once(Message::Open(open)).chain(messages) {
@@ -62,7 +62,7 @@ async fn a_draining_consumer_is_told_to_reconnect_when_the_leader_changes() {
     for host in &NAMES[..2] {
         until("it leads", || async { cluster.client(0).transfer_leader(2, host).await.ok() }).await;
     }
-    assert_eq!(end_of(&mut stream).await.kind, Kind::Unavailable);
+    assert_eq!(end_of(&mut stream).await.kind, ErrorKind::Unavailable);
     cluster.stop();
 }
 
@@ -93,7 +93,7 @@ async fn long_polls_end_although_their_bucket_moves_again_and_again() {
     let (cluster, queue) = (Cluster::start().await, &moving_queues(1)[0]);
     let client = cluster.client(0);
     client.create_queue(queue, QueuePatch::new().events_kept(10)).await.expect("made");
-    let wait = Some(pb_duration(Duration::from_secs(5)));
+    let wait = Some(pb_duration(DurationMs::from_secs(5)));
     let poll = async |at| {
         let channel = connect(&cluster, at).await;
         let (mut tasks, mut events) = (TasksClient::new(channel.clone()), EventsClient::new(channel));
@@ -103,7 +103,10 @@ async fn long_polls_end_although_their_bucket_moves_again_and_again() {
         // An election can end a poll as well.
         for status in leased.err().into_iter().chain(listed.err()) {
             assert!(
-                matches!(Failure::from_status(&status).kind, Kind::Unavailable | Kind::OutcomeUnknown),
+                matches!(
+                    Failure::from_status(&status).kind,
+                    ErrorKind::Unavailable | ErrorKind::OutcomeUnknown
+                ),
                 "{status}"
             );
         }
@@ -115,10 +118,10 @@ async fn long_polls_end_although_their_bucket_moves_again_and_again() {
             settled(&cluster, 0, 3).await;
             // The leader of the registry may change meanwhile.
             while let Err(error) = client.delete_shard(&name).await {
-                if error.kind() == Kind::NotFound {
+                if error.kind() == ErrorKind::NotFound {
                     break;
                 }
-                assert_eq!(error.kind(), Kind::OutcomeUnknown, "{error}");
+                assert_eq!(error.kind(), ErrorKind::OutcomeUnknown, "{error}");
             }
             settled(&cluster, 0, 2).await;
         }

@@ -2,7 +2,7 @@
 
 use z4_client::{Client, NewTask, Verified};
 use z4_testkit::until;
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::machines::{Cluster, NAMES, QUEUES};
 
@@ -31,7 +31,7 @@ async fn drained_hosts_can_be_killed_until_one_remains() {
     // This refusal comes from the registry, which thus still has a majority.
     let last = client.start_draining_host(NAMES[0]).await.expect_err("somebody must keep the data");
     assert_eq!(last.reason(), "LAST_VOTER", "{last}");
-    assert_eq!(client.drain_progress("nobody").await.expect_err("unknown").kind(), Kind::NotFound);
+    assert_eq!(client.drain_progress("nobody").await.expect_err("unknown").kind(), ErrorKind::NotFound);
     cluster.stop();
 }
 

@@ -4,11 +4,11 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use z4_client::{Client, Health};
-use z4_host::{Fault, Handle, Machines};
-use z4_machine::{Apply, At, Outcome, Read, Store};
+use z4_host::{Handle, Machines, ReplicaFault};
+use z4_machine::{ApplyOutcome, LogPosition, RowMachine, RowReader, RowStore};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::Hosts;
-use z4_types::Time;
+use z4_types::ShardTime;
 
 use super::machines::NAMES;
 
@@ -16,8 +16,13 @@ use super::machines::NAMES;
 /// command it waits until the gate opens.
 struct Faulty(Option<Arc<OnceLock<()>>>);
 
-impl Apply for Faulty {
-    fn apply(&mut self, rows: &mut dyn Store, _: &At, command: &Bytes) -> Result<Outcome, Fault> {
+impl RowMachine for Faulty {
+    fn apply(
+        &mut self,
+        rows: &mut dyn RowStore,
+        _: &LogPosition,
+        command: &Bytes,
+    ) -> Result<ApplyOutcome, ReplicaFault> {
         assert!(command != "panic", "a planned failure");
         match &self.0 {
             Some(_) if command == "differ" => rows.put(b"only", b"here"),
@@ -27,7 +32,7 @@ impl Apply for Faulty {
         Ok("done".into())
     }
 
-    fn query(&self, _: &dyn Read, _: Time, question: &Bytes) -> Result<Bytes, Fault> {
+    fn query(&self, _: &dyn RowReader, _: ShardTime, question: &Bytes) -> Result<Bytes, ReplicaFault> {
         Ok(question.clone())
     }
 }

@@ -7,7 +7,7 @@ use z4_client::NewTask;
 use z4_proto::v1::{self, tasks_client::TasksClient};
 use z4_service::{Deadline, Lease};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::{Kind, QueueName};
+use z4_types::{ErrorKind, QueueName};
 
 use super::consumers::{connect, draining, end_of};
 use super::machines::{Cluster, NAMES};
@@ -32,7 +32,7 @@ async fn p17_a_host_that_hangs_passes_its_calls_on_and_is_named() {
         tokio::spawn(async move { session.call_until(deadline).tasks().lease(lease).await })
     });
     let release = cluster.machines[sick].hang().await;
-    assert_eq!(end_of(&mut stream).await.kind, Kind::Unavailable);
+    assert_eq!(end_of(&mut stream).await.kind, ErrorKind::Unavailable);
 
     let mut plain = TasksClient::new(connect(&cluster, sick).await);
     for _ in &polls {

@@ -2,7 +2,7 @@
 
 use z4_client::{Client, ClusterWatch, Placement, ReplicaRole};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::machines::{Cluster, NAMES};
 
@@ -39,8 +39,8 @@ async fn each_change_of_a_replica_can_go_through_another_host() {
     assert_eq!(replicas(&c, "1").await, "ABC");
     c.demote_replica("1", "b").await.expect("is accepted");
     assert_eq!(replicas(&a, "1").await, "AbC");
-    assert_eq!(a.get_shard("nothing").await.expect_err("is unknown").kind(), Kind::NotFound);
-    assert_eq!(a.delete_shard("0").await.expect_err("is needed").kind(), Kind::Invalid);
+    assert_eq!(a.get_shard("nothing").await.expect_err("is unknown").kind(), ErrorKind::NotFound);
+    assert_eq!(a.delete_shard("0").await.expect_err("is needed").kind(), ErrorKind::Invalid);
     a.create_shard("tasks", "2", None).await.expect_err("would be mistaken for shard 2");
     a.create_shard("nothing", "new", None).await.expect_err("no host has this kind");
     cluster.stop();
@@ -94,7 +94,7 @@ async fn a_watch_of_the_cluster_has_no_gap_when_its_host_dies() {
     })
     .await;
     let future = client.list_cluster_changes(1_000_000, 0).await.expect_err("is from another cluster");
-    assert_eq!(future.kind(), Kind::Invalid, "{future}");
+    assert_eq!(future.kind(), ErrorKind::Invalid, "{future}");
     // Without a majority the registry cannot change any more, but the last host still tells what it knows.
     let alive: Vec<usize> = (0..NAMES.len()).filter(|at| NAMES[*at] != asked).collect();
     cluster.kill(alive[0]);

@@ -1,7 +1,7 @@
 //! The list of the schedules of all queues: each comes once and in order, whichever shard has it.
 
 use z4_client::{Client, NewTask, SchedulePatch};
-use z4_types::{BucketId, Kind};
+use z4_types::{BucketId, ErrorKind};
 
 use super::machines::Cluster;
 use super::split::{moving_queues, settled};
@@ -58,7 +58,7 @@ async fn pages_of_any_size_have_every_schedule_once() {
     let (_, of_one_queue) = client.list_schedules("q", None).await.expect("lists");
     for token in [of_one_queue.as_deref().expect("is set"), "no token"] {
         let refused = client.list_all_schedules(0, Some(token)).await.expect_err("is refused");
-        assert_eq!(refused.kind(), Kind::Invalid, "{refused}");
+        assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
     }
     cluster.stop();
 }

@@ -11,7 +11,7 @@ use z4_client::{
 };
 use z4_proto::v1::{self, tasks_client::TasksClient};
 use z4_testkit::{TIMEOUT, until};
-use z4_types::{BucketId, Kind};
+use z4_types::{BucketId, ErrorKind};
 
 use super::machines::{Cluster, NAMES};
 
@@ -79,7 +79,7 @@ async fn everything_about_a_queue_moves_with_it_and_comes_back_when_the_shard_is
         assert_eq!(client.create(queue, keyed("one")).await.expect("is repeated"), first);
         assert_eq!(
             client.create(queue, keyed("two")).await.expect_err("the key is taken").kind(),
-            Kind::AlreadyExists
+            ErrorKind::AlreadyExists
         );
         assert_eq!(client.schedule(queue, "yearly").await.expect("has moved").etag, schedule.etag);
     }

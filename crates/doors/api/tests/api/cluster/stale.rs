@@ -11,7 +11,7 @@ use z4_proto::status::FailureExt as _;
 use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{TIMEOUT, assert_latency, until};
-use z4_types::{Failure, Kind, QueueName};
+use z4_types::{ErrorKind, Failure, QueueName};
 
 use super::machines::{Cluster, NAMES, QUEUES};
 
@@ -94,17 +94,17 @@ async fn any_host_answers_stale_reads_by_itself_and_the_leader_answers_normal_on
     for (stale, token) in mixed {
         let request = v1::ListTasksRequest { page_token: token.clone(), ..wish(stale) };
         let refused = failure(list(&cluster, 1, request).await);
-        assert_eq!((refused.kind, &*refused.reason), (Kind::Invalid, reason::PAGE_TOKEN_INVALID));
+        assert_eq!((refused.kind, &*refused.reason), (ErrorKind::Invalid, reason::PAGE_TOKEN_INVALID));
     }
     // No replica is as new as this page. Then there is an error, and not an older page.
     let ahead = format!("02ffffffffffffff00{}", &of_stale[18..]);
     let begun = Instant::now();
     let refused = failure(list(&cluster, 1, v1::ListTasksRequest { page_token: ahead, ..wish(true) }).await);
-    assert_eq!((refused.kind, &*refused.reason), (Kind::Unavailable, reason::NO_REPLICA), "{refused:?}");
+    assert_eq!((refused.kind, &*refused.reason), (ErrorKind::Unavailable, reason::NO_REPLICA), "{refused:?}");
     assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
 
     let gone = failure(get(&cluster, 1, TaskId(ids[0].0 ^ 1 << 20), true).await);
-    assert_eq!((gone.kind, &*gone.reason), (Kind::NotFound, reason::TASK_NOT_FOUND));
+    assert_eq!((gone.kind, &*gone.reason), (ErrorKind::NotFound, reason::TASK_NOT_FOUND));
     assert!(gone.message.contains("host b") && gone.message.contains("stale"), "{}", gone.message);
     let unknown = v1::ListTasksRequest { queue: "unknown".into(), ..wish(true) };
     assert_eq!(&*failure(list(&cluster, 1, unknown).await).reason, reason::QUEUE_NOT_FOUND);
@@ -174,7 +174,7 @@ async fn a_host_without_a_majority_answers_only_stale_reads() {
             list(&cluster, alone, wish(false)),
         );
         for refused in [failure(mail), failure(other), failure(page)] {
-            assert_eq!(refused.kind, Kind::Unavailable, "{refused:?}");
+            assert_eq!(refused.kind, ErrorKind::Unavailable, "{refused:?}");
         }
         assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
     }
@@ -225,12 +225,12 @@ async fn a_host_without_a_replica_asks_the_hosts_that_have_one_until_one_answers
     let page = list(&cluster, outside, wish(true)).await.expect("the other one answers");
     assert_eq!((page.tasks.len(), page.forwarded_to), (1, cluster.machines[second].address()));
     let refused = failure(get(&cluster, outside, id, false).await);
-    assert_eq!(refused.kind, Kind::Unavailable, "one of two replicas is not a majority: {refused:?}");
+    assert_eq!(refused.kind, ErrorKind::Unavailable, "one of two replicas is not a majority: {refused:?}");
 
     cluster.kill(second);
     let begun = Instant::now();
     let refused = failure(get(&cluster, outside, id, true).await);
-    assert_eq!((refused.kind, &*refused.reason), (Kind::Unavailable, reason::NO_REPLICA), "{refused:?}");
+    assert_eq!((refused.kind, &*refused.reason), (ErrorKind::Unavailable, reason::NO_REPLICA), "{refused:?}");
     assert_latency("the refusal", begun.elapsed(), 2 * CALL_DEFAULT);
     let client = z4_client::Client::builder([cluster.machines[outside].address()]);
     let client = client.timeout(Duration::from_secs(2)).build().expect("address");

@@ -7,7 +7,7 @@ use z4_client::{
     TypeOrder, Verdict,
 };
 use z4_testkit::{TIMEOUT, until};
-use z4_types::Kind;
+use z4_types::ErrorKind;
 
 use super::machines::{Cluster, NAMES};
 use super::split::{moving_queues, settled};
@@ -99,7 +99,7 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
         OverviewRequest { skip: 10_001, ..Default::default() },
         OverviewRequest { attention: 99, ..Default::default() },
     ] {
-        assert_eq!(client.overview(wrong).await.expect_err("is refused").kind(), Kind::Invalid);
+        assert_eq!(client.overview(wrong).await.expect_err("is refused").kind(), ErrorKind::Invalid);
     }
 
     client.create_queue("new", QueuePatch::new()).await.expect("is created");
@@ -111,7 +111,10 @@ async fn one_stuck_task_stands_out_among_larger_queues_and_nothing_is_counted_tw
     .await;
     consumer.drain().await.expect("drains");
     client.delete_queue("new", None).await.expect("is deleted");
-    assert_eq!(client.history(Some("new"), Span::Day).await.expect_err("is gone").kind(), Kind::NotFound);
+    assert_eq!(
+        client.history(Some("new"), Span::Day).await.expect_err("is gone").kind(),
+        ErrorKind::NotFound
+    );
     overview_when(&client, "the queue is gone", |all| all.queue_count == 22).await;
     cluster.stop();
 }
@@ -200,7 +203,7 @@ async fn a_new_leader_knows_that_a_queue_fails_and_types_are_added_up_over_hosts
     let client = cluster.client(0);
     let types = async |queue| client.types(queue, Span::Hour, TypeOrder::Unspecified, 0).await;
     until("the cluster answers", async || types(None).await.is_ok()).await;
-    assert_eq!(types(Some("mail")).await.expect_err("is not there").kind(), Kind::NotFound);
+    assert_eq!(types(Some("mail")).await.expect_err("is not there").kind(), ErrorKind::NotFound);
 
     for leader in [NAMES[1], NAMES[2]] {
         for shard in [1, 2] {

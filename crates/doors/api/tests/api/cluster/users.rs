@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_access::{Command, Quota, Role, Target, Verb, Verbs};
+use z4_access::{AccessCommand, GrantTarget, Quota, Role, Verb, VerbSet};
 use z4_client::{
     Client, Error, Lease, ListTasks, NewTask, Pull, QueuePatch, SchedulePatch, ScheduleSet, Selection,
     Settlement, TaskId, TaskPatch, Verdict, WatchEvents,
@@ -12,7 +12,7 @@ use z4_proto::v1::tasks_client::TasksClient;
 use z4_proto::{reason, v1};
 use z4_testkit::{TIMEOUT, until};
 use z4_testkit_hosts::{Door, Hosts};
-use z4_types::{BucketId, Kind};
+use z4_types::{BucketId, ErrorKind};
 
 struct Secured {
     hosts: Hosts,
@@ -34,14 +34,14 @@ impl Secured {
 
     /// Creates the user `ann`, whose roles are limited to the queues `mail/*`, and returns her token.
     async fn add_ann(&self, roles: &[&str]) -> String {
-        self.hosts[0].add_user("ann", roles, &[Target::Queues("mail/*".into())]).await
+        self.hosts[0].add_user("ann", roles, &[GrantTarget::Queues("mail/*".into())]).await
     }
 
     async fn ann(&self, roles: &[&str]) -> Client {
         client(&self.hosts, self.hosts.len() - 1, &self.add_ann(roles).await)
     }
 
-    async fn change(&self, command: Command) -> Vec<String> {
+    async fn change(&self, command: AccessCommand) -> Vec<String> {
         let unconfirmed = self.hosts[0].session().call().users().change(command).await.expect("is changed");
         unconfirmed.into_iter().map(|host| host.0).collect()
     }
@@ -64,7 +64,7 @@ fn client(hosts: &Hosts, at: usize, token: &str) -> Client {
 #[track_caller]
 fn denied<T>(result: Result<T, Error>) -> String {
     let Err(error) = result else { panic!("it was allowed") };
-    assert_eq!(error.kind(), Kind::Denied, "{error}");
+    assert_eq!(error.kind(), ErrorKind::Denied, "{error}");
     error.message().to_owned()
 }
 
@@ -76,7 +76,7 @@ fn neighbour_of(queue: &str) -> String {
 
 /// Makes every call that takes an id, and returns their refusals without the id.
 async fn refusals(client: &Client, id: TaskId) -> Vec<String> {
-    let ack = [Settlement::new(id, z4_client::Token(1), Verdict::Ack)];
+    let ack = [Settlement::new(id, z4_client::LeaseToken(1), Verdict::Ack)];
     let in_stream = async {
         let mut stream = client.pull(Pull::new("mail/empty")).await?;
         stream.settle(&ack, 0).await?;
@@ -112,7 +112,7 @@ async fn a_guessed_id_gives_nothing_and_tells_nothing() {
     let forged = TaskId::new(foreign.created_at(), own.queue(), foreign.counter());
     assert_eq!(
         ann.cancel(&[forged]).await.expect("is hers")[0].as_ref().map_err(Error::kind),
-        Err(Kind::NotFound)
+        Err(ErrorKind::NotFound)
     );
     denied(ann.cancel(&[own, foreign]).await);
     assert!(cluster.admin.get(foreign).await.is_ok() && ann.get(own).await.is_ok());
@@ -176,7 +176,7 @@ async fn lists_have_only_what_the_user_may_see() {
     denied(ann.list_cluster_changes(0, 0).await);
 
     let token = cluster.hosts[0]
-        .add_user("eye", &["viewer"], &[Target::Cluster, Target::Queues("mail/*".into())])
+        .add_user("eye", &["viewer"], &[GrantTarget::Cluster, GrantTarget::Queues("mail/*".into())])
         .await;
     let eye = client(&cluster.hosts, 0, &token);
     let seen = format!(
@@ -216,10 +216,13 @@ async fn searches_forecasts_and_failures_show_no_more_than_lists() {
 async fn payloads_and_schedules_need_their_own_verbs() {
     let cluster = Secured::start(1).await;
     let role = Role {
-        grants: [(Target::Queues("*".into()), Verbs::from_iter([Verb::Read, Verb::Change, Verb::Configure]))]
-            .into(),
+        grants: [(
+            GrantTarget::Queues("*".into()),
+            VerbSet::from_iter([Verb::Read, Verb::Change, Verb::Configure]),
+        )]
+        .into(),
     };
-    cluster.change(Command::CreateRole { name: "support".into(), role }).await;
+    cluster.change(AccessCommand::CreateRole { name: "support".into(), role }).await;
     let (admin, ann) = (&cluster.admin, cluster.ann(&["support"]).await);
     let daily = || SchedulePatch::new().cron("@daily").payload("payload");
     admin
@@ -254,9 +257,9 @@ async fn payloads_and_schedules_need_their_own_verbs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_set_of_schedules_ends_at_her_queues() {
     let cluster = Secured::start(1).await;
-    let verbs = Verbs::from_iter([Verb::Push, Verb::Configure]);
-    let role = Role { grants: [(Target::Queues("*".into()), verbs)].into() };
-    cluster.change(Command::CreateRole { name: "deployer".into(), role }).await;
+    let verbs = VerbSet::from_iter([Verb::Push, Verb::Configure]);
+    let role = Role { grants: [(GrantTarget::Queues("*".into()), verbs)].into() };
+    cluster.change(AccessCommand::CreateRole { name: "deployer".into(), role }).await;
     let ann = cluster.ann(&["deployer"]).await;
     let set = |queue| ScheduleSet::new("app").schedule(queue, "daily", SchedulePatch::new().cron("@daily"));
     cluster.admin.declare_schedules(set("pay/a")).await.expect("is declared");
@@ -275,7 +278,7 @@ async fn an_operator_of_some_shards_cannot_touch_others_or_the_users() {
     let ann = client(
         &cluster.hosts,
         0,
-        &cluster.hosts[0].add_user("ann", &["admin"], &[Target::Shards("ann-*".into())]).await,
+        &cluster.hosts[0].add_user("ann", &["admin"], &[GrantTarget::Shards("ann-*".into())]).await,
     );
     assert_eq!(denied(ann.delete_shard("1").await), denied(ann.delete_shard("99").await).replace("99", "1"));
     denied(ann.split_shard("1", "ann-1").await);
@@ -337,9 +340,13 @@ async fn the_streams_of_a_removed_user_end_on_every_host_that_hears_of_it() {
 
     // A new right ends nothing, so the streams end with the reason of the removal.
     cluster
-        .change(Command::GrantRole { user: "ann".into(), role: "producer".into(), scope: Default::default() })
+        .change(AccessCommand::GrantRole {
+            user: "ann".into(),
+            role: "producer".into(),
+            scope: Default::default(),
+        })
         .await;
-    assert_eq!(cluster.change(Command::RemoveUser { name: "ann".into() }).await, [""; 0]);
+    assert_eq!(cluster.change(AccessCommand::RemoveUser { name: "ann".into() }).await, [""; 0]);
     for (_, replies) in &mut open {
         let status = until("the stream ends", async || replies.message().await.err()).await;
         assert!(
@@ -347,13 +354,13 @@ async fn the_streams_of_a_removed_user_end_on_every_host_that_hears_of_it() {
             "{status}"
         );
     }
-    assert_eq!(polling.await.expect("no panic").expect_err("ends").kind(), Kind::Unauthenticated);
+    assert_eq!(polling.await.expect("no panic").expect_err("ends").kind(), ErrorKind::Unauthenticated);
 
     let silent =
         (1..3).find(|at| !cluster.hosts[*at].handle().leads(z4_types::ShardId(0))).expect("only one leads");
     cluster.hosts[silent].kill();
     assert_eq!(
-        cluster.change(Command::RemoveUser { name: "boss".into() }).await,
+        cluster.change(AccessCommand::RemoveUser { name: "boss".into() }).await,
         [cluster.hosts[silent].id().0]
     );
 }
@@ -368,7 +375,7 @@ async fn a_consumer_ends_when_it_loses_its_role_and_users_survive_a_restart() {
         cluster.admin.get(id).await.is_ok_and(|task| task.state == z4_client::TaskState::Done)
     })
     .await;
-    cluster.change(Command::RevokeRole { user: "ann".into(), role: "consumer".into() }).await;
+    cluster.change(AccessCommand::RevokeRole { user: "ann".into(), role: "consumer".into() }).await;
     denied(consumer.wait().await);
 
     cluster.hosts[0].stop();
@@ -381,7 +388,7 @@ async fn a_consumer_ends_when_it_loses_its_role_and_users_survive_a_restart() {
 async fn quotas_hold_over_all_hosts() {
     let cluster = Secured::start(3).await;
     let token = cluster.add_ann(&["producer"]).await;
-    let set = async |quota| cluster.change(Command::SetQuota { user: "ann".into(), quota }).await;
+    let set = async |quota| cluster.change(AccessCommand::SetQuota { user: "ann".into(), quota }).await;
     let through = async |at: usize| {
         cluster.hosts[at]
             .session()
@@ -448,8 +455,8 @@ async fn quotas_hold_over_all_hosts() {
     until("a call has a slot again", async || second.who_am_i().await.map(Some)).await;
 }
 
-fn encrypted() -> z4_net::Remote {
-    z4_net::Remote { address: ([127, 0, 0, 1], 1).into(), proof: z4_net::Proof::Nothing }
+fn encrypted() -> z4_net::RemotePeer {
+    z4_net::RemotePeer { address: ([127, 0, 0, 1], 1).into(), proof: z4_net::TlsIdentity::Nothing }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -604,7 +611,7 @@ async fn p13_the_task_of_a_removed_user_has_not_failed() {
     let _consumer = cluster.ann(&["consumer"]).await.consumer("mail/a").run(handler).expect("is valid");
     has_begun.recv().await;
 
-    cluster.change(Command::RemoveUser { name: "ann".into() }).await;
+    cluster.change(AccessCommand::RemoveUser { name: "ann".into() }).await;
     let interrupted = || async { cluster.admin.get(id).await.ok().filter(|task| task.interruptions > 0) };
     assert_eq!(until("its lease has ended", interrupted).await.failures, 0);
 }

@@ -1,7 +1,7 @@
 //! Tasks that have to run after others.
 
 use tonic::Code;
-use z4_client::{Kind, ListTasks, NewTask, OnFailure, TaskId, TaskState, Verdict};
+use z4_client::{ErrorKind, ListTasks, NewTask, OnFailure, TaskId, TaskState, Verdict};
 use z4_proto::{reason, v1};
 
 use super::{Served, client, refused, task};
@@ -26,7 +26,7 @@ async fn a_task_is_delivered_when_the_tasks_it_waits_for_have_ended() {
     let (next, done) = tokio::join!(waiting, async {
         let words = leased.iter().map(|task| (task.id.parse().expect("an id"), task.token));
         let word = |(id, token): (TaskId, u64)| {
-            z4_client::Settlement::new(id, z4_client::Token(token), Verdict::Ack)
+            z4_client::Settlement::new(id, z4_client::LeaseToken(token), Verdict::Ack)
         };
         client.settle(&words.map(word).collect::<Vec<_>>()).await
     });
@@ -47,11 +47,11 @@ async fn if_a_task_fails_the_tasks_that_wait_for_it_are_cancelled_or_run() {
     assert!(client.cancel(&[build]).await.expect("an answer")[0].is_ok());
     for id in [out, behind] {
         let gone = client.get(id).await.expect_err("it is cancelled");
-        assert_eq!(gone.kind(), Kind::NotFound, "{gone}");
+        assert_eq!(gone.kind(), ErrorKind::NotFound, "{gone}");
     }
     assert_eq!(client.get(clean).await.expect("is there").state, TaskState::Due);
     let late = client.create("deploy", NewTask::new("late").after([build])).await.expect_err("is gone");
-    assert_eq!((late.kind(), late.reason()), (Kind::Conflict, reason::AFTER_FAILED));
+    assert_eq!((late.kind(), late.reason()), (ErrorKind::Conflict, reason::AFTER_FAILED));
     assert_eq!(late.task(), Some(build));
     z4.stop().await;
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use z4_client::{
-    Client, Error, Kind, ListTasks, NewTask, QueuePatch, Selection, Settlement, Task, TaskId, TaskPatch,
+    Client, Error, ErrorKind, ListTasks, NewTask, QueuePatch, Selection, Settlement, Task, TaskId, TaskPatch,
     TaskState, Verdict,
 };
 use z4_proto::reason;
@@ -59,57 +59,57 @@ async fn a_task_can_be_changed_if_it_is_waiting_and_its_etag_matches() {
     assert_eq!((task.priority, &task.payload[..], task.deliver_at), (3, &b"b"[..], before.deliver_at));
     assert_eq!((task.metadata.len(), task.metadata["user"].as_str()), (1, "u1"));
     assert_eq!((&task.etag, Some(updated.next_try)), (&updated.etag, task.next_try));
-    fails(client.update(id, patch).await, Kind::Conflict, reason::TASK_CHANGED);
+    fails(client.update(id, patch).await, ErrorKind::Conflict, reason::TASK_CHANGED);
     let keyed = NewTask::new("k").key("order-7", z4_client::KeyPolicy::Fail).delay(HOUR);
     let keyed = client.create("mail", keyed).await.expect("created");
     client.update_by_key("mail", "order-7", TaskPatch::new().priority(9)).await.expect("is open");
     assert_eq!(client.get(keyed).await.expect("is there").priority, 9);
     assert_eq!(list(&client, "mail", "key = \"order*\"").await.expect("lists"), [keyed]);
     let unknown = client.update_by_key("mail", "order-8", TaskPatch::new().priority(9)).await;
-    fails(unknown, Kind::NotFound, reason::TASK_NOT_FOUND);
+    fails(unknown, ErrorKind::NotFound, reason::TASK_NOT_FOUND);
     let long = client.update_by_key("mail", &"x".repeat(256), TaskPatch::new().priority(9)).await;
-    assert_eq!(long.expect_err("no key is that long").kind(), Kind::Invalid);
+    assert_eq!(long.expect_err("no key is that long").kind(), ErrorKind::Invalid);
     fails(
         client.update(id, TaskPatch::new().if_etag("x").priority(1)).await,
-        Kind::Invalid,
+        ErrorKind::Invalid,
         reason::ETAG_INVALID,
     );
-    fails(client.update(id, TaskPatch::new()).await, Kind::Invalid, reason::FIELD_MISSING);
+    fails(client.update(id, TaskPatch::new()).await, ErrorKind::Invalid, reason::FIELD_MISSING);
 
     client.run(&[(id, None)]).await.expect("answers").pop().expect("one").expect("is due now");
     let held = lease(&client, "mail", 1).await.pop().expect("it is due");
     assert_eq!((held.id, &held.payload[..], held.priority), (id, &b"b"[..], 3));
     let error = client.update(id, TaskPatch::new().priority(1)).await.expect_err("is leased");
-    assert_eq!((error.kind(), error.reason()), (Kind::Conflict, reason::TASK_LEASED));
+    assert_eq!((error.kind(), error.reason()), (ErrorKind::Conflict, reason::TASK_LEASED));
     assert!(error.to_string().contains("is leased until 20"), "says until when: {error}");
     let refused = client.run(&[(id, None)]).await.expect("answers").pop().expect("one");
-    fails(refused, Kind::Conflict, reason::TASK_LEASED);
+    fails(refused, ErrorKind::Conflict, reason::TASK_LEASED);
     let word = held.settle(Verdict::NackDead { reason: "no".into() });
     client.settle(&[word]).await.expect("settles");
-    fails(client.update(id, TaskPatch::new().delay(HOUR)).await, Kind::Conflict, reason::TASK_STATE);
+    fails(client.update(id, TaskPatch::new().delay(HOUR)).await, ErrorKind::Conflict, reason::TASK_STATE);
 
     let dead = client.get(id).await.expect("is kept");
     let other = client.create("mail", NewTask::new("c")).await.expect("created");
     let targets = [(id, Some("00000000000000ff")), (id, Some(&*dead.etag)), (other, None)];
     let mut answers = client.redrive(&targets, None).await.expect("answers").into_iter();
-    fails(answers.next().expect("three"), Kind::Conflict, reason::TASK_CHANGED);
+    fails(answers.next().expect("three"), ErrorKind::Conflict, reason::TASK_CHANGED);
     answers.next().expect("three").expect("is redriven");
-    fails(answers.next().expect("three"), Kind::Conflict, reason::TASK_STATE);
+    fails(answers.next().expect("three"), ErrorKind::Conflict, reason::TASK_STATE);
     let task = client.get(id).await.expect("is there");
     assert_eq!((task.state, task.failures), (TaskState::Due, 0));
 
     let targets = [(id, Some(&*dead.etag)), (other, None), (id, Some(&*task.etag)), (TaskId(7), None)];
     let mut answers = client.cancel_if(&targets).await.expect("answers").into_iter();
-    fails(answers.next().expect("four"), Kind::Conflict, reason::TASK_CHANGED);
+    fails(answers.next().expect("four"), ErrorKind::Conflict, reason::TASK_CHANGED);
     answers.next().expect("four").expect("an unknown task has no etag");
     answers.next().expect("four").expect("has that etag");
-    fails(answers.next().expect("four"), Kind::NotFound, reason::TASK_NOT_FOUND);
-    fails(client.update(id, TaskPatch::new().priority(1)).await, Kind::NotFound, reason::TASK_NOT_FOUND);
-    fails(client.explain(id).await, Kind::NotFound, reason::TASK_NOT_FOUND);
+    fails(answers.next().expect("four"), ErrorKind::NotFound, reason::TASK_NOT_FOUND);
+    fails(client.update(id, TaskPatch::new().priority(1)).await, ErrorKind::NotFound, reason::TASK_NOT_FOUND);
+    fails(client.explain(id).await, ErrorKind::NotFound, reason::TASK_NOT_FOUND);
 
     let many = vec![(TaskId(7), None); 8_193];
     let error = client.cancel_if(&many).await.expect_err("too many");
-    assert_eq!((error.kind(), error.reason()), (Kind::Invalid, reason::BATCH_TOO_LARGE));
+    assert_eq!((error.kind(), error.reason()), (ErrorKind::Invalid, reason::BATCH_TOO_LARGE));
     assert!(error.to_string().contains("8192"), "says how many there may be: {error}");
     z4.stop().await;
 }
@@ -148,10 +148,10 @@ async fn a_list_shows_the_tasks_that_match_its_filter() {
     let error = list(&client, "mail", "priority >> 3").await.expect_err("is none");
     assert_eq!(
         (error.kind(), error.reason(), error.field()),
-        (Kind::Invalid, reason::FILTER_INVALID, Some("filter"))
+        (ErrorKind::Invalid, reason::FILTER_INVALID, Some("filter"))
     );
     assert!(error.to_string().contains("column 11"), "{error}");
-    fails(list(&client, "other", "priority < 3").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(list(&client, "other", "priority < 3").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
 
     // Tasks that have ended are listed if the filter asks for nothing else.
     client.update_queue("mail", QueuePatch::new().retention(HOUR, None)).await.expect("set");
@@ -189,12 +189,16 @@ async fn all_tasks_that_match_a_filter_are_changed_once_and_counted() {
     assert_eq!((run.changed, count("state = due").await), (2_500, 5_000));
 
     let none = client.cancel_all(&all("mail", "")).await.expect_err("without a filter it is a purge");
-    assert_eq!((none.kind(), none.field()), (Kind::Invalid, Some("selection.filter")));
+    assert_eq!((none.kind(), none.field()), (ErrorKind::Invalid, Some("selection.filter")));
     let wrong = client.cancel_all(&all("mail", "odd = 1")).await.expect_err("no such field");
-    assert_eq!((wrong.kind(), wrong.reason()), (Kind::Invalid, reason::FILTER_INVALID));
+    assert_eq!((wrong.kind(), wrong.reason()), (ErrorKind::Invalid, reason::FILTER_INVALID));
     let cancelled = client.cancel_all(&all("mail", "metadata.odd = 1")).await.expect("cancels");
     assert_eq!((cancelled.changed, count("").await), (2_500, 2_500));
-    fails(client.cancel_all(&all("other", "priority = 1")).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(
+        client.cancel_all(&all("other", "priority = 1")).await,
+        ErrorKind::NotFound,
+        reason::QUEUE_NOT_FOUND,
+    );
     z4.stop().await;
 }
 
@@ -221,7 +225,7 @@ async fn dead_tasks_can_be_redriven_by_filter_and_at_a_limited_rate() {
     let apart = due[1].since(due[0]).0;
     assert!((900_000..1_100_000).contains(&apart), "two tasks should be a thousand seconds apart: {apart}");
     assert_eq!(client.redrive_all(&all("mail", ""), None).await.expect("redrives").changed, 2);
-    fails(client.redrive_all(&all("mail", ""), Some(-1.0)).await, Kind::Invalid, reason::FIELD_INVALID);
+    fails(client.redrive_all(&all("mail", ""), Some(-1.0)).await, ErrorKind::Invalid, reason::FIELD_INVALID);
     z4.stop().await;
 }
 

@@ -82,7 +82,7 @@ async fn waiting_and_stuck_calls_end_by_their_deadline() {
     request.set_timeout(Duration::from_secs(1));
     let status = timeout(SOON, z4.tasks().create_task(request)).await.expect("ends by its deadline");
     let failure = Failure::from_status(&status.expect_err("nobody answers"));
-    assert_eq!(failure.kind, z4_types::Kind::OutcomeUnknown, "{failure}");
+    assert_eq!(failure.kind, z4_types::ErrorKind::OutcomeUnknown, "{failure}");
     drop(release);
     let request =
         v1::CreateTaskRequest { queue: "mail".into(), task: Some(task("y")), request_id: "once".into() };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::Code;
 use z4_client::{
-    Event, EventStream, EventType, EventsFrom, Kind, Lease, NewTask, QueuePatch, Verdict, WatchEvents,
+    ErrorKind, Event, EventStream, EventType, EventsFrom, Lease, NewTask, QueuePatch, Verdict, WatchEvents,
 };
 use z4_proto::v1::events_client::EventsClient;
 use z4_proto::{reason, v1};
@@ -95,11 +95,11 @@ async fn invalid_tokens_and_queues_without_events_are_refused_with_a_reason() {
         let client = client.clone();
         async move { client.list_events(&from(queue, start), 0).await }
     };
-    fails(list("mail", EventsFrom::Earliest).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(list("mail", EventsFrom::Earliest).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     client.create("mail", NewTask::new("x")).await.expect("created");
-    let off = fails(list("mail", EventsFrom::Earliest).await, Kind::Conflict, reason::EVENTS_OFF);
+    let off = fails(list("mail", EventsFrom::Earliest).await, ErrorKind::Conflict, reason::EVENTS_OFF);
     assert!(off.message().contains("z4t queue set mail --events-kept N"), "{off}");
-    fails(client.watch(WatchEvents::new("mail")).next().await, Kind::Conflict, reason::EVENTS_OFF);
+    fails(client.watch(WatchEvents::new("mail")).next().await, ErrorKind::Conflict, reason::EVENTS_OFF);
 
     for queue in ["mail", "sms"] {
         let patch = QueuePatch::new().events_kept(3).or_create();
@@ -107,23 +107,26 @@ async fn invalid_tokens_and_queues_without_events_are_refused_with_a_reason() {
     }
     let place = list("sms", EventsFrom::Now).await.expect("a page").resume_token;
     let other = list("mail", EventsFrom::Token(place.clone())).await;
-    let other = fails(other, Kind::Invalid, reason::RESUME_TOKEN_INVALID);
+    let other = fails(other, ErrorKind::Invalid, reason::RESUME_TOKEN_INVALID);
     assert!(other.message().contains("queue sms, not of mail"), "{other}");
     assert_eq!(other.field(), Some("resume_token"));
     let mut cut = place.clone();
     cut.truncate(20);
-    fails(list("sms", EventsFrom::Token(cut)).await, Kind::Invalid, reason::RESUME_TOKEN_INVALID);
+    fails(list("sms", EventsFrom::Token(cut)).await, ErrorKind::Invalid, reason::RESUME_TOKEN_INVALID);
     let watch = WatchEvents { heartbeat: Duration::from_millis(1), ..WatchEvents::new("sms") };
-    fails(client.watch(watch).next().await, Kind::Invalid, reason::DURATION_OUT_OF_RANGE);
+    fails(client.watch(watch).next().await, ErrorKind::Invalid, reason::DURATION_OUT_OF_RANGE);
 
     for _ in 0..5 {
         client.create("sms", NewTask::new("x")).await.expect("created");
     }
-    let late =
-        fails(list("sms", EventsFrom::Token(place.clone())).await, Kind::Conflict, reason::EVENTS_COMPACTED);
+    let late = fails(
+        list("sms", EventsFrom::Token(place.clone())).await,
+        ErrorKind::Conflict,
+        reason::EVENTS_COMPACTED,
+    );
     fails(
         client.watch(from("sms", EventsFrom::Token(place.clone()))).next().await,
-        Kind::Conflict,
+        ErrorKind::Conflict,
         reason::EVENTS_COMPACTED,
     );
     let oldest = late.message().rsplit(' ').next().expect("a page ends with its token").to_owned();
@@ -159,11 +162,11 @@ async fn a_waiting_watch_is_told_when_it_ends() {
     z4.until_calls(1).await;
     client.update_queue("mail", QueuePatch::new().events_kept(0)).await.expect("set");
     let (end, mut watch) = waiting.await.expect("no panic");
-    fails(end, Kind::Conflict, reason::EVENTS_OFF);
+    fails(end, ErrorKind::Conflict, reason::EVENTS_OFF);
 
     client.update_queue("mail", QueuePatch::new().events_kept(10)).await.expect("set");
     // There may have been events in between.
-    fails(watch.next().await, Kind::Conflict, reason::EVENTS_COMPACTED);
+    fails(watch.next().await, ErrorKind::Conflict, reason::EVENTS_COMPACTED);
     let mut watch = client.watch(WatchEvents { patience: Duration::ZERO, ..WatchEvents::new("mail") });
     watch.next().await.expect("at once");
     z4.host.close_doors();
@@ -173,6 +176,6 @@ async fn a_waiting_watch_is_told_when_it_ends() {
             Err(error) => break error,
         }
     };
-    assert_eq!(end.kind(), Kind::Unavailable, "{end}");
+    assert_eq!(end.kind(), ErrorKind::Unavailable, "{end}");
     z4.stop().await;
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use z4_client::{
-    Breaker, Client, GroupPatch, Kind, Lease, NewTask, Obstacle, Pull, QueuePatch, Task, TaskId, Verdict,
+    Breaker, Client, ErrorKind, GroupPatch, Lease, NewTask, Obstacle, Pull, QueuePatch, Task, TaskId, Verdict,
 };
 use z4_proto::reason;
 
@@ -48,7 +48,7 @@ async fn held(client: &Client, queue: &str, obstacles: &[Obstacle]) {
 async fn explain_says_why_a_task_does_not_run() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.explain_queue("mail").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.explain_queue("mail").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     client.create_queue("mail", QueuePatch::new().retention(HOUR, None)).await.expect("made");
     held(&client, "mail", &[Obstacle::Empty, Obstacle::NoConsumer]).await;
     let later = push(&client, "mail", NewTask::new("x").delay(HOUR)).await;
@@ -119,7 +119,7 @@ async fn explain_says_which_limits_of_a_group_are_reached() {
     let client = client(&z4);
     fails(
         client.set_group("mail", "a", GroupPatch::new().weight(2)).await,
-        Kind::NotFound,
+        ErrorKind::NotFound,
         reason::QUEUE_NOT_FOUND,
     );
     client.create_queue("mail", QueuePatch::new().group_concurrency(1)).await.expect("made");
@@ -187,17 +187,17 @@ async fn explain_says_which_limits_of_a_group_are_reached() {
         [GroupPatch::new().weight(0), GroupPatch::new().concurrency(0), GroupPatch::new().rate(0.0, None)]
     {
         let error = client.set_group("mail", "c", bad).await.expect_err("is nothing");
-        assert_eq!(error.kind(), Kind::Invalid);
+        assert_eq!(error.kind(), ErrorKind::Invalid);
         assert!(error.field().is_some_and(|field| field.starts_with("settings.")), "{error}");
     }
     fails(
         client.set_group("mail", "", GroupPatch::new().weight(1)).await,
-        Kind::Invalid,
+        ErrorKind::Invalid,
         reason::FIELD_INVALID,
     );
     let long = client.create("mail", task(&"x".repeat(256))).await.expect_err("too long");
     assert_eq!(long.field(), Some("task.group"));
-    fails(client.list_groups("mail", 2, "zz").await, Kind::Invalid, reason::PAGE_TOKEN_INVALID);
+    fails(client.list_groups("mail", 2, "zz").await, ErrorKind::Invalid, reason::PAGE_TOKEN_INVALID);
     z4.stop().await;
 }
 

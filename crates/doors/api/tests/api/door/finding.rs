@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use z4_client::{
-    Client, KeyPolicy, Kind, Lease, ListTasks, Millis, NewTask, SchedulePatch, Selection, TaskId, Verdict,
+    Client, ErrorKind, KeyPolicy, Lease, ListTasks, Millis, NewTask, SchedulePatch, Selection, TaskId,
+    Verdict,
 };
 use z4_proto::reason;
 use z4_testkit::TIMEOUT;
@@ -112,10 +113,13 @@ async fn a_search_finds_what_the_lists_of_all_queues_have() {
             assert_eq!(search(&client, filter, page_size).await, listed, "{filter}, pages of {page_size}");
         }
     }
-    fails(client.search(" ", 0, "").await, Kind::Invalid, reason::FILTER_INVALID);
-    fails(client.search("state = ded", 0, "").await, Kind::Invalid, reason::FILTER_INVALID);
+    fails(client.search(" ", 0, "").await, ErrorKind::Invalid, reason::FILTER_INVALID);
+    fails(client.search("state = ded", 0, "").await, ErrorKind::Invalid, reason::FILTER_INVALID);
     for token in ["zz", "01", "04", "04ffff030000"] {
-        assert_eq!(client.search("key = k", 0, token).await.expect_err("is refused").kind(), Kind::Invalid);
+        assert_eq!(
+            client.search("key = k", 0, token).await.expect_err("is refused").kind(),
+            ErrorKind::Invalid
+        );
     }
     z4.stop().await;
 }
@@ -170,7 +174,7 @@ async fn a_filter_with_the_quoted_error_redrives_exactly_its_tasks() {
         assert_eq!(client.redrive_all(&selection, None).await.expect("redrives").changed, count);
     }
     assert_eq!(client.failures("mail").await.expect("counts").counted, 11);
-    fails(client.failures("nowhere").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.failures("nowhere").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     z4.stop().await;
 }
 
@@ -216,10 +220,13 @@ async fn a_forecast_has_the_tasks_and_the_schedules_that_are_not_paused() {
         (None, 24 * HOUR, 101, "periods"),
         (Some(Millis::MAX_NAMEABLE), HOUR, 1, "from"),
     ] {
-        let error =
-            fails(client.forecast("mail", from, period, periods).await, Kind::Invalid, reason::FIELD_INVALID);
+        let error = fails(
+            client.forecast("mail", from, period, periods).await,
+            ErrorKind::Invalid,
+            reason::FIELD_INVALID,
+        );
         assert!(error.message().starts_with(&format!("{field}:")), "{error}");
     }
-    fails(client.forecast("nowhere", None, HOUR, 0).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.forecast("nowhere", None, HOUR, 0).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     z4.stop().await;
 }

@@ -2,7 +2,7 @@
 //!
 //! There are three real hosts and one task shard. The tests call `a`, and `b` leads.
 
-use z4_types::{Kind, ShardId};
+use z4_types::{ErrorKind, ShardId};
 
 use super::*;
 
@@ -272,7 +272,7 @@ async fn if_the_leader_dies_forwarded_streams_end_with_a_reason() {
     b.host.kill();
     let end = tokio::time::timeout(SOON, puller.replies.message()).await.expect("soon");
     let failure = Failure::from_status(&end.expect_err("says why"));
-    assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
+    assert_eq!((failure.kind, &*failure.reason), (ErrorKind::Unavailable, reason::NO_LEADER), "{failure}");
     a.stop().await;
     b.host.stop();
 }
@@ -304,7 +304,11 @@ async fn p9_calls_wait_for_a_leader_as_long_as_their_deadline_allows_and_no_long
         let mut request = tonic::Request::new(create("late"));
         request.set_timeout(Duration::from_millis(500));
         let failure = Failure::from_status(&a.tasks().create_task(request).await.expect_err("nobody leads"));
-        assert_eq!((failure.kind, &*failure.reason), (Kind::Unavailable, reason::NO_LEADER), "{failure}");
+        assert_eq!(
+            (failure.kind, &*failure.reason),
+            (ErrorKind::Unavailable, reason::NO_LEADER),
+            "{failure}"
+        );
     }
 
     let (mut client, mut request) = (a.tasks(), tonic::Request::new(create("late")));
@@ -333,7 +337,7 @@ async fn requests_that_wait_for_other_hosts_use_no_more_memory_than_others() {
         tokio::select! {
             answer = calls.join_next() => {
                 let status = answer.expect("one is left").expect("no panic").expect_err("nobody answers");
-                refused += u32::from(Failure::from_status(&status).kind == Kind::Overloaded);
+                refused += u32::from(Failure::from_status(&status).kind == ErrorKind::Overloaded);
             },
             held = a.number("message_bytes") => assert!(held <= BYTES_MAX, "{held}"),
         }
@@ -361,7 +365,11 @@ async fn calls_to_a_frozen_leader_are_repeated_at_the_next_one_if_that_is_safe()
         Ok(_) => 3,
         Err(status) => {
             let failure = Failure::from_status(&status);
-            assert_eq!((status.code(), failure.kind), (Code::Unavailable, Kind::OutcomeUnknown), "{failure}");
+            assert_eq!(
+                (status.code(), failure.kind),
+                (Code::Unavailable, ErrorKind::OutcomeUnknown),
+                "{failure}"
+            );
             2
         }
     };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use z4_client::{Error, KeyPolicy, Kind, NewTask, Obstacle};
+use z4_client::{Error, ErrorKind, KeyPolicy, NewTask, Obstacle};
 use z4_proto::status::FailureExt as _;
 use z4_proto::v1::settlement::Verdict;
 use z4_proto::{reason, v1};
@@ -22,7 +22,7 @@ async fn only_one_open_task_has_a_key_and_the_policy_of_the_next_one_decides() {
     assert!(!first.existed);
 
     let taken = client.make("mail", with(KeyPolicy::Fail)).await.expect_err("the key is taken");
-    assert_eq!((taken.kind(), taken.reason()), (Kind::AlreadyExists, reason::KEY_TAKEN));
+    assert_eq!((taken.kind(), taken.reason()), (ErrorKind::AlreadyExists, reason::KEY_TAKEN));
     assert_eq!(taken.task(), Some(first.id), "who has it");
     let kept = client.make("mail", with(KeyPolicy::Keep)).await.expect("an answer");
     assert_eq!((kept.id, kept.existed), (first.id, true));
@@ -44,7 +44,7 @@ async fn only_one_open_task_has_a_key_and_the_policy_of_the_next_one_decides() {
     assert!(results[0].is_ok());
     assert_eq!(results[1].as_ref().map_err(|error| error.reason()), Err(reason::TASK_NOT_FOUND));
     let gone = client.get_by_key("mail", "k").await.expect_err("it was cancelled");
-    assert_eq!((gone.kind(), gone.reason()), (Kind::NotFound, reason::TASK_NOT_FOUND));
+    assert_eq!((gone.kind(), gone.reason()), (ErrorKind::NotFound, reason::TASK_NOT_FOUND));
     z4.stop().await;
 }
 
@@ -69,7 +69,7 @@ async fn with_coalesce_one_task_runs_and_one_waits() {
 
     let after = NewTask::new("x").key("doc", KeyPolicy::Coalesce).after([first.id]);
     let refused = client.make("index", after).await.expect_err("a task with this key is already waiting");
-    assert_eq!(refused.kind(), Kind::Invalid);
+    assert_eq!(refused.kind(), ErrorKind::Invalid);
     z4.stop().await;
 }
 
@@ -103,7 +103,7 @@ async fn tasks_can_be_explained_run_and_redriven_by_key() {
     assert_eq!((&redriven[1], explained().await.obstacle()), (&Ok(()), Obstacle::NotDue), "the rate holds");
 
     let unknown = client.explain_by_key("mail", "none").await.expect_err("there is none");
-    assert_eq!((unknown.kind(), unknown.reason()), (Kind::NotFound, reason::TASK_NOT_FOUND));
+    assert_eq!((unknown.kind(), unknown.reason()), (ErrorKind::NotFound, reason::TASK_NOT_FOUND));
     z4.stop().await;
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tonic::Code;
-use z4_client::{Client, Error, Kind, ListTasks, NewTask, PurgeState, QueuePatch, TaskState, Verdict};
+use z4_client::{Client, Error, ErrorKind, ListTasks, NewTask, PurgeState, QueuePatch, TaskState, Verdict};
 use z4_proto::{reason, v1};
 
 use super::{Served, client, refused, task};
@@ -11,7 +11,7 @@ use super::{Served, client, refused, task};
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[track_caller]
-pub(super) fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, reason: &str) {
+pub(super) fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: ErrorKind, reason: &str) {
     let error = result.expect_err("is refused");
     assert_eq!((error.kind(), error.reason()), (kind, reason), "{error}");
 }
@@ -20,12 +20,16 @@ pub(super) fn fails<T: std::fmt::Debug>(result: Result<T, Error>, kind: Kind, re
 async fn a_queue_can_be_created_changed_with_mask_and_etag_and_deleted() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.queue_config("mail").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
-    fails(client.update_queue("mail", QueuePatch::new()).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.queue_config("mail").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.update_queue("mail", QueuePatch::new()).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
 
     let made =
         client.create_queue("mail", QueuePatch::new().max_attempts(3).group_weight(5)).await.expect("made");
-    fails(client.create_queue("mail", QueuePatch::new()).await, Kind::AlreadyExists, reason::QUEUE_EXISTS);
+    fails(
+        client.create_queue("mail", QueuePatch::new()).await,
+        ErrorKind::AlreadyExists,
+        reason::QUEUE_EXISTS,
+    );
     let effective = made.effective.clone().expect("is told");
     assert_eq!((effective.max_attempts, effective.default_priority), (Some(3), Some(128)));
     assert_eq!(made.sources.get("groups.weight").map(String::as_str), Some("queue"));
@@ -36,22 +40,22 @@ async fn a_queue_can_be_created_changed_with_mask_and_etag_and_deleted() {
     let settings = now.settings.clone().expect("is told");
     let groups = settings.groups.expect("two of four");
     assert_eq!((settings.max_attempts, groups.concurrency, groups.weight), (None, Some(2), Some(5)));
-    fails(client.update_queue("mail", changed).await, Kind::Conflict, reason::ETAG_MISMATCH);
+    fails(client.update_queue("mail", changed).await, ErrorKind::Conflict, reason::ETAG_MISMATCH);
     assert_eq!(client.queue_config("mail").await.expect("is there"), now);
-    fails(client.delete_queue("mail", Some(&made.etag)).await, Kind::Conflict, reason::ETAG_MISMATCH);
-    fails(client.delete_queue("mail", Some("new")).await, Kind::Invalid, reason::ETAG_INVALID);
+    fails(client.delete_queue("mail", Some(&made.etag)).await, ErrorKind::Conflict, reason::ETAG_MISMATCH);
+    fails(client.delete_queue("mail", Some("new")).await, ErrorKind::Invalid, reason::ETAG_INVALID);
     client.delete_queue("mail", Some(&now.etag)).await.expect("it is empty");
-    fails(client.delete_queue("mail", None).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.delete_queue("mail", None).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     let patch = QueuePatch::new().lease_duration(MINUTE).or_create();
     client.update_queue("mail", patch).await.expect("made by an update");
 
     let bad = client.update_queue("mail", QueuePatch::new().group_weight(0)).await.expect_err("no share");
-    assert_eq!((bad.kind(), bad.field()), (Kind::Invalid, Some("settings.groups.weight")));
+    assert_eq!((bad.kind(), bad.field()), (ErrorKind::Invalid, Some("settings.groups.weight")));
     let bad =
         client.update_queue("mail", QueuePatch::new().unset("retry.max_delay")).await.expect_err("a part");
-    assert_eq!((bad.kind(), bad.field()), (Kind::Invalid, Some("update_mask")));
+    assert_eq!((bad.kind(), bad.field()), (ErrorKind::Invalid, Some("update_mask")));
     let bad = client.create_queue("other", QueuePatch::new().rate(-1.0, None)).await.expect_err("no rate");
-    assert_eq!((bad.kind(), bad.field()), (Kind::Invalid, Some("settings.rate.per_second")));
+    assert_eq!((bad.kind(), bad.field()), (ErrorKind::Invalid, Some("settings.rate.per_second")));
     z4.stop().await;
 }
 
@@ -59,8 +63,8 @@ async fn a_queue_can_be_created_changed_with_mask_and_etag_and_deleted() {
 async fn a_paused_queue_holds_its_tasks_and_a_resumed_one_delivers_them() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.pause_queue("mail", "", "").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
-    fails(client.resume_queue("mail").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.pause_queue("mail", "", "").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.resume_queue("mail").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     let id = client.create("mail", NewTask::new("hello")).await.expect("created");
     client.pause_queue("mail", "the relay is down", "ann").await.expect("paused");
     let pause = client.queue_config("mail").await.expect("is there").pause.expect("is paused");
@@ -85,12 +89,12 @@ async fn a_paused_queue_holds_its_tasks_and_a_resumed_one_delivers_them() {
 async fn a_purge_deletes_only_tasks_that_existed_before_and_have_the_given_states() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.purge_queue("mail", &[]).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.purge_queue("mail", &[]).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     client.create("mail", NewTask::new("first")).await.expect("created");
     assert_eq!(z4.lease("mail", 1, 20).await.expect("leases").len(), 1);
     let many = (0..1_200).map(|_| NewTask::new("x").delay(MINUTE)).collect();
     client.create_batch("mail", many).await.expect("created");
-    fails(client.delete_queue("mail", None).await, Kind::Conflict, reason::QUEUE_NOT_EMPTY);
+    fails(client.delete_queue("mail", None).await, ErrorKind::Conflict, reason::QUEUE_NOT_EMPTY);
     assert_eq!(client.purge_queue("mail", &[PurgeState::Dead]).await, Ok(0));
     assert_eq!(client.purge_queue("mail", &[]).await, Ok(1_200), "several batches");
     let stats = client.queue_stats("mail").await.expect("is there");
@@ -112,7 +116,7 @@ async fn a_purge_deletes_only_tasks_that_existed_before_and_have_the_given_state
     for token in ["not one".to_owned(), "0".repeat(34)] {
         fails(
             client.purge_queue_part("mail", &[], Some(&token)).await,
-            Kind::Invalid,
+            ErrorKind::Invalid,
             reason::PAGE_TOKEN_INVALID,
         );
     }
@@ -156,7 +160,7 @@ async fn a_slow_purge_is_answered_in_time_and_can_be_continued() {
 async fn the_statistics_of_a_queue_count_events_and_due_times() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.queue_stats("mail").await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.queue_stats("mail").await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
     for delay in [0, 0, 30, 200, 2_000, 9_000] {
         let task = NewTask::new("x").delay(Duration::from_secs(delay));
         client.create("mail", task).await.expect("created");
@@ -262,11 +266,11 @@ async fn a_policy_applies_to_matching_queues_that_do_not_set_the_value_themselve
     let listed = client.list_policies().await.expect("listed");
     assert_eq!(listed.iter().map(|policy| policy.pattern.as_str()).collect::<Vec<_>>(), ["*", "acme/*"]);
     client.delete_policy("acme/*").await.expect("is forgotten");
-    fails(client.delete_policy("acme/*").await, Kind::NotFound, reason::POLICY_NOT_FOUND);
+    fails(client.delete_policy("acme/*").await, ErrorKind::NotFound, reason::POLICY_NOT_FOUND);
     let bad = client.set_policy("acme*", QueuePatch::new().max_attempts(3)).await.expect_err("no level");
-    assert_eq!((bad.kind(), bad.field()), (Kind::Invalid, Some("policy.pattern")));
+    assert_eq!((bad.kind(), bad.field()), (ErrorKind::Invalid, Some("policy.pattern")));
     let bad = client.set_policy("*", QueuePatch::new().concurrency(0)).await.expect_err("nothing would run");
-    assert_eq!((bad.kind(), bad.field()), (Kind::Invalid, Some("policy.settings.concurrency")));
+    assert_eq!((bad.kind(), bad.field()), (ErrorKind::Invalid, Some("policy.settings.concurrency")));
     z4.stop().await;
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use z4_client::{Kind, NewTask, OverlapPolicy, SchedulePatch, ScheduleRun, SlotFate, TaskId};
+use z4_client::{ErrorKind, NewTask, OverlapPolicy, SchedulePatch, ScheduleRun, SlotFate, TaskId};
 use z4_proto::convert::millis;
 use z4_proto::reason;
 use z4_types::Millis;
@@ -17,12 +17,12 @@ fn daily() -> SchedulePatch {
 async fn a_schedule_can_be_created_changed_with_mask_and_etag_and_deleted() {
     let z4 = Served::start().await;
     let client = client(&z4);
-    fails(client.schedule("reports", "nightly").await, Kind::NotFound, reason::SCHEDULE_NOT_FOUND);
+    fails(client.schedule("reports", "nightly").await, ErrorKind::NotFound, reason::SCHEDULE_NOT_FOUND);
     let update = client.update_schedule("reports", "nightly", daily()).await;
-    fails(update, Kind::NotFound, reason::SCHEDULE_NOT_FOUND);
+    fails(update, ErrorKind::NotFound, reason::SCHEDULE_NOT_FOUND);
     let made = client.create_schedule("reports", "nightly", daily()).await.expect("made");
     let again = client.create_schedule("reports", "nightly", daily()).await;
-    fails(again, Kind::AlreadyExists, reason::SCHEDULE_EXISTS);
+    fails(again, ErrorKind::AlreadyExists, reason::SCHEDULE_EXISTS);
     let schedule = made.schedule.clone().expect("is told");
     assert_eq!((schedule.time_zone.as_str(), schedule.overlap()), ("Europe/Berlin", OverlapPolicy::Skip));
     assert_eq!(made.next_slots.len(), 5);
@@ -36,17 +36,17 @@ async fn a_schedule_can_be_created_changed_with_mask_and_etag_and_deleted() {
     let task = now.task.expect("is told");
     assert_eq!((task.priority, &task.payload[..]), (Some(7), &b"report"[..]));
     let late = client.update_schedule("reports", "nightly", change).await;
-    fails(late, Kind::Conflict, reason::ETAG_MISMATCH);
+    fails(late, ErrorKind::Conflict, reason::ETAG_MISMATCH);
 
     client.create_schedule("reports", "hourly", SchedulePatch::new().cron("@hourly")).await.expect("made");
     let (page, _) = client.list_schedules("reports", None).await.expect("listed");
     assert_eq!(page.iter().map(|one| one.name.as_str()).collect::<Vec<_>>(), ["hourly", "nightly"]);
     assert_eq!(page[1], client.schedule("reports", "nightly").await.expect("is there"));
-    fails(client.list_schedules("none", None).await, Kind::NotFound, reason::QUEUE_NOT_FOUND);
+    fails(client.list_schedules("none", None).await, ErrorKind::NotFound, reason::QUEUE_NOT_FOUND);
 
-    fails(client.delete_queue("reports", None).await, Kind::Conflict, reason::QUEUE_HAS_SCHEDULES);
+    fails(client.delete_queue("reports", None).await, ErrorKind::Conflict, reason::QUEUE_HAS_SCHEDULES);
     let old = client.delete_schedule("reports", "nightly", Some(&made.etag)).await;
-    fails(old, Kind::Conflict, reason::ETAG_MISMATCH);
+    fails(old, ErrorKind::Conflict, reason::ETAG_MISMATCH);
     client.delete_schedule("reports", "nightly", Some(&changed.etag)).await.expect("deleted");
     client.delete_schedule("reports", "hourly", None).await.expect("deleted");
     client.delete_queue("reports", None).await.expect("has none any more");
@@ -58,15 +58,16 @@ async fn an_invalid_schedule_is_refused_with_its_field_and_a_suggestion() {
     let z4 = Served::start().await;
     let client = client(&z4);
     let create = async |patch| client.create_schedule("q", "n", patch).await;
-    let error = fails(create(daily().cron("0 0 30 2 *")).await, Kind::Invalid, reason::CRON_INVALID);
+    let error = fails(create(daily().cron("0 0 30 2 *")).await, ErrorKind::Invalid, reason::CRON_INVALID);
     assert_eq!(error.field(), Some("schedule.cron"));
     assert!(error.to_string().contains("column"), "{error}");
-    let error = fails(create(daily().time_zone("Europe/Berlim")).await, Kind::Invalid, reason::ZONE_UNKNOWN);
+    let error =
+        fails(create(daily().time_zone("Europe/Berlim")).await, ErrorKind::Invalid, reason::ZONE_UNKNOWN);
     assert_eq!(error.field(), Some("schedule.time_zone"));
     assert!(error.to_string().contains("Europe/Berlin"), "{error}");
     let refused = async |field: &str, patch| {
         let error = create(patch).await.expect_err("is refused");
-        assert_eq!((error.kind(), error.field()), (Kind::Invalid, Some(field)), "{error}");
+        assert_eq!((error.kind(), error.field()), (ErrorKind::Invalid, Some(field)), "{error}");
     };
     refused("schedule.cron", SchedulePatch::new()).await;
     refused("schedule.catch_up_window", daily().catch_up_window(Duration::from_secs(32 * 86_400))).await;
@@ -77,9 +78,9 @@ async fn an_invalid_schedule_is_refused_with_its_field_and_a_suggestion() {
     refused("schedule.task.deliver_at", daily().task(NewTask::new("x").delay(Duration::from_secs(1)))).await;
     refused("schedule.task.request_id", daily().task(NewTask::new("x").request_id("r"))).await;
     let long = client.create_schedule("q", &"x".repeat(256), daily()).await;
-    fails(long, Kind::Invalid, reason::SCHEDULE_NAME_INVALID);
+    fails(long, ErrorKind::Invalid, reason::SCHEDULE_NAME_INVALID);
     let bad = client.preview_slots("61 * * * *", "", 3).await;
-    fails(bad, Kind::Invalid, reason::CRON_INVALID);
+    fails(bad, ErrorKind::Invalid, reason::CRON_INVALID);
     let slots = client.preview_slots("*/5 * * * * *", "Asia/Tokyo", 3).await.expect("slots");
     assert_eq!(slots.len(), 3);
     assert!(slots.windows(2).all(|pair| pair[1].0 == pair[0].0 + 5_000));
@@ -116,7 +117,7 @@ async fn each_task_of_a_schedule_names_its_slot_and_a_paused_schedule_can_be_run
     let open: TaskId = first.id.parse().expect("an id");
     assert_eq!(client.run_schedule("ticks", "tick").await, Ok(ScheduleRun::Waits(open)));
     let again = client.run_schedule("ticks", "tick").await;
-    fails(again, Kind::Conflict, reason::SCHEDULE_OVERLAPS);
+    fails(again, ErrorKind::Conflict, reason::SCHEDULE_OVERLAPS);
     client.cancel(&[open]).await.expect("ended");
     let second = z4.lease("ticks", 1, 20).await.expect("leases").remove(0);
     assert_ne!(second.id, first.id);
